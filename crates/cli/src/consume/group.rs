@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, pin::pin, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::FutureExt;
 use quipu_client::{Client, GroupConfig, GroupConsumer, GroupDescription, Offset};
 use quipu_options::ReadArgs;
@@ -59,15 +59,34 @@ async fn describe(client: &Client, group: &str) -> Result<Option<GroupDescriptio
     }
 }
 
-/// The current end of each partition.
-async fn ends(args: &ReadArgs, client: &Client) -> Result<HashMap<u32, Offset>> {
+/// The offsets at which the partitions ended when the command started.
+struct Ends {
+    topic_id: String,
+    offsets: HashMap<u32, Offset>,
+}
+
+async fn ends(args: &ReadArgs, client: &Client) -> Result<Ends> {
     let admin = client.admin();
-    let known = admin.describe_topic(&args.topic).await?.partitions.len();
-    let mut ends = HashMap::new();
-    for partition in (0..).take(known) {
-        ends.insert(partition, args.readable_end(&admin, partition).await?);
+    let described = admin.describe_topic(&args.topic).await?;
+    let mut offsets = HashMap::new();
+    for partition in (0..).take(described.partitions.len()) {
+        offsets.insert(partition, args.readable_end(&admin, partition).await?);
     }
-    Ok(ends)
+    let topic_id = described.topic.unwrap_or_default().id;
+    Ok(Ends { topic_id, offsets })
+}
+
+/// Fails if another topic has taken the name, because it may never reach these ends.
+async fn check_topic(client: &Client, name: &str, ends: Option<&Ends>) -> Result<()> {
+    let described = client.admin().describe_topic(name).await;
+    let topic = described.ok().and_then(|it| it.topic);
+    ensure!(
+        topic
+            .zip(ends)
+            .is_none_or(|(topic, ends)| topic.id == ends.topic_id),
+        "topic {name} was deleted and created again while it was read: run the command again"
+    );
+    Ok(())
 }
 
 async fn read(
@@ -75,11 +94,15 @@ async fn read(
     client: &Client,
     group: &str,
     consumer: &mut GroupConsumer,
-    ends: Option<HashMap<u32, Offset>>,
+    ends: Option<Ends>,
     (mut out, mut decoding): (Output, Decoding),
     mut stop: Stop,
 ) -> Result<()> {
-    let mut partitions: Vec<_> = ends.iter().flat_map(HashMap::keys).copied().collect();
+    let mut partitions: Vec<_> = ends
+        .iter()
+        .flat_map(|it| it.offsets.keys())
+        .copied()
+        .collect();
     partitions.sort_unstable();
     let held_back = args.transaction_warning(&client.admin(), &partitions).await;
     let mut closed = pin!(output::closed());
@@ -90,6 +113,7 @@ async fn read(
             None => tokio::select! {
                 chunk = consumer.next_batch() => chunk,
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL), if ends.is_some() => {
+                    check_topic(client, &args.topic, ends.as_ref()).await?;
                     if has_reached_end(client, group, consumer, ends.as_ref()).await? {
                         if let Some(warning) = &held_back {
                             eprintln!("{warning}");
@@ -132,7 +156,7 @@ async fn has_reached_end(
     client: &Client,
     group: &str,
     consumer: &GroupConsumer,
-    ends: Option<&HashMap<u32, Offset>>,
+    ends: Option<&Ends>,
 ) -> Result<bool> {
     let Some(described) = describe(client, group).await? else {
         return Ok(false);
@@ -148,7 +172,7 @@ async fn has_reached_end(
         .sum();
     let assigned = consumer.assignment();
     let read = |(topic, partition): &quipu_client::TopicPartition| {
-        let end = ends.and_then(|ends| ends.get(partition));
+        let end = ends.and_then(|ends| ends.offsets.get(partition));
         consumer.position(topic, *partition) >= end.copied()
     };
     Ok(owned == assigned.len() && assigned.iter().all(read))

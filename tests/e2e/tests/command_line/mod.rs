@@ -103,6 +103,27 @@ fn interrupted_member_commits_and_leaves() -> Result<()> {
 }
 
 #[test]
+fn member_does_not_wait_for_the_end_of_a_deleted_topic() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    fill(&broker, "t", 3000)?;
+    let mut child = spawn(&broker, &["consume", "t", "--group", "g"])?;
+    let mut output = BufReader::new(child.stdout.take().context("stdout")?);
+    output.read_line(&mut String::new())?;
+    broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
+    broker.client_ok(&["topic", "create", "t"], b"")?;
+    output.read_to_string(&mut String::new())?;
+    let ended = child.wait_with_output()?;
+    let error = String::from_utf8(ended.stderr)?;
+    assert!(
+        !ended.status.success() && error.contains("created again"),
+        "{error}"
+    );
+    Ok(())
+}
+
+#[test]
 fn interrupt_stops_produce_waiting_for_input() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
