@@ -146,6 +146,12 @@ class Cluster:
             if self.processor_seconds() - before < 0.3 / 5:
                 return
 
+    def wait_for_deletions(self) -> None:
+        """Waits until the brokers have freed the space of deleted topics, which occupies the disk."""
+        end = time.monotonic() + 30
+        while any(map(machine.has_deleted_segments, self.brokers)) and time.monotonic() < end:
+            time.sleep(0.2)
+
     def start_quipu(self, binary: pathlib.Path) -> None:
         advertised = [self.behind_link(it) for it in self.inner]
         self.start([

@@ -1,5 +1,6 @@
 """Reads the kernel's counters, and measures the bare disk."""
 
+import contextlib
 import os
 import pathlib
 import statistics
@@ -20,6 +21,13 @@ def written_bytes(folder: pathlib.Path) -> int:
     """Writes back all dirty pages first, so that a peer that does not sync is charged for them."""
     os.sync()
     return int(device_counters(folder).read_text().split()[6]) * SECTOR_BYTES
+
+
+def has_deleted_segments(pid: int) -> bool:
+    # Unlike readlink, realpath accepts a descriptor that was closed meanwhile.
+    with contextlib.suppress(OSError):
+        return any(".log" in it and it.endswith(" (deleted)") for it in map(os.path.realpath, pathlib.Path(f"/proc/{pid}/fd").iterdir()))
+    return False
 
 
 def process_seconds(pid: int) -> float:
