@@ -241,7 +241,8 @@ impl Fetcher {
         let Some(id) = header.and_then(TopicId::parse) else {
             return Ok(());
         };
-        // A member waits for its next assignment after this error, so only that may set the id.
+        // A group member takes the id only from its assignment. If it took a wrong one from a
+        // stream, it would retry forever.
         let known = match self.awaits_partition {
             true => self.topic_id.get(),
             false => Some(self.topic_id.get_or_init(|| id)),

@@ -324,8 +324,8 @@ async fn read_below(
     }
 }
 
-/// Passes over segments of which compaction has left only empty batches. librdkafka takes a
-/// response without records for a record that is too large.
+/// Passes over segments of which compaction has left only empty batches. If a response has only
+/// such batches, librdkafka concludes that the next record is too large.
 async fn read_with_records(
     partition: &Partition,
     mut from: Offset,
