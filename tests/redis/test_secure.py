@@ -88,8 +88,9 @@ def test_each_command_needs_its_right(owner, user):
     consumes = ["XREADGROUP GROUP g c STREAMS shop:orders >", "XACK shop:orders g 1-1", "XPENDING shop:orders g"]
     writes, creates = ["XADD shop:orders * a 1"], ["XADD shop:new * a 1"]
     trims = ["XTRIM shop:orders MAXLEN 9", "XDEL shop:orders 1-1"]
-    gets, sets = ["GET shop:seen", "MGET shop:seen"], ["SETEX shop:other 60 1", "EXPIRE shop:other 60"]
-    deletes = ["DEL shop:other"]
+    gets, sets = ["GET shop:seen", "MGET shop:seen"], ["SETEX shop:other 60 1"]
+    # These commands apply to streams and to values, so either right is enough.
+    deletes = ["EXPIRE shop:other 60", "DEL shop:other"]
     others = ["XADD shop:orders MAXLEN 9 * a 1", "XGROUP DESTROY shop:orders g", "SET shop:seen 1 EX 60 GET"]
     commands = describes + reads + consumes + writes + creates + trims + gets + sets + deletes + others
     for rights, expected in [
