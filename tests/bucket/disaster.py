@@ -208,7 +208,6 @@ def run(stage):
         for key in itertools.product(["payments"], range(PARTITIONS)):
             committed = [sent for sent in load.sent[key] if not sent.is_aborted]
             require_prefix(clients.read(new, *key), committed, point, f"committed records of {key}")
-            require(new.partitions("payments")[key[1]]["high_watermark"] > logs[key][-1][0] + 1, f"a transaction of {key} is open")
     with check("the group's offsets are neither older than the point nor ahead of their logs"):
         for it in clients.committed(new, "events", "billing", PARTITIONS):
             oldest = max(offset for at, offset in load.commits[it.partition] if at < point)
@@ -218,11 +217,18 @@ def run(stage):
         writer, transactional = clients.producer(new), clients.producer(new, {"transactional.id": "payments"})
         transactional.init_transactions(WAIT)
         transactional.begin_transaction()
+        visible = {key: clients.read(new, *key) for key in logs}
         for topic, partition in logs:
             end = new.partitions(topic)[partition]["high_watermark"]
             written = clients.write(transactional if topic == "payments" else writer, topic, [f"new {partition}"], partition)
             require(written[0][0] == end, f"partition {partition} of {topic} ended at {end}, and continues with {written}")
+            visible[topic, partition] += written
         transactional.commit_transaction(WAIT)
+    # A restored partition can end with an aborted transaction that has no marker, and a new
+    # producer can have its id.
+    with check("a transaction that was open in the point stays hidden, and hides no later one"):
+        for key, expected in visible.items():
+            eventually(lambda key=key, expected=expected: clients.read(new, *key) == expected, f"{key} has other records", WAIT)
     with check("the queue delivers each unfinished message and each new one, and does not start again"):
         restored = {value for partition in range(PARTITIONS) for _, value in logs["jobs", partition]}
         missing = restored - set(processed) | {clients.value(f"new {it}") for it in range(PARTITIONS)}
