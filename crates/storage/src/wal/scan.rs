@@ -10,6 +10,7 @@ use super::{
 use crate::OpenError;
 
 const CHUNK_BYTES: u64 = 1 << 20;
+static ZERO_PAGE: [u8; 4096] = [0; 4096];
 
 /// A reader of the frames in a file.
 pub(super) struct FrameScanner<'a> {
@@ -140,12 +141,15 @@ impl<'a> FrameScanner<'a> {
             let Some(words) = self.bytes(position, len)?.filter(|_| len > 0) else {
                 return Ok(None);
             };
-            let found = words
-                .chunks_exact(ALIGNMENT)
-                .position(FrameHeader::may_begin_with);
-            match found {
-                Some(index) => return Ok(Some(position + index as u64 * WORD)),
-                None => position += len,
+            // Most of a tail is the zeros of the preallocation, which one comparison skips.
+            for page in words.chunks(ZERO_PAGE.len()) {
+                let mut words = page.chunks_exact(ALIGNMENT);
+                if *page != ZERO_PAGE
+                    && let Some(index) = words.position(FrameHeader::may_begin_with)
+                {
+                    return Ok(Some(position + index as u64 * WORD));
+                }
+                position += page.len() as u64;
             }
         }
     }
