@@ -82,9 +82,9 @@ impl Change {
 }
 
 fn grow(bytes: &mut Vec<u8>, len: u64) {
-    if bytes.len() < len as usize {
-        bytes.resize(len as usize, 0);
-    }
+    // In a debug build, `resize` writes single bytes, which would dominate the tests.
+    let missing = (len as usize).saturating_sub(bytes.len());
+    bytes.extend_from_slice(&vec![0; missing]);
 }
 
 fn put(bytes: &mut Vec<u8>, position: u64, new: &[u8]) {
