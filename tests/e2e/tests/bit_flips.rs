@@ -3,6 +3,7 @@
 
 use std::{
     env, fs,
+    os::unix::fs::FileExt,
     path::{Path, PathBuf},
     process::Command,
 };
@@ -132,9 +133,10 @@ fn flip_and_check(dir: &Path, original: &OriginalData, name: &Path, bit: u64) ->
         .arg(&copy)
         .status()?;
     ensure!(status.success(), "copying failed");
-    let mut bytes = fs::read(copy.join(name))?;
-    bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
-    fs::write(copy.join(name), bytes)?;
+    let (file, mut byte) = (copy.join(name), [0]);
+    let file = fs::File::options().read(true).write(true).open(file)?;
+    file.read_exact_at(&mut byte, bit / 8)?;
+    file.write_all_at(&[byte[0] ^ (1 << (bit % 8))], bit / 8)?;
 
     let mut broker = match Launch::dev(&copy).start() {
         Ok(broker) => broker,
@@ -179,6 +181,11 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>> {
 /// between. Returns `None` if the file contains only zeros.
 fn random_bit(file: &Path, random: &mut Random) -> Result<Option<u64>> {
     let bytes = fs::read(file)?;
+    // A write-ahead log ends with many megabytes of zeros, which this build would search slowly.
+    let mut bytes = bytes.as_slice();
+    while let Some(rest) = bytes.strip_suffix(&[0; 4096]) {
+        bytes = rest;
+    }
     let Some(last) = bytes.iter().rposition(|b| *b != 0) else {
         return Ok(None);
     };

@@ -258,7 +258,7 @@ fn status_reports_node_waiting_for_voters() -> Result<()> {
     for first in 1..=Cluster::INITIAL_NODES {
         cluster.spawn(first)?;
         cluster.node(first)?.wait_unready("no known leader")?;
-        let output = cluster.client(&["cluster", "status"], b"")?;
+        let output = cluster.client(&["cluster", "status", "--timeout", "5"], b"")?;
         let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(printed.contains("starting"), "node {first}: {printed}");
         cluster.take(first)?.kill()?;
