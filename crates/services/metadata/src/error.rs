@@ -205,7 +205,7 @@ impl BrokerError {
         let name: String = name.chars().take(64).collect();
         Self::new(
             Reason::UnknownTopic,
-            format!("unknown topic {name:?}: create it first"),
+            format!("unknown topic {name:?}: check its name, or create it"),
         )
     }
 }
