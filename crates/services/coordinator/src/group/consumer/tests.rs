@@ -298,6 +298,7 @@ fn random_churn_keeps_single_owners_and_offsets() {
         let mut random = SmallRng::seed_from_u64(seed);
         let mut harness = Harness::new(&[5, 3]);
         harness.is_slow = seed % 2 == 1;
+        harness.names_topics = seed >= 20;
         for _ in 0..400 {
             step(&mut harness, &mut random);
         }

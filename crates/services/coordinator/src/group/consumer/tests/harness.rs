@@ -100,6 +100,8 @@ pub(super) struct Harness {
     waiting: VecDeque<(Vec<GroupRecord>, Vec<Delivery>)>,
     /// Whether records are stored only by explicit calls of [`Harness::store`].
     pub(super) is_slow: bool,
+    /// Whether members name the first two topics. Each join and failover would compile a pattern.
+    pub(super) names_topics: bool,
     now: Duration,
     pub(super) clients: BTreeMap<MemberId, Client>,
     started: usize,
@@ -122,6 +124,7 @@ impl Harness {
             log: Vec::new(),
             waiting: VecDeque::new(),
             is_slow: false,
+            names_topics: false,
             now: Duration::ZERO,
             clients: BTreeMap::new(),
             started: 0,
@@ -246,10 +249,14 @@ impl Harness {
         for (_, delivery) in &mut self.waiting {
             delivery.retain(|delivery| !matches!(delivery, Delivery::Accepted(of, _) | Delivery::Removed(of) if of == id));
         }
+        let mut spec = Self::spec(client.instance.clone());
+        if self.names_topics {
+            (spec.topics, spec.pattern) = (["t1".into(), "t2".into()].into(), None);
+        }
         let join = Join {
             member: id.clone(),
             epoch: client.epoch,
-            spec: Self::spec(client.instance.clone()),
+            spec,
         };
         let (id, now) = (id.clone(), self.now);
         self.event(
