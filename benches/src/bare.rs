@@ -94,7 +94,6 @@ struct BareLog {
     batch: Bytes,
 }
 
-#[tonic::async_trait]
 impl Log for BareLog {
     type ProduceStreamStream = BoxStream<'static, Result<ProduceResponse, Status>>;
     type FetchStreamStream = BoxStream<'static, Result<FetchResponse, Status>>;

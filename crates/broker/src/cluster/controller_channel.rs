@@ -117,7 +117,6 @@ impl ControllerService {
     }
 }
 
-#[tonic::async_trait]
 impl ControllerApi for ControllerService {
     async fn find_node_id(
         &self,

@@ -19,7 +19,6 @@ pub(crate) struct HealthService {
     pub(crate) observer: Arc<Observer>,
 }
 
-#[tonic::async_trait]
 impl HealthApi for HealthService {
     async fn check_node(
         &self,

@@ -16,7 +16,6 @@ pub(crate) struct LagService {
     pub(crate) sampler: Arc<Sampler>,
 }
 
-#[tonic::async_trait]
 impl Lag for LagService {
     async fn measure_backlogs(
         &self,

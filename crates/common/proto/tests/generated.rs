@@ -93,6 +93,12 @@ fn generate(descriptors: FileDescriptorSet) -> TempDir {
         .server_mod_attribute(".", r#"#[cfg(feature = "server")]"#)
         .compile_fds(descriptors)
         .unwrap();
+    // docs/decisions/2026-12-25-default-build.md
+    for (file, code) in files_in(directory.path()) {
+        let code = String::from_utf8(code).unwrap();
+        let code = code.replace("#[async_trait]", "#[trait_variant::make(Send)]");
+        fs::write(directory.path().join(file), code).unwrap();
+    }
     directory
 }
 

@@ -23,7 +23,6 @@ type Reply<T> = Result<Response<T>, Status>;
 #[derive(Clone, Debug)]
 pub(crate) struct AccessService;
 
-#[tonic::async_trait]
 impl Access for AccessService {
     async fn alter_user(
         &self,

@@ -32,7 +32,6 @@ fn non_zero(value: u32) -> Option<u32> {
     (value > 0).then_some(value)
 }
 
-#[tonic::async_trait]
 impl Admin for AdminService {
     async fn create_topic(
         &self,

@@ -11,7 +11,6 @@ use crate::session::accept;
 #[derive(Clone, Debug)]
 pub(crate) struct AmqpService;
 
-#[tonic::async_trait]
 impl Amqp for AmqpService {
     async fn describe_amqp(
         &self,

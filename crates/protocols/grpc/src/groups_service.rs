@@ -34,7 +34,6 @@ fn group_id(name: &str) -> Result<GroupId, BrokerError> {
     Ok(GroupId::new(name)?)
 }
 
-#[tonic::async_trait]
 impl groups_server::Groups for GroupsService {
     async fn find_coordinator(
         &self,

@@ -31,7 +31,6 @@ const TOPIC_ID_HEADER: &str = "quipu-topic-id";
 #[derive(Clone, Debug)]
 pub(crate) struct LogService;
 
-#[tonic::async_trait]
 impl Log for LogService {
     type ProduceStreamStream = ProduceStream;
 

@@ -18,7 +18,6 @@ const MAX_SERIES: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct MonitorService;
 
-#[tonic::async_trait]
 impl Monitor for MonitorService {
     async fn read_statistics(
         &self,

@@ -25,7 +25,6 @@ fn numbers(nodes: &[NodeId]) -> Vec<u64> {
     nodes.iter().map(|node| node.get()).collect()
 }
 
-#[tonic::async_trait]
 impl Operations for OperationsService {
     async fn describe_cluster_config(
         &self,

@@ -25,7 +25,6 @@ type Reply<T> = Result<Response<T>, Status>;
 #[derive(Clone, Debug)]
 pub(crate) struct QueueService;
 
-#[tonic::async_trait]
 impl Queue for QueueService {
     async fn create_queue(
         &self,

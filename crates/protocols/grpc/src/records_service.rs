@@ -35,7 +35,6 @@ const MAX_READ_BYTES_PER_RECORD: usize = 2 << 10;
 #[derive(Clone, Debug)]
 pub(crate) struct RecordsService;
 
-#[tonic::async_trait]
 impl Records for RecordsService {
     async fn open_producer(
         &self,

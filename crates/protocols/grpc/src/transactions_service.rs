@@ -30,7 +30,6 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionsService;
 
-#[tonic::async_trait]
 impl Transactions for TransactionsService {
     async fn init(
         &self,

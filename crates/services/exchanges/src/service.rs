@@ -17,7 +17,6 @@ pub struct ExchangesService {
     pub owners: Arc<QueueOwners>,
 }
 
-#[tonic::async_trait]
 impl exchanges_server::Exchanges for ExchangesService {
     async fn topology(
         &self,

@@ -304,7 +304,6 @@ pub struct StreamsService {
     pub streams: Arc<Streams>,
 }
 
-#[tonic::async_trait]
 impl streams_server::Streams for StreamsService {
     async fn perform(&self, request: Request<StreamCall>) -> Result<Response<StreamReply>, Status> {
         let error = match self.streams.serve(request.into_inner()).await {

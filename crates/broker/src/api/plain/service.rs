@@ -54,7 +54,6 @@ fn unknown_operation_error() -> BrokerError {
     )
 }
 
-#[tonic::async_trait]
 impl Records for RecordsService {
     async fn call(&self, request: Request<RecordsCall>) -> Result<Response<RecordsReply>, Status> {
         let performed = self.perform(request.into_inner()).await;

@@ -4,7 +4,6 @@ use quipu_proto::v1::admin_server::Admin;
 
 use super::*;
 
-#[tonic::async_trait]
 impl Admin for Services {
     async fn describe_topic(
         &self,

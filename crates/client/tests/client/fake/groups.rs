@@ -26,7 +26,6 @@ impl Services {
     }
 }
 
-#[tonic::async_trait]
 impl Groups for Services {
     type SessionStream = ResponseStream<SessionResponse>;
 

@@ -4,7 +4,6 @@ use quipu_proto::v1::{list_offsets_request::At, log_server::Log};
 
 use super::*;
 
-#[tonic::async_trait]
 impl Log for Services {
     type ProduceStreamStream = ResponseStream<ProduceResponse>;
     type FetchStreamStream = ResponseStream<FetchResponse>;

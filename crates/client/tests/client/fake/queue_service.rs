@@ -59,7 +59,6 @@ impl Broker {
     }
 }
 
-#[tonic::async_trait]
 impl Queue for Services {
     type ReceiveStream = ResponseStream<ReceiveResponse>;
 

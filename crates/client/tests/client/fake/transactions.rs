@@ -55,7 +55,6 @@ impl Broker {
     }
 }
 
-#[tonic::async_trait]
 impl Transactions for Services {
     async fn init(&self, _: Request<InitTransactionsRequest>) -> Reply<InitTransactionsResponse> {
         let producer = producer(0);

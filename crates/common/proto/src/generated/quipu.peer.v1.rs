@@ -600,7 +600,7 @@ pub mod peer_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with PeerServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Peer: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the Link method.
         type LinkStream: tonic::codegen::tokio_stream::Stream<
@@ -1542,7 +1542,7 @@ pub mod controller_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ControllerServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Controller: std::marker::Send + std::marker::Sync + 'static {
         /// Applies a change. If this node is not the controller, it forwards the request to the
         /// controller.
@@ -2274,7 +2274,7 @@ pub mod exchanges_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ExchangesServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Exchanges: std::marker::Send + std::marker::Sync + 'static {
         /// Reads or changes the topology. Only its coordinator serves this call.
         async fn topology(
@@ -2932,7 +2932,7 @@ pub mod health_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with HealthServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Health: std::marker::Send + std::marker::Sync + 'static {
         /// Checks this node, its replicas, and the partitions that it leads. Takes up to two seconds if a
         /// replica is behind.
@@ -3503,7 +3503,7 @@ pub mod lag_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LagServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Lag: std::marker::Send + std::marker::Sync + 'static {
         /// Compares the offsets of groups with the partitions that this node leads.
         async fn measure_backlogs(
@@ -4060,7 +4060,7 @@ pub mod queues_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with QueuesServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Queues: std::marker::Send + std::marker::Sync + 'static {
         /// Describes, resets or deletes a group in partitions that this node leads.
         async fn manage(
@@ -4561,7 +4561,7 @@ pub mod records_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RecordsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Records: std::marker::Send + std::marker::Sync + 'static {
         /// Performs an operation for a client of another node, which has authorized it.
         async fn call(
@@ -5250,7 +5250,7 @@ pub mod streams_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with StreamsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Streams: std::marker::Send + std::marker::Sync + 'static {
         async fn perform(
             &self,
@@ -5615,7 +5615,7 @@ pub mod transactions_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Registers a partition with the coordinator, before the first write of a transaction.
         async fn register(

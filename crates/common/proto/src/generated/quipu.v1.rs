@@ -1388,7 +1388,7 @@ pub mod log_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with LogServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Log: std::marker::Send + std::marker::Sync + 'static {
         /// Server streaming response type for the ProduceStream method.
         type ProduceStreamStream: tonic::codegen::tokio_stream::Stream<
@@ -2407,7 +2407,7 @@ pub mod admin_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AdminServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Admin: std::marker::Send + std::marker::Sync + 'static {
         /// Creates a topic. Waits up to two seconds for its partitions to elect their leaders. Fails with
         /// TOPIC_ALREADY_EXISTS, INVALID_TOPIC_NAME or INVALID_CONFIG.
@@ -3888,7 +3888,7 @@ pub mod access_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
         /// Creates or changes a user.
         async fn alter_user(
@@ -4718,7 +4718,7 @@ pub mod amqp_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with AmqpServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Amqp: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the topology. It omits what the client may not describe.
         async fn describe_amqp(
@@ -5617,7 +5617,7 @@ pub mod groups_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with GroupsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Groups: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the node that coordinates a group.
         async fn find_coordinator(
@@ -6726,7 +6726,7 @@ pub mod monitor_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MonitorServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Monitor: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the current figures. They are at most a few seconds old.
         async fn read_statistics(
@@ -7934,7 +7934,7 @@ pub mod operations_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with OperationsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Operations: std::marker::Send + std::marker::Sync + 'static {
         /// Returns all settings of the cluster.
         async fn describe_cluster_config(
@@ -9740,7 +9740,7 @@ pub mod queue_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with QueueServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Queue: std::marker::Send + std::marker::Sync + 'static {
         /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
         async fn create_queue(
@@ -11075,7 +11075,7 @@ pub mod records_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RecordsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Records: std::marker::Send + std::marker::Sync + 'static {
         /// Returns the first token of a producer for a topic. A producer needs no closing.
         async fn open_producer(
@@ -11967,7 +11967,7 @@ pub mod transactions_server {
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with TransactionsServer.
-    #[async_trait]
+    #[trait_variant::make(Send)]
     pub trait Transactions: std::marker::Send + std::marker::Sync + 'static {
         /// Starts a producer. Fences all earlier producers with this transactional id, and aborts their
         /// open transaction.

@@ -81,7 +81,6 @@ pub struct TransactionsService {
     pub transactions: Arc<Transactions>,
 }
 
-#[tonic::async_trait]
 impl TransactionsApi for TransactionsService {
     async fn register(
         &self,

@@ -159,7 +159,6 @@ impl QueuesService {
     }
 }
 
-#[tonic::async_trait]
 impl QueuesApi for QueuesService {
     async fn call(
         &self,

@@ -293,7 +293,6 @@ struct Scripted {
     script: Script,
 }
 
-#[tonic::async_trait]
 impl Peer for Scripted {
     type LinkStream = stream::BoxStream<'static, Result<Answers, Status>>;
 
