@@ -166,6 +166,8 @@ impl Tiering {
                     plan.response
                         .notes
                         .extend(recoverable.unwrap_or_default().remove(&scope.name));
+                    let earlier = predecessor_note(&*bucket, &points, name, topic).await;
+                    plan.response.notes.extend(earlier);
                 }
                 return Ok(plan);
             }
@@ -482,6 +484,35 @@ async fn points_until(
         ))),
         false => Ok(points),
     }
+}
+
+/// Names the newest point with an earlier topic of this name, which the operator may have meant.
+/// A point that cannot be read has usually just expired.
+async fn predecessor_note(
+    bucket: &dyn Bucket,
+    points: &[PointName],
+    chosen: PointName,
+    topic: &TopicPoint,
+) -> Option<String> {
+    let id_in = async |point: &PointName| {
+        let mut topics = point.read(bucket).await.ok()?.topics.into_iter();
+        Some(topics.find(|it| it.name == topic.name)?.topic_id)
+    };
+    // The restore of a cluster gives each topic a new id.
+    let is_earlier = |it: &PointName| it.cluster == chosen.cluster && it.time < chosen.time;
+    let earlier: Vec<_> = points.iter().copied().filter(is_earlier).collect();
+    if id_in(earlier.first()?).await.as_ref() == Some(&topic.topic_id) {
+        return None;
+    }
+    for point in earlier.iter().rev() {
+        if id_in(point).await.is_some_and(|it| it != topic.topic_id) {
+            let (name, time) = (&topic.name, point.time.to_rfc3339().unwrap_or_default());
+            return Some(format!(
+                "topic {name} was deleted and created again, and this point has the new one: `--at {time}` restores the old one until that point expires"
+            ));
+        }
+    }
+    None
 }
 
 async fn read_point(bucket: &dyn Bucket, name: &PointName) -> Result<RestorePoint, BrokerError> {

@@ -148,6 +148,32 @@ fn a_restored_stream_lacks_its_deleted_entries_its_groups_and_its_expiry() {
 }
 
 #[test]
+fn the_restore_of_a_topic_that_was_created_again_names_the_point_of_the_old_one() {
+    let dir = scratch().unwrap();
+    let (broker, _) = dev_with_bucket(dir.path(), "");
+    let notes = || {
+        let plan = words("topic restore orders --as copy --dry-run");
+        String::from_utf8(broker.client(&plan, b"").unwrap().stderr).unwrap()
+    };
+    run(&broker, "topic create orders");
+    for value in ["old\n", "last\n"] {
+        produce(&broker, "orders", value);
+        run(&broker, "remote save");
+    }
+    assert!(!notes().contains("created again"));
+    run(&broker, "topic delete orders --yes");
+    run(&broker, "remote save");
+    run(&broker, "topic create orders");
+    run(&broker, "remote save");
+
+    let notes = notes();
+    assert!(notes.contains("created again"), "{notes}");
+    let option = notes.split('`').nth(1).unwrap();
+    run(&broker, &format!("topic restore orders --as copy {option}"));
+    assert_eq!(run(&broker, "consume copy"), "old\nlast\n");
+}
+
+#[test]
 fn the_cluster_defaults_do_not_limit_a_restored_queue() {
     let dir = scratch().unwrap();
     let (broker, _) = dev_with_bucket(dir.path(), "");
