@@ -66,11 +66,15 @@ impl fmt::Display for QuorumLost {
             let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
             nodes.join(" and ")
         };
+        let (unreachable, voters) = (self.missing.len() + self.rejected.len(), self.voters);
+        // Only a move or a forced recovery can need more than a majority of these replicas.
+        let state = match 2 * unreachable < voters {
+            true => "the quorum may be lost",
+            false => "the quorum is lost",
+        };
         write!(
             f,
-            "the quorum is lost, {} of {} replicas are unreachable",
-            self.missing.len() + self.rejected.len(),
-            self.voters,
+            "{state}, {unreachable} of {voters} replicas are unreachable"
         )?;
         if !self.missing.is_empty() {
             let missing = list(&self.missing);
@@ -120,6 +124,20 @@ mod tests {
                 "{voters:?} {missing:?}"
             );
         }
+    }
+
+    #[test]
+    fn the_loss_is_not_certain_while_a_majority_of_the_replicas_is_reachable() {
+        let one_of = |voters| QuorumLost {
+            missing: vec![NodeAddress {
+                id: NodeId::new(1),
+                address: String::new(),
+            }],
+            rejected: Vec::new(),
+            voters,
+        };
+        assert!(one_of(2).to_string().starts_with("the quorum is lost"));
+        assert!(one_of(3).to_string().starts_with("the quorum may be lost"));
     }
 
     #[test]
