@@ -24,7 +24,7 @@ jobs:
       matrix:
         include:
           - name: lints
-            steps: lint clippy
+            steps: lint clippy doc
           - name: tests
             steps: build test readme
           - name: samples
