@@ -100,7 +100,7 @@ pub(super) struct Harness {
     waiting: VecDeque<(Vec<GroupRecord>, Vec<Delivery>)>,
     /// Whether records are stored only by explicit calls of [`Harness::store`].
     pub(super) is_slow: bool,
-    /// Whether members name the first two topics. Each join and failover would compile a pattern.
+    /// Whether members name the first two topics instead of a pattern, which is slow to compile.
     pub(super) names_topics: bool,
     now: Duration,
     pub(super) clients: BTreeMap<MemberId, Client>,
