@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures::{StreamExt, channel::mpsc, stream::BoxStream};
+use futures::{FutureExt, StreamExt, channel::mpsc, stream::BoxStream};
 use quipu_model::{
     ProducerEpoch, TimestampMs,
     batch::{RetainResult, split_batches},
@@ -36,7 +36,7 @@ pub(crate) fn answer_before_flush(
         data
     });
     let mut answers = receive(partition, data.boxed());
-    tokio::spawn(async move {
+    let forwarding = async move {
         if let Some(first) = answers.next().await {
             let agrees = matches!(first, Ok(AppendResponse::Matched(_)));
             agree.store(agrees, Ordering::Relaxed);
@@ -47,8 +47,14 @@ pub(crate) fn answer_before_flush(
                 let _ = sender.unbounded_send(answer);
             }
         }
+    };
+    // The task ends with the call. After a lost request, it would keep the replica awake forever.
+    let (forwarding, owner) = forwarding.remote_handle();
+    tokio::spawn(forwarding);
+    let answers = receiver.inspect(move |_| {
+        let _lives_with_the_answers = &owner;
     });
-    receiver.boxed()
+    answers.boxed()
 }
 
 /// Removes all records of the first key.
