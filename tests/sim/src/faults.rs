@@ -4,13 +4,16 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use quipu_model::NodeId;
 use quipu_storage::io::Disk as _;
-use tokio::time::Instant;
+use tokio::{task::JoinHandle, time::Instant};
 
 use crate::{
     cluster::{Cluster, CrashKind},
     corruption,
     rng::Rng,
+    rollbacks,
+    run::Plan,
     trace::note,
+    wrong_clocks,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +112,21 @@ pub(crate) async fn run(cluster: Cluster, mut rng: Rng, corruption: bool, speedu
             inject(&cluster, fault, (node, other), duration, number).await;
         });
     }
+}
+
+/// Starts the faults that only some runs have. They last until their tasks are aborted.
+pub(crate) fn start_optional(cluster: &Cluster, plan: &Plan) -> Vec<JoinHandle<()>> {
+    let rng = |purpose| Rng::stream(plan.seed, purpose);
+    let mut tasks = Vec::new();
+    if plan.clocks {
+        tokio::spawn(wrong_clocks::compare_clocks(cluster.clone()));
+        let setting = wrong_clocks::set_clocks(cluster.clone(), rng(60_000));
+        tasks.push(tokio::spawn(setting));
+    }
+    if plan.rollbacks {
+        tasks.push(tokio::spawn(rollbacks::run(cluster.clone(), rng(70_000))));
+    }
+    tasks
 }
 
 /// Returns a random node, in most cases one with a replica.

@@ -30,6 +30,7 @@ mod readers;
 mod reassignments;
 mod replicas;
 mod retention;
+mod returns;
 mod rng;
 mod rollbacks;
 mod run;
@@ -89,6 +90,10 @@ struct Options {
     /// Start older copies of data directories, which other nodes must reject.
     #[arg(long)]
     rollbacks: bool,
+    /// Instead of random faults, move partitions away from a node and back, while one of three
+    /// replicas misses both moves.
+    #[arg(long, conflicts_with_all = ["brokers", "operator", "mutants", "clocks", "rollbacks", "corrupts"])]
+    returns: bool,
     /// Run queues instead of a consumer group and compaction. With `--mutants`, run the mutants of
     /// queues instead of the others.
     #[arg(long)]
@@ -132,14 +137,13 @@ struct Options {
 impl Options {
     fn plan(&self, seed: u64) -> Plan {
         let replicas = if seed % 4 == 3 { 5 } else { 3 };
-        let replicas = self.replicas.unwrap_or(replicas);
-        let spare_nodes = match self.mutant {
-            // This mutant is detected only if partitions often return to their previous nodes.
-            Some(Mutant::ForgetsRemoval) => 1,
-            _ => SPARE_NODES,
+        let returns = self.returns || self.mutant == Some(Mutant::ForgetsRemoval);
+        let replicas = match returns {
+            true => 3,
+            false => self.replicas.unwrap_or(replicas),
         };
         // Corruption could hide the effects of other mutants.
-        let corrupts = self.corrupts || (self.mutant.is_none() && seed % 5 == 2);
+        let corrupts = self.corrupts || (self.mutant.is_none() && !returns && seed % 5 == 2);
         let queues = self.queues || self.mutant.is_some_and(Mutant::needs_queues);
         let transactions = self.transactions || self.mutant.is_some_and(Mutant::needs_transactions);
         let compacts = match self.mutant {
@@ -153,7 +157,7 @@ impl Options {
         let brokers = self.brokers || self.mutant.is_some_and(Mutant::needs_brokers);
         Plan {
             seed,
-            nodes: replicas + spare_nodes,
+            nodes: replicas + SPARE_NODES,
             replicas: replicas as usize,
             partitions: if brokers { 0 } else { self.partitions },
             producers: self.producers,
@@ -162,6 +166,7 @@ impl Options {
             corrupts,
             clocks: self.clocks || self.mutant.is_some_and(Mutant::needs_clocks),
             rollbacks: self.rollbacks,
+            returns,
             compacts,
             groups: groups && !brokers,
             brokers,

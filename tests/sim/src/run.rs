@@ -38,9 +38,9 @@ use crate::{
     operator,
     queues::{self, QueueLoad},
     readers::Reader,
-    reassignments, retention,
+    reassignments, retention, returns,
     rng::Rng,
-    rollbacks, steady_state,
+    steady_state,
     trace::Trace,
     transactions, transfers, wrong_clocks,
 };
@@ -64,6 +64,8 @@ pub(crate) struct Plan {
     pub(crate) clocks: bool,
     /// Whether older copies of data directories are started.
     pub(crate) rollbacks: bool,
+    /// Whether partitions return to their nodes, instead of all other faults.
+    pub(crate) returns: bool,
     /// Whether partitions are compacted instead of deleting old records.
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
@@ -331,6 +333,12 @@ impl Simulation {
     /// Injects faults, moves and leadership transfers for the planned time.
     async fn inject_faults(&self, speedup: u32) {
         let cluster = &self.cluster;
+        if self.plan.returns {
+            self.for_each_key(50_000, reassignments::drive_reassignments);
+            tokio::spawn(liveness::watch(cluster.clone()));
+            let rng = Rng::stream(self.plan.seed, 80_000);
+            return returns::run(cluster, rng, self.plan.fault_duration).await;
+        }
         let mut fault_tasks = self.for_each_key(30_000, reassignments::request_reassignments);
         fault_tasks.extend(self.for_each_key(40_000, transfers::run));
         self.for_each_key(50_000, reassignments::drive_reassignments);
@@ -342,26 +350,9 @@ impl Simulation {
             speedup,
         );
         fault_tasks.push(tokio::spawn(faults));
-        fault_tasks.extend(self.start_optional_faults());
+        fault_tasks.extend(faults::start_optional(cluster, &self.plan));
         sleep(self.plan.fault_duration).await;
         fault_tasks.iter().for_each(JoinHandle::abort);
-    }
-
-    fn start_optional_faults(&self) -> Vec<JoinHandle<()>> {
-        let cluster = || self.cluster.clone();
-        let rng = |purpose| Rng::stream(self.plan.seed, purpose);
-        let mut tasks = Vec::new();
-        if self.plan.clocks {
-            tokio::spawn(wrong_clocks::compare_clocks(cluster()));
-            tasks.push(tokio::spawn(wrong_clocks::set_clocks(
-                cluster(),
-                rng(60_000),
-            )));
-        }
-        if self.plan.rollbacks {
-            tasks.push(tokio::spawn(rollbacks::run(cluster(), rng(70_000))));
-        }
-        tasks
     }
 
     /// Spawns a task for every partition, each with its own random number generator.

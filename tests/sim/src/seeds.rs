@@ -111,6 +111,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.corrupts.then(|| "--rot".to_owned()));
     arguments.extend(options.clocks.then(|| "--clocks".to_owned()));
     arguments.extend(options.rollbacks.then(|| "--rollbacks".to_owned()));
+    arguments.extend(options.returns.then(|| "--returns".to_owned()));
     arguments.extend(options.queues.then(|| "--queues".to_owned()));
     arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
     arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
@@ -231,13 +232,8 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
             continue;
         }
         let mut caught = None;
-        let mut options = options.clone();
-        // This mutant has an effect only after two moves that another replica misses.
-        if *mutant == Mutant::ForgetsRemoval {
-            options.minutes_each *= 5.0;
-        }
         for seed in options.first_seed..options.first_seed + options.seeds {
-            let report = finish(start(&options, seed, Some(*mutant))?)?;
+            let report = finish(start(options, seed, Some(*mutant))?)?;
             if report.verdict != "good" {
                 caught = Some((seed, report.verdict));
                 break;
