@@ -38,7 +38,8 @@ impl Cluster {
     /// Any broker accepts the call or redirects it. The client retries it until the request
     /// timeout, but only after definite errors.
     pub(crate) async fn call_non_idempotent<R>(&self, call: &Call<R>) -> Result<R> {
-        call.decode(self.send_at_most_once(call.encoded()).await?)
+        let sent = self.send_patiently(is_safe_to_retry, call.encoded());
+        call.decode(sent.await?)
     }
 
     /// Makes a call that can safely be repeated, on any broker that responds. It is retried until
@@ -46,6 +47,13 @@ impl Cluster {
     pub(crate) async fn call_idempotent<R>(&self, call: &Call<R>) -> Result<R> {
         let time = self.request_timeout();
         let sent = self.send_to_any(time, &is_transient, Error::is_retryable, call.encoded());
+        call.decode(sent.await?)
+    }
+
+    /// Like [`Cluster::call_idempotent`], for work that can take the whole request timeout. A
+    /// change to another broker would cancel that work.
+    pub(crate) async fn call_long_running<R>(&self, call: &Call<R>) -> Result<R> {
+        let sent = self.send_patiently(Error::is_retryable, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -88,12 +96,17 @@ impl Cluster {
         })
     }
 
-    fn send_at_most_once<'a>(&'a self, call: &'a EncodedCall) -> BoxFuture<'a, Result<Bytes>> {
+    /// Like [`Cluster::send_to_any`], but each broker may take the whole request timeout.
+    fn send_patiently<'a>(
+        &'a self,
+        should_try_next: fn(&Error) -> bool,
+        call: &'a EncodedCall,
+    ) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             let time = self.request_timeout();
-            let should_retry = |error: &Error| is_safe_to_retry(error) && is_transient(error);
+            let should_retry = |error: &Error| should_try_next(error) && is_transient(error);
             retry(time, should_retry, |attempt| {
-                self.try_brokers(attempt.deadline, time, is_safe_to_retry, call)
+                self.try_brokers(attempt.deadline, time, should_try_next, call)
             })
             .await
         })

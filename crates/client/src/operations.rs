@@ -154,7 +154,7 @@ impl Operations {
     /// Returns an error if the cluster cannot write to a bucket.
     pub async fn create_restore_point(&self) -> Result<RestorePointSummary> {
         let call = operations::CREATE_RESTORE_POINT.with(&CreateRestorePointRequest {});
-        self.cluster.call_idempotent(&call).await
+        self.cluster.call_long_running(&call).await
     }
 
     /// Checks objects of one partition for a few seconds. The response has the offset for the next
@@ -167,7 +167,7 @@ impl Operations {
         request: &VerifyBucketRequest,
     ) -> Result<VerifyBucketResponse> {
         self.cluster
-            .call_idempotent(&operations::VERIFY_BUCKET.with(request))
+            .call_long_running(&operations::VERIFY_BUCKET.with(request))
             .await
     }
 

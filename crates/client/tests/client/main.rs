@@ -8,6 +8,7 @@ mod failover;
 mod fake;
 mod first_calls;
 mod groups;
+mod long_calls;
 #[cfg(feature = "otel")]
 mod otel;
 mod producer;
