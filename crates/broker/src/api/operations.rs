@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::BoxFuture;
 use quipu_metadata::{
     BrokerError, ClusterConfig, ClusterSetting, LIFECYCLE_LEVEL, METADATA_KEY, Reason, Resilience,
-    lost_partitions, shortened_topics, validate_change,
+    UPGRADE_ADVICE, lost_partitions, shortened_topics, validate_change,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, TopicName, acl::Operation};
 use quipu_proto::{
@@ -165,7 +165,8 @@ impl<'a> OperationCalls<'a> {
         Box::pin(async move {
             let Services { node, .. } = self.authorize(Operation::Alter)?;
             if !node.metadata.image().supports(LIFECYCLE_LEVEL) {
-                let message = "a node runs a version without pinned placements: upgrade all nodes";
+                let message =
+                    format!("a node runs a version without pinned placements: {UPGRADE_ADVICE}");
                 return Err(BrokerError::new(Reason::UpgradeRequired, message));
             }
             let request = ReleasePlacementRequest {

@@ -13,7 +13,7 @@ mod service;
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_metadata::{BrokerError, RECORDS_LEVEL, Reason, Topic};
+use quipu_metadata::{BrokerError, RECORDS_LEVEL, Reason, Topic, UPGRADE_ADVICE};
 use quipu_model::{PartitionId, TopicId};
 use quipu_node::Node;
 
@@ -53,7 +53,7 @@ async fn find_topic(
     if !node.metadata.image().supports(RECORDS_LEVEL) {
         return Err(BrokerError::new(
             Reason::UpgradeRequired,
-            "a node runs a version without the service Records: upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL",
+            format!("a node runs a version without the service Records: {UPGRADE_ADVICE}"),
         ));
     }
     let find = || {

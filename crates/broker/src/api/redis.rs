@@ -11,7 +11,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, Outcome, Provision, REDIS_LEVEL, Reason, Topic, Traffic, redis_stream,
+    BrokerError, Outcome, Provision, REDIS_LEVEL, Reason, Topic, Traffic, UPGRADE_ADVICE,
+    redis_stream,
 };
 use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operation as Right};
 use quipu_node::Records;
@@ -113,11 +114,12 @@ impl<'a> RedisCalls<'a> {
 
     fn check_supported(self) -> Result<(), BrokerError> {
         self.services().node.check_ready()?;
-        let message =
-            "a node of the cluster runs a version without Redis Streams: upgrade all nodes first";
         match self.services().node.metadata.image().supports(REDIS_LEVEL) {
             true => Ok(()),
-            false => Err(BrokerError::new(Reason::UpgradeRequired, message)),
+            false => Err(BrokerError::new(
+                Reason::UpgradeRequired,
+                format!("a node runs a version without Redis Streams: {UPGRADE_ADVICE}"),
+            )),
         }
     }
 

@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use quipu_metadata::{AMQP_LEVEL, BrokerError, Reason};
+use quipu_metadata::{AMQP_LEVEL, BrokerError, Reason, UPGRADE_ADVICE};
 use quipu_node::{Node, is_transient};
 use quipu_proto::peer::v1::{
     CreateAmqpTopic, RefreshRequest, TopologyChange, TopologyRequest, change_request::Change,
@@ -91,7 +91,7 @@ impl TopologyCopy {
             true => Ok(()),
             false => Err(BrokerError::new(
                 Reason::UpgradeRequired,
-                "a node runs a version without AMQP: upgrade all nodes first",
+                format!("a node runs a version without AMQP: {UPGRADE_ADVICE}"),
             )),
         }
     }

@@ -13,6 +13,10 @@ use crate::{
     group_configs::is_push_setting,
 };
 
+/// What an operator must do if a node lacks a level. A held node looks like an older one.
+pub const UPGRADE_ADVICE: &str =
+    "upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL";
+
 /// The level of this version. Increase it for each new kind of record.
 pub const FEATURE_LEVEL: u32 = 10;
 

@@ -13,7 +13,7 @@ use crate::{
     MetadataImage,
     access::alter_user,
     error::{BrokerError, Reason},
-    features::{LIFECYCLE_LEVEL, level_of},
+    features::{LIFECYCLE_LEVEL, UPGRADE_ADVICE, level_of},
     node_state::{NodeEvent, Transition},
 };
 
@@ -119,7 +119,8 @@ fn check_return(image: &MetadataImage, node: &RegisterNode) -> Result<(), Broker
         return Err(node_removed_error(id));
     }
     if node.feature_level < LIFECYCLE_LEVEL || !image.supports(LIFECYCLE_LEVEL) {
-        let message = format!("node {id} was replaced: upgrade all nodes, and its disk can return");
+        let message =
+            format!("node {id} was replaced, and its disk cannot return yet: {UPGRADE_ADVICE}");
         return Err(BrokerError::new(Reason::UpgradeRequired, message));
     }
     Ok(())
@@ -209,7 +210,7 @@ pub(crate) fn check_feature_level(
         Some(node) => Err(BrokerError::new(
             Reason::UpgradeRequired,
             format!(
-                "this change needs feature level {needed}, which node {node} lacks: upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL"
+                "this change needs feature level {needed}, which node {node} lacks: {UPGRADE_ADVICE}"
             ),
         )),
         None => Ok(()),

@@ -3,7 +3,9 @@
 //! The first operation after the time of a stream ends it in the ledger, and deletes its topic. So
 //! does the upkeep. The operation then continues as if `DEL` had come before it.
 
-use quipu_metadata::{BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, validate_change};
+use quipu_metadata::{
+    BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE, validate_change,
+};
 use quipu_proto::{
     internal::v1::topic_role::Kind,
     peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
@@ -23,7 +25,8 @@ impl Operation for ExpireStream {
     async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
         let (led, streams) = (at.confirmed().await?, at.streams);
         if !streams.node.metadata.image().supports(STREAM_EXPIRY_LEVEL) {
-            let message = "a node of the cluster runs a version in which streams cannot expire: upgrade all nodes first";
+            let message =
+                format!("a node runs a version in which streams cannot expire: {UPGRADE_ADVICE}");
             return Err(BrokerError::new(Reason::UpgradeRequired, message));
         }
         led.check_space()?;

@@ -5,7 +5,7 @@ use std::fmt;
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{
-    BrokerError, Controller, MetadataImage, NodeAddress, Reason, TRANSACTIONS_LEVEL,
+    BrokerError, Controller, MetadataImage, NodeAddress, Reason, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
 };
 use quipu_model::{PartitionId, PartitionKey, TransactionalId};
 use quipu_proto::peer::v1::{CreateOffsetsTopic, CreateTransactionsTopic, change_request::Change};
@@ -52,8 +52,7 @@ impl Node {
         };
         // A starting node may not have applied the newest registrations.
         self.check_ready()?;
-        let message =
-            format!("node {node} runs a version without transactions: upgrade all nodes first");
+        let message = format!("node {node} runs a version without transactions: {UPGRADE_ADVICE}");
         Err(BrokerError::new(Reason::UpgradeRequired, message))
     }
 
