@@ -9,6 +9,7 @@ use tokio::{task::JoinHandle, time::Instant};
 use crate::{
     cluster::{Cluster, CrashKind},
     corruption,
+    mutants::Mutant,
     rng::Rng,
     rollbacks,
     run::Plan,
@@ -215,6 +216,16 @@ async fn inject(
 }
 
 async fn power_cut(cluster: &Cluster, duration: Duration, number: u64) {
+    // This mutant loses records only if the disks of all followers are behind that of the leader.
+    if cluster.mutant == Some(Mutant::AnswersBeforeFlush) {
+        let leader = cluster.keys.first().and_then(|key| cluster.leader(*key));
+        let leader = leader.map(|(node, _)| node);
+        let followers = cluster.nodes.iter().filter(|node| Some(**node) != leader);
+        for up in followers.filter_map(|node| cluster.up(*node)) {
+            up.disk_latency.slow_down(Duration::from_secs(1));
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
     for node in &cluster.nodes {
         cluster.crash(*node, CrashKind::PowerLoss);
     }
