@@ -2,6 +2,7 @@
 with a temporary data directory."""
 
 import atexit
+import collections
 import itertools
 import json
 import os
@@ -10,6 +11,7 @@ import shutil
 import socket
 import subprocess
 import tempfile
+import threading
 import time
 import urllib.request
 
@@ -17,14 +19,36 @@ START_TIMEOUT = 60
 # These ports are below the range for outgoing connections, which could take the port of a node
 # while it is down.
 PORTS = range(20_000, 32_000)
+PORTS_PER_BLOCK = 100
 
-port_indexes = itertools.count(101 * os.getpid())
+
+def claimed_ports():
+    """Yields the ports of blocks that no other suite has. As in tests/e2e, a UDP socket on the
+    first port is the claim. The last ten blocks stay claimed, for nodes that are down."""
+    claims = collections.deque()
+    for block in itertools.count(os.getpid()):
+        first = PORTS[block * PORTS_PER_BLOCK % len(PORTS)]
+        claim = socket.socket(type=socket.SOCK_DGRAM)
+        try:
+            claim.bind(("127.0.0.1", first))
+        except OSError:
+            claim.close()
+            continue
+        if len(claims) == 10:
+            claims.popleft().close()
+        claims.append(claim)
+        yield from range(first, first + PORTS_PER_BLOCK)
+
+
+unused_ports = claimed_ports()
+ports_lock = threading.Lock()
 
 
 def free_port():
     """Returns an unused port that differs from earlier results, which may not be bound yet."""
     for _ in PORTS:
-        port = PORTS[next(port_indexes) % len(PORTS)]
+        with ports_lock:
+            port = next(unused_ports)
         with socket.socket() as probe:
             try:
                 probe.bind(("127.0.0.1", port))
