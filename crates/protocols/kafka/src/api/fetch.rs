@@ -31,6 +31,9 @@ use crate::{
 
 /// The first version that identifies topics by id.
 const TOPIC_ID_MIN_VERSION: i16 = 13;
+/// The first version with the addresses of brokers. As in Kafka, no earlier one names a new leader:
+/// kafka-python drops records that it has fetched if it lacks the address of a leader.
+const ENDPOINTS_MIN_VERSION: i16 = 16;
 /// The first version with fetch sessions.
 const SESSION_MIN_VERSION: i16 = 7;
 /// The maximum size of the records in a response, in bytes.
@@ -99,7 +102,10 @@ pub(crate) async fn fetch(
         &request.rack_id,
         version,
     );
-    let fetched = read_until(client, &resolved, min_bytes, max_bytes, deadline).await;
+    let mut fetched = read_until(client, &resolved, min_bytes, max_bytes, deadline).await;
+    if version < ENDPOINTS_MIN_VERSION {
+        fetched.iter_mut().for_each(PartitionResult::omit_leader);
+    }
     let bytes = fetched.iter().map(PartitionResult::len).sum();
     let response = FetchResponse {
         throttle_time_ms: client.throttle(client.session.records().charge_fetch(bytes)),
@@ -316,6 +322,12 @@ impl PartitionResult {
         match self {
             Self::Batches(fetched) => fetched.batches.len(),
             Self::Failed(..) => 0,
+        }
+    }
+
+    fn omit_leader(&mut self) {
+        if let Self::Failed(_, leader) = self {
+            *leader = NO_LEADER;
         }
     }
 

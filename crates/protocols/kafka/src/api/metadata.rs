@@ -105,6 +105,7 @@ pub(crate) async fn metadata(
         let requested = request.include_topic_authorized_operations && topic.name.is_some();
         let name = topic.name.as_deref().unwrap_or_default();
         topic.topic_authorized_operations = topic_operations(session, requested, name);
+        omit_unlisted_leaders(&mut topic.partitions, &up);
     }
     MetadataResponse {
         controller_id: controller(&cluster, &up, session.node()),
@@ -116,6 +117,17 @@ pub(crate) async fn metadata(
             request.include_cluster_authorized_operations,
         ),
         ..MetadataResponse::default()
+    }
+}
+
+/// Clients rely on an address for each leader. A node can have become reachable since the brokers
+/// were listed, and one without a Kafka listener is never listed.
+fn omit_unlisted_leaders(partitions: &mut [MetadataResponsePartition], up: &[Endpoint]) {
+    for partition in partitions {
+        if !up.iter().any(|broker| broker.id == partition.leader_id) {
+            partition.leader_id = -1;
+            partition.error_code = ErrorCode::LeaderNotAvailable.code();
+        }
     }
 }
 
@@ -230,7 +242,26 @@ mod tests {
     };
     use quipu_model::NodeId;
 
-    use super::endpoints;
+    use super::{Endpoint, ErrorCode, MetadataResponsePartition, endpoints, omit_unlisted_leaders};
+
+    #[test]
+    fn only_a_listed_broker_is_named_as_a_leader() {
+        let up = [Endpoint {
+            id: 1,
+            host: "host1".into(),
+            port: 9092,
+            rack: None,
+        }];
+        let mut partitions = [1, 2].map(|leader_id| MetadataResponsePartition {
+            leader_id,
+            ..MetadataResponsePartition::default()
+        });
+        omit_unlisted_leaders(&mut partitions, &up);
+        assert_eq!(
+            partitions.map(|it| (it.leader_id, it.error_code)),
+            [(1, 0), (-1, ErrorCode::LeaderNotAvailable.code())]
+        );
+    }
 
     #[test]
     fn isolated_broker_names_all_brokers() {

@@ -394,13 +394,27 @@ fn fetch_in_an_old_epoch_learns_the_leader_and_its_epoch() {
         client.receive().await;
         let mut request = fetch_at(0, 0);
         request.topics[0].partitions[0].current_leader_epoch = 0;
+        // This version has no addresses, and the client may not know that of the leader.
         let response = client.ask_in(&request, 12).await;
+        let fenced = &response.responses[0].partitions[0];
+        assert_eq!(fenced.error_code, ErrorCode::FencedLeaderEpoch.code());
+        assert_eq!(fenced.current_leader.leader_id, -1);
+
+        let every_topic = MetadataRequest {
+            topics: None,
+            ..MetadataRequest::default()
+        };
+        let mut topics = client.ask(&every_topic).await.topics.into_iter();
+        let orders = topics.find(|it| it.name.as_deref() == Some("orders"));
+        request.topics[0].topic_id = orders.unwrap().topic_id;
+        let response = client.ask_in(&request, 16).await;
+        assert_eq!(response.node_endpoints[0].node_id, 1);
         let fenced = &response.responses[0].partitions[0];
         assert_eq!(fenced.error_code, ErrorCode::FencedLeaderEpoch.code());
         let hint = &fenced.current_leader;
         assert!(hint.leader_id == 1 && hint.leader_epoch > 0, "{hint:?}");
         request.topics[0].partitions[0].current_leader_epoch = hint.leader_epoch;
-        let response = client.ask_in(&request, 12).await;
+        let response = client.ask_in(&request, 16).await;
         assert_eq!(response.responses[0].partitions[0].error_code, 0);
     });
 }
