@@ -47,13 +47,14 @@ summary() {
 
 # free_port: prints an unused port for a server that is killed and restarted. The port must be below
 # the range for outgoing connections. Otherwise, a client that reconnects while the server is down
-# could be assigned this port, and the server could not bind it again.
+# could be assigned this port, and the server could not bind it again. It is also below the blocks
+# that the Rust and Python suites claim, because they can run at the same time.
 free_port() {
   python3 - <<'PYTHON'
 import random, socket
 
 while True:
-    port = random.randrange(20000, 32000)
+    port = random.randrange(14000, 19000)
     with socket.socket() as s:
         try:
             s.bind(("127.0.0.1", port))

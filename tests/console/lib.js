@@ -16,9 +16,10 @@ const usedPorts = new Set();
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
 
 // The ports lie below the range for outgoing connections, so no client can take one meanwhile.
+// They also lie below those of tests/lib.sh and of the other suites, which can run beside this one.
 export async function freeAddress() {
   for (;;) {
-    const port = 20000 + Math.floor(Math.random() * 12000);
+    const port = 11000 + Math.floor(Math.random() * 3000);
     if (usedPorts.has(port)) continue;
     usedPorts.add(port);
     const server = net.createServer().listen(port, "127.0.0.1");
