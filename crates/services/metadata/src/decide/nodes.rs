@@ -15,7 +15,7 @@ use crate::{
     MetadataImage, RegisteredNode,
     balance::plan_moves,
     error::{BrokerError, Reason},
-    features::OPERATIONS_LEVEL,
+    features::{OPERATIONS_LEVEL, UPGRADE_ADVICE},
     node_state::{NodeEvent, NodeState, Transition},
     placement::Placement,
     registration::REJOIN_STEP,
@@ -203,7 +203,8 @@ pub(super) fn declare_lost(image: &MetadataImage, lost: &[NodeId]) -> Decided {
         node.feature_level < OPERATIONS_LEVEL && !lost.contains(id)
     };
     if let Some((node, _)) = image.nodes.iter().find(is_older) {
-        let message = format!("node {node} runs a version without forced recovery: upgrade it");
+        let message =
+            format!("node {node} runs a version without forced recovery: {UPGRADE_ADVICE}");
         return Err(refused(Reason::UpgradeRequired, message));
     }
     let is_new = |node: &NodeId| {
