@@ -1,5 +1,7 @@
 //! `quipu topic`.
 
+mod figures;
+
 use std::{
     collections::BTreeMap,
     io::{Write, stdout},
@@ -202,7 +204,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         }
         TopicCommand::Describe { name, shared } => {
             let (client, name) = shared.connect.connect_to(&name).await?;
-            let description = client.admin().describe_topic(&name).await?;
+            let description = figures::describe(&shared.connect, &client, &name).await?;
             describe(&description, &Owners::read(&client).await?, shared.json)
         }
         TopicCommand::Alter {
@@ -259,7 +261,8 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         } => {
             let (client, name) = connect.connect_to(&name).await?;
             let admin = client.admin();
-            let partitions = admin.describe_topic(&name).await?.partitions;
+            let description = figures::describe(&connect, &client, &name).await?;
+            let partitions = description.partitions;
             let bytes: u64 = partitions
                 .iter()
                 .map(|partition| partition.size_bytes)

@@ -105,3 +105,20 @@ fn broker_of_another_cluster_does_not_become_a_voter() -> Result<()> {
     (1..=3).try_for_each(|node| cluster.spawn(node))?;
     run(&cluster, "cluster status --wait 2m").map(drop)
 }
+
+#[test]
+fn each_node_describes_the_partitions_of_other_nodes_with_their_records() -> Result<()> {
+    let dir = scratch()?;
+    let mut cluster = Cluster::start(dir.path().to_owned())?;
+    run(&cluster, "topic create t --replication-factor 1")?;
+    run(&cluster, "produce t")?;
+    run(&cluster, "cluster status --wait 2m")?;
+    for node in 1..=3 {
+        let describe = ["topic", "describe", "t", "--json"];
+        let topic: Value = serde_json::from_str(&cluster.node(node)?.client_ok(&describe, b"")?)?;
+        let state = &topic["partition_states"][0];
+        assert_eq!(state["high_watermark"], 1, "node {node}: {topic}");
+        assert_ne!(state["size_bytes"], 0, "node {node}: {topic}");
+    }
+    Ok(())
+}
