@@ -198,6 +198,19 @@ test("changes of a topic do the same as their commands", async () => {
   assert.equal((await node.request("GET", "/topics/notes")).status, 404);
 });
 
+test("a confirmation does not apply to a topic that was created again", async () => {
+  node.sh("quipu topic create twice");
+  await page.goto("/topics/twice/settings");
+  await click("button", "Delete the topic…");
+  await page.getByLabel("This cannot be undone").fill("twice");
+  const form = await page.locator("main form").evaluate((it) => Object.fromEntries(new FormData(it)));
+  node.sh("quipu topic delete twice; quipu topic create twice; echo kept | quipu produce twice");
+  const response = await page.request.post("/change", { form });
+  assert.match(await response.text(), /nothing was changed: the topic was deleted or created again/);
+  assert.equal(node.sh("quipu consume twice --format raw"), "kept\n");
+  node.sh("quipu topic delete twice");
+});
+
 test("a search finds an old record, and the tail shows new ones after a pause", async () => {
   node.sh("quipu topic create long; (echo needle; seq 200000) | quipu produce long");
   await page.goto("/topics/long/records");

@@ -149,6 +149,17 @@ impl Change {
         }
     }
 
+    /// The topic whose records the change can delete or skip.
+    pub(crate) fn topic_at_risk(&self) -> Option<&str> {
+        match self {
+            Self::AlterTopic { topic, .. }
+            | Self::DeleteTopic { topic }
+            | Self::ResetOffsets { topic, .. }
+            | Self::PurgeQueue(QueueName { topic, .. }) => Some(topic),
+            _ => None,
+        }
+    }
+
     /// The shell commands that make the same change.
     pub(crate) fn command(&self) -> String {
         match self {

@@ -23,11 +23,13 @@ pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
     let change = Change::from_form(&form)?;
     let (title, back) = describe(&change);
     let command = html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) };
+    let topic_id = id_of_topic(&visit, &change).await;
     let content = match (form.get("confirm"), change.name_to_confirm()) {
         (None, name) => html! {
             (preview(&visit, &change).await?)
             (command)
             (layout::change_form(&visit, &form.fields().collect::<Vec<_>>(), html! {
+                @if let Some(id) = &topic_id { input type="hidden" name="topic_id" value=(id); }
                 @if let Some(name) = name {
                     label { span { "This cannot be undone. Type " b { (name) } " to confirm" } input name="confirm" required autocomplete="off"; }
                     button.danger { "Apply" }
@@ -42,6 +44,11 @@ pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
                 "nothing was changed: go back and type {name:?}"
             )));
         }
+        _ if form.get("topic_id").is_some() && form.get("topic_id") != topic_id.as_deref() => {
+            return Err(Error::not_found(
+                "nothing was changed: the topic was deleted or created again meanwhile, or cannot be read. Open its page again",
+            ));
+        }
         (Some(_), _) => html! {
             p.notice.good role="status" { (change.apply(&visit).await?) }
             (command)
@@ -49,6 +56,13 @@ pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
         },
     };
     layout::page(&visit, "", &title, content)
+}
+
+/// Requests name a topic, so a confirmation would reach its successor too. A volatile queue has no
+/// topic.
+async fn id_of_topic(visit: &Visit, change: &Change) -> Option<String> {
+    let described = visit.admin().describe_topic(change.topic_at_risk()?).await;
+    Some(described.ok()?.topic?.id)
 }
 
 /// Returns a title, and the address of the page that shows the effect.
