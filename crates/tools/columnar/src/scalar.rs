@@ -182,7 +182,9 @@ pub(crate) fn timestamp(text: &str) -> Option<(i64, bool)> {
     else {
         return time_of_number(number_in(text)?);
     };
-    let is_exact = time.timestamp_subsec_nanos().is_multiple_of(1000);
+    // A leap second has a whole second of nanoseconds, and becomes the next second.
+    let nanos = time.timestamp_subsec_nanos();
+    let is_exact = nanos.is_multiple_of(1000) && nanos < 1_000_000_000;
     Some((time.timestamp_micros(), is_exact))
 }
 

@@ -70,6 +70,14 @@ fn seconds_of_the_last_century_do_not_land_in_1970() {
 }
 
 #[test]
+fn leap_second_stays_in_the_rest() {
+    let schema = schema(r#"{"t":"timestamp"}"#);
+    let value = r#"{"t":"2016-12-31T23:59:60Z"}"#;
+    let expected = json!({"t": 1_483_228_800_000_000_i64, "_rest": value});
+    assert_eq!(convert(&Decoder::Json, &schema, &[value]), [expected]);
+}
+
+#[test]
 fn text_has_the_type_of_its_values_unless_one_of_them_is_a_code() {
     let mut inference = quipu_columnar::Inference::new(true);
     for value in [
