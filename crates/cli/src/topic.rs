@@ -313,7 +313,7 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
 }
 
 /// The setting is no error, because it takes effect once the cluster has a bucket.
-async fn warn_without_bucket(client: &Client, topic: &Topic) {
+pub(crate) async fn warn_without_bucket(client: &Client, topic: &Topic) {
     // A user who may not describe the cluster gets no warning.
     if RemoteConfig::is_enabled(&topic.config)
         && (client.operations().bucket().await).is_ok_and(|it| it.url.is_empty())

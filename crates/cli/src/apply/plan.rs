@@ -9,7 +9,7 @@ use quipu_client::{
     operations::{ConnectionQuota, RequestQuota},
 };
 
-use crate::{confirm::SeenTopic, table::escape};
+use crate::{confirm::SeenTopic, table::escape, topic::warn_without_bucket};
 
 /// So many ACLs fit into one request.
 const MAX_BATCH_ACLS: usize = 1000;
@@ -129,10 +129,14 @@ async fn send(client: &Client, batch: &[Step]) -> Result<()> {
     let (admin, operations) = (client.admin(), client.operations());
     let sent = match &batch[0].action {
         Action::CreateAcl(_) => client.access().create_acls(&acls).await,
-        Action::CreateTopic(topic) => admin.create_topic(topic.clone()).await.map(drop),
+        Action::CreateTopic(topic) => {
+            warn_without_bucket(client, &admin.create_topic(topic.clone()).await?).await;
+            Ok(())
+        }
         Action::AlterTopic(topic, set) => {
             let altering = admin.alter_topic_config(topic, set.clone(), Vec::new());
-            altering.await.map(drop)
+            warn_without_bucket(client, &altering.await?).await;
+            Ok(())
         }
         Action::AddPartitions(topic, count) => admin.add_partitions(topic, *count).await.map(drop),
         Action::SetQueue(topic, group, config) => {

@@ -324,3 +324,18 @@ fn pruning_keeps_an_amqp_queue_that_reads_a_log() -> Result<()> {
     assert_eq!(steps(&plan, "keep").len(), 2, "{plan}");
     Ok(())
 }
+
+#[test]
+fn tiering_without_a_bucket_gets_a_warning() -> Result<()> {
+    let (shell, _broker) = start()?;
+    shell.ok("topic create old")?;
+    for topic in ["old", "new"] {
+        let file = format!("[[topic]]\nname = '{topic}'\nconfig.remote.storage.enable = true\n");
+        shell.write("f", file)?;
+        shell.prints(
+            "apply f --yes",
+            &format!("has no bucket, so topic {topic} "),
+        )?;
+    }
+    Ok(())
+}
