@@ -25,8 +25,6 @@ enum Api {
 }
 
 impl Api {
-    const ALL: [Self; 4] = [Self::Grpc, Self::Http, Self::Kafka, Self::KafkaReplacing];
-
     /// `None` resets the setting.
     fn alter(self, fronts: &Fronts, topic: &str, name: &str, value: Option<&str>) -> Result<()> {
         match (self, value) {
@@ -121,15 +119,31 @@ fn after_retention(fronts: Fronts, directory: &std::path::Path) -> Result<Fronts
 }
 
 #[test]
-fn each_setting_is_refused_or_harmless_through_each_api() -> Result<()> {
+fn each_setting_is_refused_or_harmless_through_grpc() -> Result<()> {
+    try_each_setting(Api::Grpc)
+}
+
+#[test]
+fn each_setting_is_refused_or_harmless_through_http() -> Result<()> {
+    try_each_setting(Api::Http)
+}
+
+#[test]
+fn each_setting_is_refused_or_harmless_through_kafka() -> Result<()> {
+    try_each_setting(Api::Kafka)
+}
+
+#[test]
+fn each_setting_is_refused_or_harmless_when_kafka_replaces_all() -> Result<()> {
+    try_each_setting(Api::KafkaReplacing)
+}
+
+fn try_each_setting(api: Api) -> Result<()> {
     let names = SETTINGS.map(|it| it.0);
     assert!(TopicConfig::NAMES.iter().all(|it| names.contains(it)));
     let directory = scratch()?;
     let (fronts, mut owners) = (Fronts::start(directory.path())?, Vec::new());
-    for (kind, api) in KINDS
-        .into_iter()
-        .flat_map(|it| Api::ALL.map(|api| (it, api)))
-    {
+    for kind in KINDS {
         let owner = Owner::filled(&fronts, kind, &format!("{api:?}"))?;
         let cells = SETTINGS.map(|(name, value)| (name, value, cell(kind, name)));
         for (name, ..) in cells.iter().filter(|it| it.2 != Cell::Chosen) {
