@@ -204,8 +204,12 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         }
         TopicCommand::Describe { name, shared } => {
             let (client, name) = shared.connect.connect_to(&name).await?;
-            let description = figures::describe(&shared.connect, &client, &name).await?;
-            describe(&description, &Owners::read(&client).await?, shared.json)
+            let described = figures::describe(&shared.connect, &client, &name).await?;
+            describe(
+                &described.description,
+                &Owners::read(&client).await?,
+                shared.json,
+            )
         }
         TopicCommand::Alter {
             name,
@@ -261,13 +265,8 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         } => {
             let (client, name) = connect.connect_to(&name).await?;
             let admin = client.admin();
-            let description = figures::describe(&connect, &client, &name).await?;
-            let partitions = description.partitions;
-            let bytes: u64 = partitions
-                .iter()
-                .map(|partition| partition.size_bytes)
-                .sum();
-            let partitions = partitions.len();
+            let described = figures::describe(&connect, &client, &name).await?;
+            let (partitions, size) = (described.description.partitions.len(), described.size());
             let owner = match Owners::read(&client).await?.get(&name) {
                 Some(it) if it.has_messages && it.state != "deleted" => {
                     format!(" This deletes the {} too.", it.description)
@@ -276,7 +275,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 None => String::new(),
             };
             let question = format!(
-                "Delete topic {name} with {partitions} partition(s) and {bytes} bytes of records?{}",
+                "Delete topic {name} with {partitions} partition(s) and {size}?{}",
                 table::escape(&owner)
             );
             confirm.ask_about(&client, &name, &question).await?;

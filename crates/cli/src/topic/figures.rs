@@ -11,13 +11,31 @@ use crate::connect::ConnectArgs;
 /// A description is most needed while a node is down, so it must not wait long for one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
+pub(super) struct Described {
+    pub(super) description: TopicDescription,
+    have_leaders_responded: bool,
+}
+
+impl Described {
+    /// Names the size of the topic. An unavailable partition must not pass for an empty one.
+    pub(super) fn size(&self) -> String {
+        let partitions = &self.description.partitions;
+        let bytes: u64 = partitions.iter().map(|it| it.size_bytes).sum();
+        let is_available = |it: &PartitionDescription| it.leader.is_some() && it.damage.is_empty();
+        match self.have_leaders_responded && partitions.iter().all(is_available) {
+            true => format!("{bytes} bytes of records"),
+            false => format!("{bytes} bytes of records, plus any in its unavailable partitions"),
+        }
+    }
+}
+
 /// Describes a topic. A broker reports zeros for a partition of which it has no replica, so the
 /// leaders of such partitions supply the figures.
 pub(super) async fn describe(
     connect: &ConnectArgs,
     client: &Client,
     name: &str,
-) -> Result<TopicDescription> {
+) -> Result<Described> {
     let mut description = client.admin().describe_topic(name).await?;
     let nodes = client.admin().describe_cluster().await?.nodes.len();
     let may_be_elsewhere = |it: &PartitionDescription| {
@@ -34,6 +52,7 @@ pub(super) async fn describe(
     }
     let requests = by_leader.keys().map(|it| describe_at(connect, &it.1, name));
     let responses = join_all(requests).await;
+    let have_leaders_responded = responses.iter().all(Result::is_ok);
     for (((leader, _), partitions), response) in by_leader.into_iter().zip(responses) {
         match response {
             Ok(theirs) => partitions.into_iter().for_each(|it| fill(it, &theirs)),
@@ -42,7 +61,10 @@ pub(super) async fn describe(
             ),
         }
     }
-    Ok(description)
+    Ok(Described {
+        description,
+        have_leaders_responded,
+    })
 }
 
 async fn describe_at(connect: &ConnectArgs, address: &str, name: &str) -> Result<TopicDescription> {
@@ -63,5 +85,39 @@ fn fill(partition: &mut PartitionDescription, at_leader: &TopicDescription) {
         partition.log_start_offset = theirs.log_start_offset;
         partition.high_watermark = theirs.high_watermark;
         partition.size_bytes = theirs.size_bytes;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn size_says_if_a_partition_is_not_counted() {
+        let size = |has_leader: bool, damage: &str, have_leaders_responded| {
+            let partitions = vec![PartitionDescription {
+                leader: has_leader.then(Default::default),
+                damage: damage.to_owned(),
+                size_bytes: 7,
+                ..PartitionDescription::default()
+            }];
+            let description = TopicDescription {
+                topic: None,
+                partitions,
+            };
+            Described {
+                description,
+                have_leaders_responded,
+            }
+            .size()
+        };
+        assert_eq!(size(true, "", true), "7 bytes of records");
+        for size in [
+            size(false, "", true),
+            size(true, "restoring", true),
+            size(true, "", false),
+        ] {
+            assert!(size.ends_with("unavailable partitions"), "{size}");
+        }
     }
 }
