@@ -155,7 +155,8 @@ impl Change {
             Self::AlterTopic { topic, .. }
             | Self::DeleteTopic { topic }
             | Self::ResetOffsets { topic, .. }
-            | Self::PurgeQueue(QueueName { topic, .. }) => Some(topic),
+            | Self::PurgeQueue(QueueName { topic, .. })
+            | Self::Discard(QueueName { topic, .. }, _) => Some(topic),
             _ => None,
         }
     }
