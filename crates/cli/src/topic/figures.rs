@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use quipu_client::{Client, PartitionDescription, TopicDescription};
+use quipu_model::RemoteConfig;
 
 use crate::connect::ConnectArgs;
 
@@ -17,15 +18,20 @@ pub(super) struct Described {
 }
 
 impl Described {
-    /// Names the size of the topic. An unavailable partition must not pass for an empty one.
+    /// Names the size of the topic. Records that are not counted must not make it seem empty.
     pub(super) fn size(&self) -> String {
         let partitions = &self.description.partitions;
         let bytes: u64 = partitions.iter().map(|it| it.size_bytes).sum();
         let is_available = |it: &PartitionDescription| it.leader.is_some() && it.damage.is_empty();
-        match self.have_leaders_responded && partitions.iter().all(is_available) {
-            true => format!("{bytes} bytes of records"),
-            false => format!("{bytes} bytes of records, plus any in its unavailable partitions"),
+        let mut size = format!("{bytes} bytes of records");
+        if !(self.have_leaders_responded && partitions.iter().all(is_available)) {
+            size.push_str(", plus any in its unavailable partitions");
         }
+        let topic = self.description.topic.as_ref();
+        if topic.is_some_and(|it| RemoteConfig::is_enabled(&it.config)) {
+            size.push_str(", plus any in the bucket");
+        }
+        size
     }
 }
 
@@ -119,5 +125,23 @@ mod tests {
         ] {
             assert!(size.ends_with("unavailable partitions"), "{size}");
         }
+    }
+
+    #[test]
+    fn size_of_a_tiered_topic_names_the_bucket() {
+        let topic = quipu_client::Topic {
+            config: [("remote.storage.enable".to_owned(), "true".to_owned())].into(),
+            ..Default::default()
+        };
+        let description = TopicDescription {
+            topic: Some(topic),
+            partitions: Vec::new(),
+        };
+        let size = Described {
+            description,
+            have_leaders_responded: true,
+        }
+        .size();
+        assert_eq!(size, "0 bytes of records, plus any in the bucket");
     }
 }
