@@ -245,9 +245,8 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         DlqCommand::Discard {
             filter, confirm, ..
         } => {
-            confirm.ask(&format!(
-                "Discard the selected dead letters in topic {topic}?"
-            ))?;
+            let question = format!("Discard the selected dead letters in topic {topic}?");
+            confirm.ask_about(&client, &topic, &question).await?;
             let count = letters.discard(&filter.letters(queue, false)?).await?;
             Ok(writeln!(stdout(), "discarded: {count}")?)
         }
