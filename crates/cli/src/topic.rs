@@ -3,7 +3,7 @@
 mod figures;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashMap},
     io::{Write, stdout},
 };
 
@@ -233,7 +233,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             let altered = altered.context(
                 "nothing to change: use --config NAME=VALUE, --reset NAME or --partitions N",
             )?;
-            warn_without_bucket(&client, &altered).await;
+            warn_without_bucket(&client, &altered.name, &altered.config).await;
             shared.print(&altered, &owners, "altered")
         }
         TopicCommand::DeleteRecords {
@@ -292,7 +292,7 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
         Err(error) if existing.keeps && error.is(ErrorReason::TopicAlreadyExists) => {}
         created => {
             let created = created?;
-            warn_without_bucket(&client, &created).await;
+            warn_without_bucket(&client, &created.name, &created.config).await;
             return shared.print(&created, &Owners::default(), "created");
         }
     }
@@ -312,14 +312,17 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
 }
 
 /// The setting is no error, because it takes effect once the cluster has a bucket.
-pub(crate) async fn warn_without_bucket(client: &Client, topic: &Topic) {
+pub(crate) async fn warn_without_bucket(
+    client: &Client,
+    topic: &str,
+    config: &HashMap<String, String>,
+) {
     // A user who may not describe the cluster gets no warning.
-    if RemoteConfig::is_enabled(&topic.config)
+    if RemoteConfig::is_enabled(config)
         && (client.operations().bucket().await).is_ok_and(|it| it.url.is_empty())
     {
         eprintln!(
-            "warning: the cluster has no bucket, so topic {} keeps all records on the disks: run `quipu cluster config --set quipu.bucket.url=URL`",
-            topic.name
+            "warning: the cluster has no bucket, so topic {topic} keeps all records on the disks: run `quipu cluster config --set quipu.bucket.url=URL`"
         );
     }
 }

@@ -52,6 +52,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
     writeln!(stdout(), "cluster: {}\n{plan}", args.connect.cluster_name())
         .map_err(|error| anyhow!("cannot print the plan, so nothing was changed: {error}"))?;
     if args.approve.dry_run {
+        plan.warn(&client).await;
         if !plan.is_empty() {
             eprintln!("nothing was changed");
         }

@@ -90,6 +90,18 @@ impl Plan {
         self.steps.iter().any(destroys)
     }
 
+    /// Gives the warnings of the steps without taking them.
+    pub(super) async fn warn(&self, client: &Client) {
+        for step in &self.steps {
+            let (topic, config) = match &step.action {
+                Action::CreateTopic(topic) => (&topic.name, &topic.config),
+                Action::AlterTopic(topic, set) => (topic, set),
+                _ => continue,
+            };
+            warn_without_bucket(client, topic, config).await;
+        }
+    }
+
     /// Takes the steps in their order, and stops at the first failure.
     pub(super) async fn execute(&self, client: &Client) -> Result<()> {
         let is_same_request = |a: &Step, b: &Step| {
@@ -130,12 +142,13 @@ async fn send(client: &Client, batch: &[Step]) -> Result<()> {
     let sent = match &batch[0].action {
         Action::CreateAcl(_) => client.access().create_acls(&acls).await,
         Action::CreateTopic(topic) => {
-            warn_without_bucket(client, &admin.create_topic(topic.clone()).await?).await;
+            let created = admin.create_topic(topic.clone()).await?;
+            warn_without_bucket(client, &created.name, &created.config).await;
             Ok(())
         }
         Action::AlterTopic(topic, set) => {
             let altering = admin.alter_topic_config(topic, set.clone(), Vec::new());
-            warn_without_bucket(client, &altering.await?).await;
+            warn_without_bucket(client, topic, &altering.await?.config).await;
             Ok(())
         }
         Action::AddPartitions(topic, count) => admin.add_partitions(topic, *count).await.map(drop),

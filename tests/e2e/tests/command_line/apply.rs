@@ -332,10 +332,9 @@ fn tiering_without_a_bucket_gets_a_warning() -> Result<()> {
     for topic in ["old", "new"] {
         let file = format!("[[topic]]\nname = '{topic}'\nconfig.remote.storage.enable = true\n");
         shell.write("f", file)?;
-        shell.prints(
-            "apply f --yes",
-            &format!("has no bucket, so topic {topic} "),
-        )?;
+        for command in ["apply f --dry-run", "apply f --yes"] {
+            shell.prints(command, &format!("has no bucket, so topic {topic} "))?;
+        }
     }
     Ok(())
 }
