@@ -136,7 +136,11 @@ impl WantedTopic {
             self.replication_factor.is_none_or(|it| it == replicas),
             "it has {replicas} replica(s): correct the file, or use `quipu cluster reassign`"
         );
-        let set = changes(&self.settings, &topic.config);
+        let mut set = changes(&self.settings, &topic.config);
+        set.retain(|name, value| {
+            let stored = IgnoredSetting::find(name).zip(topic.config.get(name));
+            !stored.is_some_and(|(setting, stored)| setting.is_same(stored, value))
+        });
         let all = changes(&self.settings, &HashMap::new());
         let action = Action::AlterTopic(self.name.clone(), all);
         if !set.is_empty() {

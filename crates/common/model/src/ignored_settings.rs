@@ -117,11 +117,16 @@ impl IgnoredSetting {
         Self::ALL.iter().find(|setting| setting.name == name)
     }
 
+    /// Returns whether two values mean the same. A Boolean can be written in any case.
+    pub fn is_same(&self, a: &str, b: &str) -> bool {
+        a == b || self.values == SettingValues::Boolean && a.eq_ignore_ascii_case(b)
+    }
+
     /// Returns the names of the settings of a topic that ask for something that Quipu does not do.
     pub fn among(config: &HashMap<String, String>) -> Vec<&'static str> {
         let is_changed = |setting: &&Self| {
-            let value = config.get(setting.name);
-            value.is_some_and(|value| Some(value.as_str()) != setting.default)
+            let is_default = |value| setting.default.is_some_and(|it| setting.is_same(it, value));
+            config.get(setting.name).is_some_and(|it| !is_default(it))
         };
         Self::ALL
             .iter()

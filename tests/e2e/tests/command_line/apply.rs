@@ -338,3 +338,16 @@ fn tiering_without_a_bucket_gets_a_warning() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn the_case_of_a_boolean_is_no_change() -> Result<()> {
+    let (shell, _broker) = start()?;
+    let file = |value| format!("[[topic]]\nname = 'a'\nconfig.remote.storage.enable = '{value}'\n");
+    shell.write("f", file("true"))?;
+    shell.ok("apply f")?;
+    shell.write("f", file("TRUE"))?;
+    shell.prints("apply f --dry-run", "nothing to change")?;
+    shell.write("f", file("FALSE"))?;
+    shell.prints("apply f --dry-run", "1 to change")?;
+    Ok(())
+}
