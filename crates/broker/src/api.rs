@@ -28,8 +28,6 @@ mod streams;
 mod subscriptions;
 mod topics;
 mod transactions;
-#[cfg(test)]
-mod writer_tests;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 

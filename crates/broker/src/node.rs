@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
+use quipu_queues::Queues;
 use quipu_replication::Replicator;
 use quipu_storage::{RecoveryReport, StorageFailure, io::SystemClock};
 use quipu_transport::{
@@ -265,6 +266,12 @@ impl Broker {
     /// Returns the result of the recovery of the data directory.
     pub fn recovery(&self) -> &RecoveryReport {
         &self.recovery
+    }
+
+    /// Returns the queues of this node for tests. A front must use [`BrokerApi`], which authorizes.
+    #[doc(hidden)]
+    pub fn queues(&self) -> &Arc<Queues> {
+        &self.parts.services.queues
     }
 
     /// Resolves when the node has failed and cannot continue. The process must then exit without

@@ -1,4 +1,7 @@
 //! Tests the writer of a running node, with a front whose appends can fail.
+//!
+//! As unit tests, they would make the compiler generate the code of the whole broker twice.
+#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
     collections::HashMap,
@@ -14,23 +17,22 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use parking_lot::Mutex;
+use quipu_broker::{Broker, BrokerConfig};
 use quipu_metadata::{BrokerError, NewTopic, Outcome, Reason};
 use quipu_model::{
     NodeId, Offset, PartitionId, PartitionKey, RecordBatch, TimestampMs, batch::Record,
 };
 use quipu_node::{Awaited, Front, Lanes, LeaderCall, PeerChannel, PeerReply, Stored, Writer};
+use quipu_queues::Queues;
 use quipu_storage::StoreConfig;
 use tempfile::TempDir;
 use tokio::time::{self, Instant};
-
-use super::Services;
-use crate::{Broker, BrokerConfig};
 
 /// The memory for batches. Failing lanes keep half as much.
 const BATCH_MEMORY: usize = 1 << 20;
 
 struct Probe {
-    services: Arc<Services>,
+    queues: Arc<Queues>,
     writer: Arc<Writer>,
     lanes: Lanes<Self>,
     leaderless: Mutex<Option<PartitionKey>>,
@@ -55,7 +57,7 @@ impl LeaderCall for Append<'_> {
         if *probe.leaderless.lock() == Some(key) {
             return Err(BrokerError::new(Reason::NotLeader, "no leader"));
         }
-        let call = probe.services.queues.append(batch.clone());
+        let call = probe.queues.append(batch.clone());
         let offset = call.perform(key).await?;
         match probe.loses_reply.swap(false, Relaxed) {
             true => Err(BrokerError::indefinite(Reason::TimedOut, "no reply")),
@@ -100,15 +102,12 @@ impl Probe {
             },
             ..BrokerConfig::new(NodeId::new(1), directory.path().join("data"), any, any)
         };
-        let mut services = None;
-        let starting = Broker::start(config, |api, _| {
-            services = Some(Arc::clone(&api.services));
-            api.stopping().boxed()
-        });
-        let (broker, services) = (starting.await.unwrap(), services.unwrap());
-        let writer = Arc::new(Writer::new(Arc::clone(&services.node), 8 * BATCH_MEMORY));
+        let starting = Broker::start(config, |api, _| api.stopping().boxed());
+        let broker = starting.await.unwrap();
+        let queues = Arc::clone(broker.queues());
+        let writer = Arc::new(Writer::new(Arc::clone(&queues.node), 8 * BATCH_MEMORY));
         let probe = Self {
-            services,
+            queues,
             lanes: Lanes::new(&writer),
             writer,
             leaderless: Mutex::default(),
@@ -127,7 +126,7 @@ impl Probe {
             settings: HashMap::from_iter(settings.iter().map(|it| (it.0.into(), it.1.into()))),
         };
         let topic = self
-            .services
+            .queues
             .node
             .create_topic(new.into(), None)
             .await
@@ -203,7 +202,7 @@ async fn batches_are_built_only_within_their_memory() {
 #[tokio::test]
 async fn a_late_write_does_not_reach_the_successor_of_its_topic() {
     let (probe, broker, _directory) = Probe::start().await;
-    let (old, node) = (probe.create(1, &[]).await[0], &probe.services.node);
+    let (old, node) = (probe.create(1, &[]).await[0], &probe.queues.node);
     *probe.leaderless.lock() = Some(old);
     let waiting = probe.write(old, None, 1);
     node.controller()
