@@ -108,20 +108,20 @@ pub use quipu_queues::{
     QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_record,
     decode_settlement, encode_pending, encode_record,
 };
-pub use quipu_replication::Acks;
+pub use quipu_replication::{Acks, Opaque};
 pub use quipu_storage::AbortedTransaction;
 pub use quipu_storage::ProducerEntry;
 
 /// The handle of a node for a protocol server. It serves no request itself. Cloning it is cheap.
 #[derive(Clone, Debug)]
 pub struct BrokerApi {
-    services: Arc<Services>,
+    services: Opaque<Services>,
     listener: Listener,
     acceptor: Acceptor,
 }
 
 impl BrokerApi {
-    pub(crate) fn new(services: Arc<Services>) -> Self {
+    pub(crate) fn new(services: Opaque<Services>) -> Self {
         Self {
             acceptor: services.acceptor.clone(),
             listener: Listener::default(),
@@ -132,7 +132,7 @@ impl BrokerApi {
     /// Returns the handle for the server of a named listener.
     #[must_use]
     pub fn for_listener(&self, config: &ListenerConfig, is_first: bool) -> Self {
-        let services = Arc::clone(&self.services);
+        let services = self.services.clone();
         Self {
             acceptor: services
                 .acceptor
@@ -162,7 +162,7 @@ impl BrokerApi {
 
     /// Returns the authenticator for a new connection.
     pub fn authenticator(&self, origin: Origin) -> Authenticator {
-        Authenticator::new(Arc::clone(&self.services), origin, self.listener.protocol())
+        Authenticator::new(self.services.clone(), origin, self.listener.protocol())
     }
 
     /// Returns whether the node authenticates and authorizes its clients.
@@ -173,7 +173,7 @@ impl BrokerApi {
     /// Opens the session of a client. An empty client id selects the default quota.
     pub fn session(&self, caller: Arc<Caller>, client_id: &str) -> Session {
         Session::new(
-            Arc::clone(&self.services),
+            self.services.clone(),
             self.listener.clone(),
             caller,
             client_id,

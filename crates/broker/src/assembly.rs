@@ -23,7 +23,7 @@ use quipu_proto::peer::v1::{
     transactions_server::TransactionsServer,
 };
 use quipu_queues::{Queues, QueuesService};
-use quipu_replication::Replicator;
+use quipu_replication::{Opaque, Replicator};
 use quipu_storage::Stores;
 use quipu_streams::{Streams, StreamsService};
 use quipu_transport::{
@@ -72,7 +72,7 @@ pub struct Environment {
 /// The components of a node, without its listeners.
 #[derive(Debug)]
 pub struct Parts {
-    pub(crate) services: Arc<Services>,
+    pub(crate) services: Opaque<Services>,
     pub(crate) host: Arc<NodeHost>,
     pub(crate) health_metrics: Arc<HealthMetrics>,
     links: Arc<dyn Links>,
@@ -119,9 +119,9 @@ impl Parts {
             failure.send_replace(Some(cause.into()));
         });
         let node = Arc::new(node(&host, environment, &bootstrap));
-        let services = Arc::new(services(config, environment, &node, registry));
+        let services = Opaque::new(services(config, environment, &node, registry));
         let parts = Self {
-            services: Arc::clone(&services),
+            services: services.clone(),
             host: Arc::clone(&host),
             health_metrics: Arc::new(HealthMetrics::new(registry)),
             links: Arc::clone(links),
@@ -154,7 +154,7 @@ impl Parts {
 
     /// Returns the handle for the servers of client protocols.
     pub fn api(&self) -> BrokerApi {
-        BrokerApi::new(Arc::clone(&self.services))
+        BrokerApi::new(self.services.clone())
     }
 
     /// Returns the node as its links use it.
@@ -178,7 +178,7 @@ impl Parts {
             ..
         } = &*self.services;
         PeerServices {
-            records: RecordsServer::new(RecordsService(Arc::clone(&self.services)))
+            records: RecordsServer::new(RecordsService(self.services.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             controller: ControllerServer::new(ControllerService {
                 node: Arc::clone(node),

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
+use quipu_replication::Opaque;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
@@ -38,7 +39,7 @@ use crate::{
 #[derive(Debug)]
 struct Shared {
     api: BrokerApi,
-    services: Arc<Services>,
+    services: Opaque<Services>,
     registry: Mutex<Registry>,
     health: Arc<HealthMetrics>,
 }
@@ -52,7 +53,7 @@ pub(crate) type Console = Arc<OnceLock<Router>>;
 /// Returns an error if the listener fails.
 pub(crate) async fn serve(
     listener: TcpListener,
-    services: Arc<Services>,
+    services: Opaque<Services>,
     registry: Registry,
     health: Arc<HealthMetrics>,
     console: Console,
@@ -60,7 +61,7 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let listener = LimitedListener::new(listener, services.acceptor.clone());
     let shared = Arc::new(Shared {
-        api: BrokerApi::new(Arc::clone(&services)),
+        api: BrokerApi::new(services.clone()),
         services,
         registry: Mutex::new(registry),
         health,

@@ -359,10 +359,7 @@ fn spawn_http(
     console: http::Console,
     stop: CancellationToken,
 ) -> JoinHandle<()> {
-    let (services, health) = (
-        Arc::clone(&parts.services),
-        Arc::clone(&parts.health_metrics),
-    );
+    let (services, health) = (parts.services.clone(), Arc::clone(&parts.health_metrics));
     let serving = http::serve(listener, services, registry, health, console, stop);
     let serving = async move {
         if let Err(error) = serving.await {

@@ -37,6 +37,7 @@ mod metrics;
 mod network;
 mod node_replicas;
 mod node_status;
+mod opaque;
 mod partition;
 mod pending_append;
 mod producer_locks;
@@ -89,6 +90,7 @@ pub use messages::{
     QuiesceResponse, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,
     TransferResponse, VoteRequest, VoteResponse,
 };
+pub use opaque::Opaque;
 pub use partition::Partition;
 pub use remote::{Eviction, OnDamage, RemoteError, RestoreMethod, SweepPlan, Verified};
 pub use remote_store::RemoteStore;

@@ -28,6 +28,7 @@ use crate::{
     metrics::Metrics,
     network::Network,
     node_replicas::NodeReplicas,
+    opaque::Opaque,
     pending_append::ProposalFailure,
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
@@ -53,7 +54,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The replica runs until [`Partition::shutdown`] is called, even if all handles are dropped.
 #[derive(Clone, Debug)]
 pub struct Partition {
-    inner: Arc<Inner>,
+    inner: Opaque<Inner>,
 }
 
 /// The components of a replica. Each of them owns its state, and none refers to this struct.
@@ -94,7 +95,7 @@ impl Inner {
 }
 
 impl Partition {
-    pub(crate) fn new(inner: Arc<Inner>) -> Self {
+    pub(crate) fn new(inner: Opaque<Inner>) -> Self {
         Self { inner }
     }
 
@@ -114,7 +115,7 @@ impl Partition {
         self.inner.lifecycle.ring_at_shutdown(alarm);
     }
 
-    pub(crate) fn inner(&self) -> &Arc<Inner> {
+    pub(crate) fn inner(&self) -> &Opaque<Inner> {
         &self.inner
     }
 

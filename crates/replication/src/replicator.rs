@@ -29,6 +29,7 @@ use crate::{
     metrics::Metrics,
     network::Network,
     node_replicas::NodeReplicas,
+    opaque::Opaque,
     partition::{Inner, Partition},
     producer_locks::ProducerLocks,
     quiescence::Quiescence,
@@ -360,7 +361,7 @@ impl Replicator {
         if must_campaign {
             self.elections.schedule(&inner.quiescence, rank);
         }
-        let supervisor = Supervisor::new(Arc::clone(&inner), factory, raft_handle, self.options);
+        let supervisor = Supervisor::new(inner.clone(), factory, raft_handle, self.options);
         let jobs = &self.node_replicas.jobs;
         jobs.start(self.tasks(), "replica", Box::new(supervisor));
         Ok(Partition::new(inner))
@@ -372,7 +373,7 @@ impl Replicator {
         lifecycle: Arc<Lifecycle>,
         network: Arc<Network>,
         initial_voters: &[NodeId],
-    ) -> Arc<Inner> {
+    ) -> Opaque<Inner> {
         let node_status = Arc::clone(self.node_replicas.status());
         let quiescence = Arc::new(Quiescence::new(
             Arc::clone(&lifecycle),
@@ -385,7 +386,7 @@ impl Replicator {
             self.metrics.clone(),
             initial_voters,
         );
-        Arc::new(Inner {
+        Opaque::new(Inner {
             replica: Arc::clone(lifecycle.replica()),
             network,
             metrics: self.metrics.clone(),

@@ -2,7 +2,7 @@
 
 mod requests;
 
-use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
+use std::{ops::ControlFlow, task::Waker, time::Duration};
 
 use futures::{
     FutureExt,
@@ -17,6 +17,7 @@ use crate::{
     jobs::Job,
     lifecycle::{Lifecycle, RunState},
     node_replicas::IDLE_CHECK_INTERVAL,
+    opaque::Opaque,
     partition::Inner,
     quiescence::{LEADER_CHECK_INTERVAL, wake_group},
     raft_handle::RaftHandle,
@@ -63,7 +64,7 @@ type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 ///
 /// A run lasts until the replica falls asleep.
 pub(crate) struct Supervisor {
-    inner: Arc<Inner>,
+    inner: Opaque<Inner>,
     factory: ReplicaFactory,
     options: ReplicaOptions,
     requests: Requests,
@@ -76,7 +77,7 @@ pub(crate) struct Supervisor {
 
 impl Supervisor {
     pub(crate) fn new(
-        inner: Arc<Inner>,
+        inner: Opaque<Inner>,
         factory: ReplicaFactory,
         raft_handle: Option<RaftHandle>,
         options: ReplicaOptions,
@@ -144,7 +145,7 @@ enum Next {
 
 /// Runs one instance until it has ended to sleep. Returns `None` if the replica must not run.
 async fn run_instance(
-    inner: &Arc<Inner>,
+    inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     next: Box<Next>,
     state: (&mut Requests, &mut Drowsiness),
@@ -167,7 +168,7 @@ async fn run_instance(
 
 /// Starts the instance of a sleeping replica. Returns `None` if the replica must not run.
 async fn end_sleep(
-    inner: &Arc<Inner>,
+    inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     sleeper: Option<Sleeper>,
 ) -> Option<RaftHandle> {
@@ -227,7 +228,7 @@ async fn await_leadership(replica: &Replica, mut view: RaftView) {
 
 /// Runs until the replica is shut down, or until it has ended its instance to sleep.
 async fn event_loop(
-    inner: &Arc<Inner>,
+    inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     mut raft_handle: RaftHandle,
     (requests, drowsiness): (&mut Requests, &mut Drowsiness),
@@ -278,7 +279,7 @@ async fn event_loop(
         inner.quiescence.update_ticks();
         inner.lifecycle.notify_watchers();
         if must_free && freeing.is_terminated() {
-            (freeing, must_free) = (free_files(Arc::clone(inner)).boxed().fuse(), false);
+            (freeing, must_free) = (free_files(inner.clone()).boxed().fuse(), false);
         }
         let may_quiesce =
             raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow_watched();
@@ -328,7 +329,7 @@ async fn event_loop(
                     if point.leader.term <= *transferred_term.borrow_watched() {
                         wake_voters(inner, &raft_handle);
                     } else if may_agree(inner, &raft_handle, point) {
-                        quiescing = quiesce_group(Arc::clone(inner), point.clone()).boxed().fuse();
+                        quiescing = quiesce_group(inner.clone(), point.clone()).boxed().fuse();
                     }
                 }
                 // The followers of a group that quiesces must learn of the last commit.
@@ -353,17 +354,17 @@ async fn event_loop(
             _ = learner_wake.tick(), if is_learner => wake_voters(inner, &raft_handle),
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();
-                let (inner, raft) = (Arc::clone(inner), raft_handle.raft.clone());
+                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
                 trimming = async move { trim_or_warn(&inner, &raft, before).await }.boxed().fuse();
             }
             _ = sealed.changed(), if trimming.is_terminated() => {
                 let point = inner.replica.log.transfer_purge_point(catch_up_threshold_bytes);
-                let (inner, raft) = (Arc::clone(inner), raft_handle.raft.clone());
+                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
                 trimming = async move { purge_or_warn(&inner, &raft, point).await }.boxed().fuse();
             }
             _ = requested_purge.changed(), if trimming.is_terminated() => {
                 let point = *requested_purge.borrow_and_update();
-                let (inner, raft) = (Arc::clone(inner), raft_handle.raft.clone());
+                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
                 trimming = async move { purge_or_warn(&inner, &raft, point).await }.boxed().fuse();
             }
             () = &mut trimming, if !trimming.is_terminated() => must_free = true,
@@ -388,7 +389,7 @@ fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {
     ));
 }
 
-async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {
+async fn quiesce_group(inner: Opaque<Inner>, point: QuiescePoint) {
     let quiescence = &inner.quiescence;
     let quiescing = quiescence.quiesce_group(&inner.append_lock, point);
     quiescing.await;
@@ -397,7 +398,7 @@ async fn quiesce_group(inner: Arc<Inner>, point: QuiescePoint) {
 /// Restarts a replica whose Raft core has ended or whose log is damaged. Returns `None` if the
 /// replica must not be restarted.
 async fn restart(
-    inner: &Arc<Inner>,
+    inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     before: Option<&RaftHandle>,
 ) -> Option<RaftHandle> {
@@ -432,7 +433,7 @@ async fn restart(
 
 /// Restarts the Raft instance, which reads its members only when it starts.
 async fn restart_with_survivors(
-    inner: &Arc<Inner>,
+    inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     before: &RaftHandle,
 ) -> Option<RaftHandle> {

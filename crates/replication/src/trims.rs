@@ -5,14 +5,14 @@ use std::{sync::Arc, time::Duration};
 use quipu_model::{LogId, Offset};
 
 use crate::{
-    blocking::blocking, partition::Inner, raft_handle::Raft, replica::offset_after,
+    blocking::blocking, opaque::Opaque, partition::Inner, raft_handle::Raft, replica::offset_after,
     type_config::to_raft_id,
 };
 
 /// The timeout of a purge by openraft. If a purge times out, the next trim purges the entries.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) async fn free_files(inner: Arc<Inner>) {
+pub(crate) async fn free_files(inner: Opaque<Inner>) {
     if inner.replica.log.has_obsolete_files() {
         // The store reports its own failure.
         let _ = inner

@@ -3,7 +3,7 @@
 //! Each fails on an insecure node. The ACLs apply to these requests even if the node only logs
 //! other refusals, so that no client can grant itself rights during a migration.
 
-use std::{net::IpAddr, sync::Arc};
+use std::net::IpAddr;
 
 use futures::future::BoxFuture;
 use quipu_auth::{ExposeSecret, ScramCredential, ScramHash, SecretString};
@@ -19,6 +19,7 @@ use quipu_proto::{
     peer::v1::{AlterUser, change_request::Change},
     v1::DeleteUserRequest,
 };
+use quipu_replication::Opaque;
 
 use super::{
     Services,
@@ -73,7 +74,7 @@ impl Session {
         AccessCalls { session: self }
     }
 
-    fn authorize_security(&self, operation: Operation) -> Result<&Arc<Services>, BrokerError> {
+    fn authorize_security(&self, operation: Operation) -> Result<&Opaque<Services>, BrokerError> {
         let services = self.unrestricted();
         services.access()?;
         let cluster = (ResourceType::Cluster, CLUSTER_NAME);

@@ -10,6 +10,7 @@ use quipu_auth::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Principal;
+use quipu_replication::Opaque;
 use quipu_transport::ListenerProtocol;
 
 use super::Services;
@@ -24,7 +25,7 @@ use crate::{
 /// fail with a retryable error if the node is starting, or after too many wrong guesses.
 #[derive(Debug)]
 pub struct Authenticator {
-    services: Arc<Services>,
+    services: Opaque<Services>,
     origin: Origin,
     protocol: Option<ListenerProtocol>,
     /// The `Authorization` header of the last request, and its caller.
@@ -47,7 +48,7 @@ pub enum SaslStep {
 
 impl Authenticator {
     pub(super) fn new(
-        services: Arc<Services>,
+        services: Opaque<Services>,
         origin: Origin,
         protocol: Option<ListenerProtocol>,
     ) -> Self {

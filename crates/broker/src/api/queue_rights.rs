@@ -1,7 +1,7 @@
 //! The rights that queues need. A queue is a group and a topic, and its settings can make the
 //! broker copy records to a further topic.
 
-use std::{collections::HashMap, sync::Arc};
+use std::collections::HashMap;
 
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{
@@ -10,6 +10,7 @@ use quipu_metadata::{
 };
 use quipu_model::acl::Operation;
 use quipu_queues::{NewQueue, QueueName};
+use quipu_replication::Opaque;
 
 use super::{
     Services,
@@ -23,7 +24,7 @@ impl Session {
         &self,
         operation: Operation,
         queue: &QueueName,
-    ) -> Result<&Arc<Services>, BrokerError> {
+    ) -> Result<&Opaque<Services>, BrokerError> {
         self.authorize(operation, Resource::Group(&queue.group))?;
         let on_topic = match operation {
             Operation::Describe => Operation::Describe,
@@ -39,7 +40,7 @@ impl Session {
         &self,
         queue: &QueueName,
         new: &NewQueue,
-    ) -> Result<&Arc<Services>, BrokerError> {
+    ) -> Result<&Opaque<Services>, BrokerError> {
         let services = self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
         self.authorize_group_settings(&queue.group, &new.settings, &[])?;
         if services.node.topic(queue.topic.as_str()).is_err() {

@@ -11,6 +11,7 @@ use quipu_model::{
 };
 use quipu_node::{Reader, TrafficCounters};
 use quipu_queues::scheduled;
+use quipu_replication::Opaque;
 
 use super::{Listener, Services};
 use crate::{
@@ -56,7 +57,7 @@ impl fmt::Display for Resource<'_> {
 pub struct Session {
     /// Private to this file, so that other modules must call `authorize` or `unrestricted` to reach
     /// the services.
-    services: Arc<Services>,
+    services: Opaque<Services>,
     listener: Listener,
     caller: Arc<Caller>,
     /// Distinguishes the reads of sessions with the same client id.
@@ -68,7 +69,7 @@ pub struct Session {
 
 impl Session {
     pub(super) fn new(
-        services: Arc<Services>,
+        services: Opaque<Services>,
         listener: Listener,
         caller: Arc<Caller>,
         client_id: &str,
@@ -138,7 +139,7 @@ impl Session {
         &self,
         operation: Operation,
         resource: Resource<'_>,
-    ) -> Result<&Arc<Services>, BrokerError> {
+    ) -> Result<&Opaque<Services>, BrokerError> {
         self.with_name(resource, |named| {
             self.caller
                 .authorize(operation, named, &resource, self.caller.enforcement())?;
@@ -202,7 +203,7 @@ impl Session {
     }
 
     /// Authorizes the creation of a topic. `Create` on the cluster applies to all names.
-    pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Arc<Services>, BrokerError> {
+    pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Opaque<Services>, BrokerError> {
         let create = Operation::Create;
         if self
             .caller
@@ -243,7 +244,7 @@ impl Session {
     }
 
     /// Returns the services for a request that needs no permission, or whose results are filtered.
-    pub(super) fn unrestricted(&self) -> &Arc<Services> {
+    pub(super) fn unrestricted(&self) -> &Opaque<Services> {
         &self.services
     }
 }

@@ -1,20 +1,19 @@
 //! The gRPC service `quipu.peer.v1.Records`.
 
-use std::sync::Arc;
-
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{PartitionId, PartitionKey};
 use quipu_node::{LeaderCall, Payload};
 use quipu_proto::peer::v1::{
     RecordsCall, RecordsReply, records_call::Operation, records_server::Records,
 };
+use quipu_replication::Opaque;
 use tonic::{Request, Response, Status};
 
 use super::{append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop};
 use crate::api::Services;
 
 /// Performs the operations that other nodes send.
-pub(crate) struct RecordsService(pub(crate) Arc<Services>);
+pub(crate) struct RecordsService(pub(crate) Opaque<Services>);
 
 impl RecordsService {
     async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
