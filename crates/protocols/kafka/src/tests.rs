@@ -3,6 +3,7 @@
 use std::{future::Future, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use quipu_broker::BrokerConfig;
 use quipu_model::{
     TimestampMs,
@@ -64,6 +65,8 @@ const JOIN_VERSION: i16 = 5;
 const COMMIT_VERSION: i16 = 7;
 const OFFSET_FETCH_VERSION: i16 = 5;
 
+type Change<'a> = Box<dyn FnOnce(&mut BrokerConfig) + 'a>;
+
 struct Node {
     broker: TestNode,
     address: SocketAddr,
@@ -93,6 +96,19 @@ fn with_broker<T: Future<Output = ()>>(
     change: impl FnOnce(&mut BrokerConfig),
     config: KafkaConfig,
     test: impl FnOnce(SocketAddr) -> T,
+) {
+    run_test(
+        Box::new(change),
+        config,
+        Box::new(|address| Box::pin(test(address))),
+    );
+}
+
+/// Takes boxes, so that the runtime and the start of a node are compiled once for all tests.
+fn run_test<'a>(
+    change: Change<'_>,
+    config: KafkaConfig,
+    test: Box<dyn FnOnce(SocketAddr) -> LocalBoxFuture<'a, ()> + 'a>,
 ) {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -152,6 +168,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         };
         header.encode(&mut writer, header_version);
         write(&mut writer);
+        self.send_frame(writer).await;
+    }
+
+    async fn send_frame(&mut self, writer: Writer) {
         self.stream
             .write_all(&writer.into_frame().concat())
             .await

@@ -174,6 +174,14 @@ impl Reader {
         &mut self,
         mut field: impl FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
     ) -> Result<(), DecodeError> {
+        self.each_tag(&mut field)
+    }
+
+    /// Hundreds of structs share this copy of the loop. Few messages have a tagged field.
+    fn each_tag(
+        &mut self,
+        field: &mut dyn FnMut(&mut Self, u32) -> Result<bool, DecodeError>,
+    ) -> Result<(), DecodeError> {
         for _ in 0..self.varint()? {
             let tag = self.varint()?;
             let length = self.varint()? as usize;
