@@ -141,7 +141,7 @@ impl Harness {
             client_host: "".into(),
             rack: "".into(),
             topics: BTreeSet::new(),
-            pattern: Some("t.*".into()),
+            pattern: Some("t[0-9]+".into()),
             assignor: Assignor::Uniform,
             session_timeout: SESSION_TIMEOUT,
             rebalance_timeout: REBALANCE_TIMEOUT,

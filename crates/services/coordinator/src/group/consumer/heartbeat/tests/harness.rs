@@ -115,7 +115,7 @@ impl Harness {
     ) -> ConsumerHeartbeat {
         ConsumerHeartbeat {
             rebalance_timeout: Some(REBALANCE_TIMEOUT),
-            pattern: Some("t.*".into()),
+            pattern: Some("t[0-9]+".into()),
             owned: Some(owned.iter().copied().collect()),
             ..Self::minimal_heartbeat(id, epoch)
         }
