@@ -1,4 +1,4 @@
-//! Finds the commit, and selects the options of the linker that make an optimized build smaller.
+//! Finds the commit, and selects the options of the linker.
 //!
 //! Only this package knows the commit, so a new commit rebuilds no library.
 #![allow(
@@ -16,20 +16,27 @@ use std::{
 const COMMIT_VARIABLE: &str = "QUIPU_BUILD_COMMIT";
 const COMMIT_DIGITS: usize = 8;
 
-const OPTIONS: [&str; 2] = [
+const RELEASE_OPTIONS: [&str; 2] = [
     // Merges identical functions, of which generic code has many. GNU ld rejects this.
     "-Wl,--icf=all",
     // Stores relocations as bitmaps. With glibc before 2.36, the program would not start.
     "-Wl,-z,pack-relative-relocs",
 ];
 
+/// The tests start the program thousands of times. Relocations take 8 of the 19 ms of a start.
+const DEBUG_OPTIONS: [&str; 1] = ["-no-pie"];
+
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
     name_release();
-    if env::var("PROFILE").as_deref() != Ok("release") || env::var("HOST") != env::var("TARGET") {
+    if env::var("HOST") != env::var("TARGET") {
         return;
     }
-    for option in OPTIONS.into_iter().filter(|it| works(it) == Some(true)) {
+    let options: &[&str] = match env::var("PROFILE").as_deref() {
+        Ok("debug") => &DEBUG_OPTIONS,
+        _ => &RELEASE_OPTIONS,
+    };
+    for option in options.iter().filter(|it| works(it) == Some(true)) {
         println!("cargo::rustc-link-arg-bins={option}");
     }
 }
