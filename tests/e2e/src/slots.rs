@@ -19,7 +19,7 @@ pub(crate) struct Slot(());
 impl Slot {
     /// Waits for a free slot. A test must not hold another one, because it could wait forever.
     pub(crate) fn take() -> Self {
-        let limit = thread::available_parallelism().map_or(1, NonZero::get) + 1;
+        let limit = thread::available_parallelism().map_or(1, NonZero::get) + 2;
         let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
         let taken = RELEASED.wait_while(taken, |taken| *taken >= limit);
         *taken.unwrap_or_else(PoisonError::into_inner) += 1;
