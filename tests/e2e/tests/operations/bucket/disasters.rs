@@ -202,24 +202,34 @@ fn recover_first_node(cluster: &mut Cluster) {
     });
 }
 
+/// Returns a cluster in which only node 1 has stored these records. That node accepts them only
+/// until its lease ends, so on a busy machine the result can be `None`.
+fn cluster_with_unreplicated(dir: &Path, records: std::ops::Range<u32>) -> Option<Cluster> {
+    let (mut cluster, _) = cluster_with_bucket(dir);
+    ok(&cluster, "topic create orders");
+    ok(&cluster, "cluster status --wait 60s");
+    repeat_until_ok(
+        &cluster,
+        "cluster transfer-leader orders --partition 0 --to 1",
+    );
+    send(&cluster, 0..10);
+    (2..=3).for_each(|node| cluster.node(node).unwrap().signal("STOP").unwrap());
+    let produce = words("produce orders --acks leader --timeout 5s");
+    let first = cluster.node(1).unwrap();
+    let produced = first.client_ok(&produce, lines(records).as_bytes());
+    produced.inspect_err(|error| println!("{error}")).ok()?;
+    Some(cluster)
+}
+
 #[test]
 fn the_records_of_a_point_replace_those_that_only_the_survivor_has_stored() {
     for unreplicated in [100..101, 100..200] {
-        let dir = scratch().unwrap();
-        let (mut cluster, _) = cluster_with_bucket(dir.path());
-        ok(&cluster, "topic create orders");
-        ok(&cluster, "cluster status --wait 60s");
-        repeat_until_ok(
-            &cluster,
-            "cluster transfer-leader orders --partition 0 --to 1",
-        );
-        send(&cluster, 0..10);
-        (2..=3).for_each(|node| cluster.node(node).unwrap().signal("STOP").unwrap());
-        let produce = words("produce orders --acks leader");
-        let first = cluster.node(1).unwrap();
-        first
-            .client_ok(&produce, lines(unreplicated).as_bytes())
-            .unwrap();
+        let attempt = |_| {
+            let dir = scratch().unwrap();
+            let cluster = cluster_with_unreplicated(dir.path(), unreplicated.clone())?;
+            Some((dir, cluster))
+        };
+        let (_dir, mut cluster) = (0..5).find_map(attempt).unwrap();
         (1..=3).for_each(|node| cluster.take(node).unwrap().kill().unwrap());
         (2..=3).for_each(|node| cluster.spawn(node).unwrap());
         (2..=3).for_each(|node| cluster.wait_ready(node).unwrap());
