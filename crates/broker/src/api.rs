@@ -34,6 +34,7 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_metadata::BrokerError;
 use quipu_model::{NodeId, TimestampMs};
+use quipu_replication::Opaque;
 use quipu_transport::Acceptor;
 use uuid::Uuid;
 
@@ -108,7 +109,7 @@ pub use quipu_queues::{
     QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_record,
     decode_settlement, encode_pending, encode_record,
 };
-pub use quipu_replication::{Acks, Opaque};
+pub use quipu_replication::Acks;
 pub use quipu_storage::AbortedTransaction;
 pub use quipu_storage::ProducerEntry;
 
