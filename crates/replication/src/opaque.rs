@@ -4,9 +4,9 @@ use std::{borrow::Borrow, fmt, ops::Deref, sync::Arc};
 
 /// An [`Arc`] whose type says that its content is `Send` and `Sync`.
 ///
-/// For each future that it boxes or spawns, the compiler proves again that all nested types are
-/// `Send`. That takes up to 40 ms for the large structs of a node. It stops at a trait object, so
-/// the proof is made once, in [`Opaque::new`]. Each access costs an indirect call.
+/// For each boxed or spawned future, the compiler proves again that all nested types are `Send`.
+/// That takes up to 40 ms for the large structs of a node. The proof stops at a trait object, so
+/// only [`Opaque::new`] checks the content. Each access costs an indirect call.
 pub struct Opaque<T>(Arc<dyn Borrow<T> + Send + Sync>);
 
 impl<T: Send + Sync + 'static> Opaque<T> {
