@@ -15,7 +15,7 @@ install_from_git() {
   local built=${CARGO_TARGET_DIR:-$repository/target}/release
   mkdir target
   [ ! -d "$built" ] || cp -a --reflink=auto "$built" target/
-  rm -rf target/release/.fingerprint/{quipu,base2histogram}-*
+  rm -rf target/release/.fingerprint/quipu-*
   make_clone &&
     CARGO_TARGET_DIR=$PWD/target cargo install --root "$PWD" --locked --git "file://$clone" quipu quipu-export
 }

@@ -8,9 +8,7 @@ use std::collections::BTreeSet;
 use quipu_model::{NodeId, RaftIndex};
 use tokio::sync::oneshot;
 
-use crate::{
-    error::AppendError, members::stored_voters, partition::Partition, quiescence::wake_group,
-};
+use crate::{error::AppendError, members::stored_voters, partition::Partition};
 
 impl Partition {
     /// Returns whether this replica may vote, and a leader has compared its log since its start.
@@ -24,7 +22,7 @@ impl Partition {
     pub async fn wake_unknown_leader(&self, leader: NodeId) {
         let inner = self.inner();
         if !stored_voters(self.log()).contains(&leader) {
-            wake_group(inner.replica.node, [leader].into(), inner.network.clone()).await;
+            inner.network.wake(inner.replica.node, leader).await;
         }
     }
 

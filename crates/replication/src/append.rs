@@ -6,34 +6,23 @@ use std::{
     time::Duration,
 };
 
-use futures::{
-    FutureExt,
-    future::{BoxFuture, pending},
-    poll,
-};
-use quipu_model::{LeaderEpoch, NodeId, Offset, RecordBatch, Term, TimestampMs, TransactionNumber};
+use futures::{FutureExt, future::BoxFuture, poll};
+use quipu_model::{LeaderEpoch, Offset, RecordBatch, Term, TimestampMs, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
 use tokio::{sync::oneshot, task::unconstrained, time::Instant};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
     batch_sequence::BatchSequence,
-    config::LEASE,
     error::{Acks, AppendError, Appended},
     partition::Partition,
     pending_append::{PendingAppend, ProposalFailure, ProposalResult},
-    raft_handle::RaftHandle,
-    raft_view::QUORUM_LOSS_TIMEOUT,
     rounds::CheckedBatch,
     sequencer::{SequenceCheck, SequenceError, Sequencer},
 };
 
 /// The interval at which a reservation is retried while a checkpoint frees space.
 const RESERVE_RETRY_INTERVAL: Duration = Duration::from_millis(5);
-/// The maximum time for which a proposal waits until a quorum confirms the leadership.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
-/// The maximum number of such waits while the nodes of a quorum are only slow.
-const MAX_CONFIRMATION_ATTEMPTS: u32 = 24;
 
 /// The result of proposing a batch.
 pub(crate) enum ProposeOutcome {
@@ -70,8 +59,8 @@ impl Partition {
         self.append_with_timeout(None, batch, acks, timeout).await
     }
 
-    /// Like [`Partition::append`] with [`Acks::All`], but only if this replica leads in `epoch`.
-    /// Otherwise, it returns the same error as a replica that is not the leader.
+    /// Like [`Partition::append`] with [`Acks::All`], but only if this replica has led since
+    /// `epoch`. Otherwise, it returns the same error as a replica that is not the leader.
     pub async fn append_in_epoch(
         &self,
         epoch: LeaderEpoch,
@@ -194,7 +183,12 @@ impl Partition {
         let leading = self.leading_in_epoch(epoch, confirm_by).await;
         let (raft_handle, term) = leading.map_err(|error| self.refuse(batch_sequence, error))?;
         if let Some(batch_sequence) = batch_sequence {
-            match self.check(batch_sequence, term)? {
+            let checked = self.check(batch_sequence, term);
+            if checked.is_err() {
+                // A producer can give up after such a verdict, so a deposed leader must give none.
+                Box::pin(self.confirm_lease(&raft_handle, term, confirm_by)).await?;
+            }
+            match checked? {
                 SequenceCheck::Next => {}
                 SequenceCheck::Ended => {
                     let base = Offset::new(self.end_offset().get().saturating_sub(1));
@@ -269,59 +263,6 @@ impl Partition {
             later if later > time => (batch.with_append_time(later), Some(later)),
             _ => (batch, Some(time)),
         }
-    }
-
-    /// Returns the Raft handle and the term in which this replica leads, after a quorum has
-    /// confirmed the leadership. If `epoch` is set, the term must match it.
-    pub(crate) async fn leading_in_epoch(
-        &self,
-        epoch: Option<LeaderEpoch>,
-        deadline: Instant,
-    ) -> Result<(RaftHandle, Term), AppendError> {
-        let (raft_handle, term) = self.leading_instance().await?;
-        if epoch.is_some_and(|epoch| epoch != term.leader_epoch()) {
-            return Err(self.not_leader(Some(self.inner().replica.node)));
-        }
-        self.confirm_quorum(&raft_handle, deadline).await?;
-        Ok((raft_handle, term))
-    }
-
-    /// Ensures that openraft does not reject the next proposal because acknowledgements from a
-    /// quorum are missing. Uses at most half of the remaining time, so that the caller can still
-    /// return a definite error instead of a timeout.
-    pub(crate) fn confirm_quorum<'a>(
-        &'a self,
-        raft_handle: &'a RaftHandle,
-        deadline: Instant,
-    ) -> BoxFuture<'a, Result<(), AppendError>> {
-        Box::pin(async move {
-            self.inner().quiescence.wake();
-            let left = deadline.saturating_duration_since(Instant::now());
-            let timeout = (left / 2).min(CONFIRMATION_TIMEOUT);
-            let attempts = (left / 2).div_duration_f64(CONFIRMATION_TIMEOUT) as u32;
-            let mut confirmed = raft_handle.confirm_leadership(timeout).await;
-            // A client that is sent away would find no other leader, and add to the load.
-            for _ in 1..attempts.min(MAX_CONFIRMATION_ATTEMPTS) {
-                let is_stopping = self.inner().lifecycle.is_stopping();
-                if confirmed.is_ok() || is_stopping || !self.is_quorum_slow(raft_handle) {
-                    break;
-                }
-                confirmed = raft_handle.confirm_leadership(timeout).await;
-            }
-            if confirmed.is_err() && timeout == CONFIRMATION_TIMEOUT {
-                let failures = &self.inner().failed_confirmations;
-                failures.fetch_add(1, Ordering::Relaxed);
-            }
-            confirmed.map_err(|leader| self.not_leader(leader))
-        })
-    }
-
-    /// Returns whether this replica leads, and the nodes of a quorum have just answered any group.
-    fn is_quorum_slow(&self, raft_handle: &RaftHandle) -> bool {
-        let (voters, own) = (raft_handle.members().voters, raft_handle.node());
-        let transport = &self.inner().network.transport;
-        let answers = |it: &&NodeId| **it == own || transport.has_answered(**it, LEASE);
-        raft_handle.leading().is_ok() && 2 * voters.iter().filter(answers).count() > voters.len()
     }
 
     /// Records that a batch was rejected, so that the producer's later batches are rejected too.
@@ -435,39 +376,6 @@ impl Partition {
                 }
             }
         }
-    }
-
-    /// Waits until this replica can no longer expect to learn the result of an append. This is the
-    /// case after [`QUORUM_LOSS_TIMEOUT`] as a leader without responses from a quorum, or after the
-    /// same time without being the leader. Another replica may still know the result.
-    pub(crate) fn quorum_lost(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if self.view().is_ok_and(|it| it.is_sole_voter()) {
-                // The only voter waits only for its own disk.
-                return pending().await;
-            }
-            let began = Instant::now();
-            let mut deposed_at = None;
-            loop {
-                tokio::time::sleep(LEASE / 2).await;
-                match self.view() {
-                    Ok(view) if view.leading().is_ok() => {
-                        deposed_at = None;
-                        // After a wake-up, the last response is from before the group quiesced. So
-                        // allow the full timeout for new responses.
-                        if began.elapsed() >= QUORUM_LOSS_TIMEOUT && view.has_lost_quorum() {
-                            return;
-                        }
-                    }
-                    _ => {
-                        let deposed_at = deposed_at.get_or_insert_with(Instant::now);
-                        if deposed_at.elapsed() >= QUORUM_LOSS_TIMEOUT {
-                            return;
-                        }
-                    }
-                }
-            }
-        })
     }
 
     /// Waits until the record at `offset` is committed. The record was in the log while this

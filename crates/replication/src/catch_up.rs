@@ -11,11 +11,12 @@
 //! resumes when the leader sends the snapshot again.
 
 use std::{
+    ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
-use quipu_model::NodeId;
+use quipu_model::{NodeId, Offset};
 use quipu_storage::{LogTransfer, LogTransferError, Manifest, ReserveError};
 use tokio::time::Instant;
 
@@ -58,38 +59,10 @@ impl Partition {
         let copying = Arc::clone(&replica.log_transfer).lock_owned().await;
         let mut copying = self.open(copying, manifest).await?;
         while let Some((next, up_to)) = copying.as_deref().and_then(LogTransfer::next_range) {
-            let request = CopyRequest {
-                from: next,
-                up_to,
-                max_bytes: CHUNK_BYTES,
-                uncommitted: false,
-            };
-            let (network, began) = (&self.inner().network, Instant::now());
-            let copied = network
-                .call(from, Request::Copy(request), COPY_TIMEOUT)
-                .await;
-            let bytes = match copied.map_err(failed)? {
-                CopyResponse::Batches { bytes, .. } => bytes,
-                CopyResponse::OutOfRange { start, end } => {
-                    return Err(failed(format!(
-                        "offset {next} is no longer in the log of node {from}, which holds {start} to {end}: its next snapshot begins later"
-                    )));
-                }
-            };
-            let len = bytes.len() as u64;
-            copying = self
-                .update_blocking(copying, move |incoming, _| match incoming {
-                    Some(incoming) => incoming.append(&bytes),
-                    None => Ok(()),
-                })
-                .await?;
-            self.inner().metrics.catch_up_received_bytes.inc_by(len);
-            self.inner().copied_bytes.fetch_add(len, Relaxed);
-            let took = began.elapsed().min(MAX_CHUNK_TIME);
-            let rest = took.mul_f64(self.log().slowdown() - 1.0);
-            if !rest.is_zero() {
-                tokio::time::sleep(rest).await;
-            }
+            // The leader repeats its snapshot after a timeout. On a narrow link, no chunk would
+            // ever arrive if that cancelled it.
+            let copied = self.clone().copy_chunk(copying, from, next..up_to);
+            copying = tokio::spawn(copied).await.map_err(failed)??;
         }
         self.inner().copied_bytes.store(0, Relaxed);
         if !copying.as_deref().is_some_and(LogTransfer::is_valid) {
@@ -98,6 +71,52 @@ impl Partition {
             ));
         }
         Ok(())
+    }
+
+    async fn copy_chunk(
+        self,
+        copying: TransferGuard,
+        from: NodeId,
+        Range {
+            start: next,
+            end: up_to,
+        }: Range<Offset>,
+    ) -> Result<TransferGuard, AppendError> {
+        let request = CopyRequest {
+            from: next,
+            up_to,
+            max_bytes: CHUNK_BYTES,
+            uncommitted: false,
+        };
+        let (network, began) = (&self.inner().network, Instant::now());
+        let copied = network
+            .call(from, Request::Copy(request), COPY_TIMEOUT)
+            .await;
+        let bytes = match copied.map_err(failed)? {
+            CopyResponse::Batches { bytes, .. } => bytes,
+            CopyResponse::OutOfRange { start, end } => {
+                return Err(failed(format!(
+                    "offset {next} is no longer in the log of node {from}, which holds {start} to {end}: its next snapshot begins later"
+                )));
+            }
+        };
+        // The replica can have stopped meanwhile.
+        self.view()?;
+        let len = bytes.len() as u64;
+        let copying = self
+            .update_blocking(copying, move |incoming, _| match incoming {
+                Some(incoming) => incoming.append(&bytes),
+                None => Ok(()),
+            })
+            .await?;
+        self.inner().metrics.catch_up_received_bytes.inc_by(len);
+        self.inner().copied_bytes.fetch_add(len, Relaxed);
+        let took = began.elapsed().min(MAX_CHUNK_TIME);
+        let rest = took.mul_f64(self.log().slowdown() - 1.0);
+        if !rest.is_zero() {
+            tokio::time::sleep(rest).await;
+        }
+        Ok(copying)
     }
 
     /// Resumes the current transfer if it matches the manifest. Otherwise, starts a new one.

@@ -4,39 +4,36 @@ use std::{sync::Arc, time::Duration};
 
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
-/// The leader lease. For this time after a quorum's last response, the leader accepts proposals and
-/// its followers vote for no other candidate. openraft uses the maximum election timeout as the
-/// lease.
+/// The leader lease. For at least this time after a leader's message, its followers vote for no
+/// other candidate. openraft uses the maximum election timeout as the lease.
 ///
 /// A silent leader is replaced after the lease and one election timeout, 1.3 to 1.7 s after its
-/// last message. By then it has missed six heartbeats, which does not happen if its machine is only
-/// slow.
+/// last message. Both grow on slow machines: see `runtime::clock`.
 pub(crate) const LEASE: Duration = Duration::from_millis(850);
-/// The minimum election timeout. openraft also abandons a vote request after this time, which
-/// includes the write to the voter's disk. The range up to the maximum is wide enough that votes
-/// are rarely split between two candidates.
+/// The minimum election timeout. The range up to the maximum is wide enough that votes are rarely
+/// split between two candidates.
 const MIN_ELECTION_TIMEOUT_MS: u64 = 450;
 /// The heartbeat interval. Every group that is not quiesced pays for its heartbeats, and a shorter
 /// interval would shorten the failover only slightly.
-const HEARTBEAT_INTERVAL_MS: u64 = 200;
+pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 /// A follower that acknowledged entries within this time needs no heartbeat. The sum of this time,
 /// the heartbeat interval and a tick is less than half the lease. This matters because a leader
 /// must confirm its leadership before a proposal if the quorum's last acknowledgement is older than
 /// half the lease.
-const MIN_HEARTBEAT_INTERVAL_MS: u64 = 150;
+pub(crate) const MAX_SILENCE: Duration = Duration::from_millis(150);
 /// The maximum time that a follower may accept requests without a response. Its responses wait for
 /// its disk.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the configuration of a group. Without `ticks`, a replica neither campaigns on its own
-/// nor sends heartbeats, and an idle group uses no CPU. This is sufficient for a group with one
-/// voter.
-pub(crate) fn config(ticks: bool, continues_term: bool) -> Result<Arc<Config>, ConfigError> {
+/// Returns the configuration of a group.
+pub(crate) fn config() -> Result<Arc<Config>, ConfigError> {
     let config = Config {
         cluster_name: "quipu".to_owned(),
-        enable_tick: ticks,
-        heartbeat_interval: HEARTBEAT_INTERVAL_MS,
-        heartbeat_min_interval: Some(MIN_HEARTBEAT_INTERVAL_MS),
+        // The supervisor sends the heartbeats, at the times at which other groups do.
+        enable_tick: false,
+        // `Quiescence` lets a replica campaign while its group is awake.
+        enable_elect: false,
+        heartbeat_interval: HEARTBEAT_INTERVAL.as_millis() as u64,
         election_timeout_min: MIN_ELECTION_TIMEOUT_MS,
         election_timeout_max: LEASE.as_millis() as u64,
         enable_pre_vote: Some(true),
@@ -44,10 +41,8 @@ pub(crate) fn config(ticks: bool, continues_term: bool) -> Result<Arc<Config>, C
         // This would also affect a leader that has just woken, because a quiesced group sends no
         // responses.
         quorum_loss_probe_interval: None,
-        // A restarted leader must not continue in its old term. It would reuse the (term, index)
-        // pairs of entries that it had sent to followers but not flushed, and the logs would
-        // diverge without detection. Only a `Sleeper` proves that all entries are flushed.
-        enable_leader_restore: Some(continues_term),
+        // After a restart, groups elect in turns. See `elections`.
+        enable_leader_restore: Some(false),
         // openraft sees that a follower has lost entries only once that follower abstains from
         // votes. See `conflicts`.
         allow_log_reversion: Some(true),
@@ -70,23 +65,17 @@ mod tests {
 
     #[test]
     fn unsafe_openraft_settings_are_disabled() {
-        for ticks in [true, false] {
-            let config = super::config(ticks, false).unwrap();
-            assert_eq!(config.enable_leader_restore, Some(false));
-
-            assert_eq!(config.quorum_loss_probe_interval, None);
-            assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
-            assert_eq!(config.max_in_snapshot_log_to_keep, u64::MAX);
-            assert_eq!(config.enable_tick, ticks);
-        }
+        let config = super::config().unwrap();
+        assert_eq!(config.quorum_loss_probe_interval, None);
+        assert_eq!(config.snapshot_policy, SnapshotPolicy::Never);
+        assert_eq!(config.max_in_snapshot_log_to_keep, u64::MAX);
+        // It would rely on the lease by the stretched clock.
+        assert_eq!(config.enable_local_lease_read, None);
     }
 
     #[test]
     fn heartbeats_keep_leadership_confirmed() {
-        let config = super::config(true, false).unwrap();
-        let gap = config.heartbeat_interval
-            + crate::runtime::TICK.as_millis() as u64
-            + config.heartbeat_min_interval.unwrap();
-        assert!(gap < super::LEASE.as_millis() as u64 / 2, "{gap} ms");
+        let gap = super::HEARTBEAT_INTERVAL + crate::runtime::TICK + super::MAX_SILENCE;
+        assert!(gap < super::LEASE / 2, "{gap:?}");
     }
 }

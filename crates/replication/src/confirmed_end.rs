@@ -9,10 +9,11 @@ use crate::{
     error::AppendError,
     messages::{QuiesceRequest, QuiesceResponse, Request},
     partition::Partition,
+    quiescence::RESPONSE_TIMEOUT,
 };
 
-/// The time limit for a leader to confirm its leadership with a quorum.
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time limit for a slow quorum to confirm a leader. A silent one fails the request sooner.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Partition {
     /// Returns a high watermark that covers every record that was acknowledged before the call.
@@ -53,7 +54,7 @@ impl Partition {
         };
         let (network, answers) = (&self.inner().network, FuturesUnordered::new());
         for voter in point.others.iter().filter(|it| members.voters.contains(it)) {
-            answers.push(network.call(*voter, Request::Quiesce(request), CONFIRMATION_TIMEOUT / 2));
+            answers.push(network.call(*voter, Request::Quiesce(request), RESPONSE_TIMEOUT));
         }
         let needed = members.voters.len() / 2;
         let agreed = answers.filter(|it| ready(matches!(it, Ok(QuiesceResponse::Agreed))));

@@ -25,6 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     election_queue::{ElectionQueue, Need, Next, Turn},
+    lifecycle::Caller,
     node_replicas::NodeReplicas,
     quiescence::Quiescence,
 };
@@ -155,7 +156,7 @@ impl Elections {
         if let Some(leader) = lost_leader.filter(|_| turn.rank == 0)
             && !self.node_replicas.status().is_draining()
         {
-            drop(replica.lifecycle().instance().await);
+            drop(replica.lifecycle().instance(Caller::Replica).await);
             replica.lifecycle().campaign_after(leader).await;
         }
         true
@@ -164,13 +165,15 @@ impl Elections {
     /// Waits until a replica has a leader. If this takes long and others are waiting, a restarted
     /// replica becomes dormant again. Any other one goes on with its timer.
     async fn wait_for_leader(self: &Arc<Self>, turn: Turn, candidate: &Candidate) {
-        let deadline = Instant::now() + ELECTION_TIMEOUT;
+        let began = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
             let Some(replica) = candidate.replica.upgrade() else {
                 return;
             };
-            let is_late = Instant::now() >= deadline;
+            let timing = &self.node_replicas.status().timing;
+            let stretch = timing.stretch(|| replica.lifecycle().members().clone());
+            let is_late = began.elapsed() >= ELECTION_TIMEOUT * stretch.electing;
             if let Some(lost) = candidate.lost_leader {
                 let leader = replica.lifecycle().current_leadership().leader;
                 if is_late || replica.is_quiesced() || leader.is_some_and(|it| it != lost) {

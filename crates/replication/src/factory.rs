@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use openraft::{
-    Config, EmptyNode, StorageHelper,
+    EmptyNode, StorageHelper,
     errors::{InitializeError, RaftError},
 };
 use quipu_model::NodeId;
@@ -13,11 +13,11 @@ use tokio::time::{Instant, sleep};
 use crate::{
     config::config,
     log_store::LogStore,
-    network::Network,
+    network::{Network, Peers},
     node_status::NodeStatus,
     raft_handle::{Raft, RaftHandle},
     replica::Replica,
-    sleeper::Sleeper,
+    runtime::Clock,
     state_machine::StateMachine,
     type_config::Membership,
 };
@@ -50,34 +50,25 @@ pub(crate) struct ReplicaFactory {
 }
 
 impl ReplicaFactory {
-    /// Starts an instance that continues where a sleeper has stopped, with its timer off.
-    pub(crate) async fn resume(
-        &self,
-        replica: &Arc<Replica>,
-        sleeper: Sleeper,
-    ) -> Result<RaftHandle, String> {
-        let membership = prepare(replica).await?;
-        let config = config(false, sleeper.leads()).map_err(|e| e.to_string())?;
-        let raft_handle = RaftHandle::new(self.new_raft(replica, config, &membership).await?);
-        // Until then, the instance reports neither its vote nor its members.
-        raft_handle.settle().await;
-        Ok(raft_handle)
-    }
-
     fn new_raft<'a>(
         &self,
         replica: &'a Arc<Replica>,
-        config: Arc<Config>,
         membership: &Membership,
-    ) -> BoxFuture<'a, Result<Raft, String>> {
-        let starting = Raft::new(
-            replica.node.get(),
-            config,
-            self.network.clone(),
-            LogStore::new(Arc::clone(replica), membership),
-            StateMachine::new(Arc::clone(replica)),
-        );
-        Box::pin(async { starting.await.map_err(|e| e.to_string()) })
+    ) -> BoxFuture<'a, Result<RaftHandle, String>> {
+        let (network, clock) = (Arc::clone(&self.network), Clock::new());
+        let log_store = LogStore::new(Arc::clone(replica), membership);
+        let log_store = log_store.timed_by(Arc::clone(&network.timing), Arc::clone(&clock));
+        let peers = Peers {
+            network,
+            clock: Arc::clone(&clock),
+        };
+        Box::pin(async move {
+            let config = config().map_err(|e| e.to_string())?;
+            let state_machine = StateMachine::new(Arc::clone(replica));
+            let starting = Raft::new(replica.node.get(), config, peers, log_store, state_machine);
+            let raft = Arc::clone(&clock).scope(starting).await;
+            Ok(RaftHandle::new(raft.map_err(|e| e.to_string())?, clock))
+        })
     }
 
     pub(crate) fn start<'a>(
@@ -97,23 +88,20 @@ impl ReplicaFactory {
             let alone = voters == [own];
             let may_vote = replica.log.may_vote();
             let has_other_voters = !alone && voters.contains(&own) && may_vote;
-            // A replica without a vote needs no timer. Neither does a group with a single voter,
-            // because no other replica can be elected, and the voter requests its own election
-            // below.
-            let config = config(has_other_voters, false).map_err(|e| e.to_string())?;
-            let raft = self.new_raft(replica, config, &membership).await?;
+            let raft_handle = self.new_raft(replica, &membership).await?;
+            let raft = &raft_handle.raft;
             if is_bootstrapped && alone && may_vote {
                 let electing = raft.trigger().elect(false).await;
                 electing.map_err(|e| e.to_string())?;
             }
             if must_bootstrap && self.preferred.is_empty() {
-                bootstrap(&raft, &self.initial_voters).await?;
+                bootstrap(raft, &self.initial_voters).await?;
             } else if must_bootstrap {
-                let (raft, initial_voters) = (raft.clone(), self.initial_voters.clone());
+                let (raft, initial_voters) = (Raft::clone(raft), self.initial_voters.clone());
+                let view = raft_handle.view.clone();
                 let (preferred, status) = (self.preferred.clone(), Arc::clone(&self.node_status));
                 tokio::spawn(async move {
-                    let handle = RaftHandle::new(raft.clone());
-                    let has_candidate = || handle.vote().leader_id().term > 0;
+                    let has_candidate = || view.vote().leader_id().term > 0;
                     let deadline = Instant::now() + PREFERRED_PATIENCE;
                     while Instant::now() < deadline
                         && !has_candidate()
@@ -128,7 +116,7 @@ impl ReplicaFactory {
                 });
             }
             Ok(StartedRaft {
-                raft_handle: RaftHandle::new(raft),
+                raft_handle,
                 must_campaign: is_bootstrapped && has_other_voters,
             })
         })

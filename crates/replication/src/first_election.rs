@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use quipu_model::{NodeId, Term, Vote};
+use quipu_model::{NodeId, Term};
 use tokio::time::Instant;
 
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     transport::TransportError,
 };
 
-/// The questions are part of a pre-vote, which openraft abandons after 450 ms.
+/// The questions delay a pre-vote.
 pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(150);
 /// The time after its start in which a replica waits even for a node that it could not reach.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -74,15 +74,7 @@ impl FirstElection {
         if is_question || self.first_asked_at.get_or_init(Instant::now).elapsed() > YIELD_TIMEOUT {
             return true;
         }
-        // A pre-vote changes nothing, and its answer names the last entry.
-        let candidate = Vote {
-            term: Term::default(),
-            ..request.candidate
-        };
-        let question = VoteRequest {
-            candidate,
-            ..request
-        };
+        let question = VoteRequest::question(request.candidate.node, request.last);
         let answers = join_all(remaining.into_iter().map(|voter| ask(voter, question))).await;
         answers.into_iter().all(|answer| match answer {
             Ok(answer) => answer.last <= request.last,
@@ -98,6 +90,7 @@ impl FirstElection {
 mod tests {
     use std::future::ready;
 
+    use quipu_model::Vote;
     use tokio::time::advance;
 
     use super::*;

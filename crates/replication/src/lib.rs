@@ -42,6 +42,7 @@ mod partition;
 mod pending_append;
 mod producer_locks;
 mod quiescence;
+mod quorum;
 mod raft_handle;
 mod raft_messages;
 mod raft_view;
@@ -58,11 +59,11 @@ mod rounds;
 mod runtime;
 mod sequencer;
 mod sleep;
-mod sleeper;
 mod state_machine;
 mod succession;
 mod supervisor;
 mod tasks;
+mod timing;
 mod transactions;
 mod transfer;
 mod transport;
@@ -97,6 +98,7 @@ pub use remote_store::RemoteStore;
 pub use replicator::{Replicator, StartMode};
 pub use runtime::watch::{Closed, Receiver as Watched, Sender as Watchable};
 pub use tasks::{TaskFailure, TaskOwner};
+pub use timing::{Delays, PeerReport, Timing};
 pub use transport::{
     AppendResponseStream, MIN_PACED_BYTES, NoPeers, Transport, TransportError, TransportFuture,
 };

@@ -10,7 +10,10 @@ use std::{
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use quipu_model::NodeId;
-use tokio::sync::{Mutex, Notify};
+use tokio::{
+    sync::{Mutex, Notify},
+    time::Instant,
+};
 
 use crate::{
     members::{Leadership, Members},
@@ -27,6 +30,9 @@ pub(crate) enum RunState {
     Running(RaftHandle),
     /// The replica has no instance until something needs one. See `sleep`.
     Asleep(RaftView),
+    /// A leader has ended its sleep, and holds an election. It reports its leadership from
+    /// before, and requests wait.
+    Waking(Box<Waking>),
     /// The replica failed and will be restarted.
     Failed(String),
     /// The log is damaged and must be repaired before the replica restarts. `error` is the reason
@@ -38,15 +44,61 @@ pub(crate) enum RunState {
     ShutDown,
 }
 
+#[derive(Debug)]
+pub(crate) struct Waking {
+    pub(crate) raft_handle: RaftHandle,
+    pub(crate) before: RaftView,
+    pub(crate) began: Instant,
+}
+
 impl RunState {
-    /// Returns the state of Raft, unless the replica is out of service.
+    /// Returns the state of Raft that the replica reports, unless it is out of service.
     pub(crate) fn view(&self) -> Option<&RaftView> {
         match self {
             Self::Running(raft_handle) => Some(raft_handle),
             Self::Asleep(view) => Some(view),
+            Self::Waking(waking) => Some(&waking.before),
             Self::Failed(_) | Self::Damaged { .. } | Self::ShutDown => None,
         }
     }
+
+    pub(crate) fn raft_handle(&self) -> Option<&RaftHandle> {
+        match self {
+            Self::Running(raft_handle) => Some(raft_handle),
+            Self::Waking(waking) => Some(&waking.raft_handle),
+            Self::Asleep(_) | Self::Failed(_) | Self::Damaged { .. } | Self::ShutDown => None,
+        }
+    }
+
+    /// The table of transitions.
+    fn may_become(&self, next: &Self) -> bool {
+        use RunState::*;
+        match (self, next) {
+            (_, ShutDown) => true,
+            (ShutDown, _) => false,
+            // An instance, a start or a repair can fail at any time.
+            (_, Failed(_) | Damaged { .. }) => true,
+            // A forced recovery replaces one instance with another.
+            (_, Running(_)) => true,
+            (Running(_), Asleep(_)) => true,
+            (Asleep(view), Waking(_)) => view.leading().is_ok(),
+            (_, Asleep(_) | Waking(_)) => false,
+        }
+    }
+
+    fn change_to(&mut self, next: Self) -> Self {
+        assert!(self.may_become(&next), "{self:?} cannot become {next:?}");
+        std::mem::replace(self, next)
+    }
+}
+
+/// Who needs the instance of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Caller {
+    /// Waits for the election of a leader that wakes.
+    Client,
+    /// Another replica takes part in that election.
+    Replica,
 }
 
 /// Owns the [`RunState`] of a replica. No transition leaves [`RunState::ShutDown`].
@@ -173,8 +225,7 @@ impl Lifecycle {
     }
 
     pub(crate) fn current_leadership(&self) -> Leadership {
-        if let Some(view) = self.run_state().view() {
-            let now = view.leadership(*self.replica.applied_term.borrow());
+        if let Some(now) = self.reported_leadership() {
             // The vote in the log names the leader from before the restart. Clients must not be
             // sent there while this replica waits for its turn.
             let is_outdated =
@@ -186,11 +237,27 @@ impl Lifecycle {
             };
         }
         let term = self.replica.log.vote().map(|vote| vote.term);
+        let epoch = term.unwrap_or_default().leader_epoch();
         Leadership {
             leader: None,
-            epoch: term.unwrap_or_default().leader_epoch(),
+            epoch,
+            since: epoch,
             ready: false,
         }
+    }
+
+    fn reported_leadership(&self) -> Option<Leadership> {
+        let run_state = self.run_state();
+        let now = run_state
+            .view()?
+            .leadership(*self.replica.applied_term.borrow());
+        // The entry of the new term is applied before the wake ends.
+        let ready = now.ready || matches!(*run_state, RunState::Waking(_));
+        Some(Leadership { ready, ..now })
+    }
+
+    pub(crate) fn is_waking(&self) -> bool {
+        matches!(*self.run_state(), RunState::Waking(_))
     }
 
     pub(crate) fn is_asleep(&self) -> bool {
@@ -214,7 +281,8 @@ impl Lifecycle {
             RunState::Running(raft_handle) if Arc::strong_count(&raft_handle.raft) == 2 => {
                 // A request for the previous sleep can have come late.
                 self.wanted.send_if_modified(std::mem::take);
-                *run_state = RunState::Asleep(raft_handle.view.clone());
+                let asleep = RunState::Asleep(raft_handle.view.clone());
+                run_state.change_to(asleep);
                 true
             }
             _ => false,
@@ -251,28 +319,27 @@ impl Lifecycle {
 
     /// Returns the instance, for which a sleeping replica must first start one. Returns `None` if
     /// the replica is out of service.
-    pub(crate) async fn instance(&self) -> Option<RaftHandle> {
+    pub(crate) async fn instance(&self, caller: Caller) -> Option<RaftHandle> {
         loop {
             match &*self.run_state() {
-                RunState::Running(raft_handle) => return Some(raft_handle.clone()),
                 RunState::Asleep(_) => {}
-                RunState::Failed(_) | RunState::Damaged { .. } | RunState::ShutDown => return None,
+                RunState::Waking(_) if caller == Caller::Client => {}
+                run_state => return run_state.raft_handle().cloned(),
             }
-            Box::pin(self.end_sleep()).await;
+            Box::pin(self.wait_for_wake(caller)).await;
         }
     }
 
-    async fn end_sleep(&self) {
+    async fn wait_for_wake(&self, caller: Caller) {
         let changed = self.changed.notified();
-        if self.request_instance() {
+        if self.request_instance() || caller == Caller::Client && self.is_waking() {
             changed.await;
         }
     }
 
-    /// Continues with a restarted replica. Returns `false` if the partition was shut down in the
-    /// meantime.
-    pub(crate) fn resume(&self, raft_handle: RaftHandle) -> bool {
-        let wanted = self.enter(RunState::Running(raft_handle));
+    /// Continues with an instance. Returns `false` if the partition was shut down in the meantime.
+    pub(crate) fn resume(&self, next: RunState) -> bool {
+        let wanted = self.enter(next);
         self.notify_watchers();
         wanted
     }
@@ -290,7 +357,7 @@ impl Lifecycle {
 
     /// Enters the final state. Returns the previous one, whose Raft instance the caller must stop.
     pub(crate) fn shut_down(&self) -> RunState {
-        let previous = std::mem::replace(&mut *self.run_state.write(), RunState::ShutDown);
+        let previous = self.run_state.write().change_to(RunState::ShutDown);
         self.wanted.set(true);
         self.changed.notify_waiters();
         self.alarms.lock().iter().for_each(Waker::wake_by_ref);
@@ -311,7 +378,7 @@ impl Lifecycle {
         let mut run_state = self.run_state.write();
         let allowed = !matches!(*run_state, RunState::ShutDown);
         if allowed {
-            *run_state = next;
+            run_state.change_to(next);
             self.transitions.fetch_add(1, Ordering::Relaxed);
         }
         drop(run_state);

@@ -27,6 +27,8 @@ use crate::{
     blocking::blocking,
     pending_append::PendingAppend,
     replica::Replica,
+    runtime::Clock,
+    timing::Timing,
     type_config::{
         EntryToAppend, Membership, RaftEntry, RaftLogId, RaftVote, TypeConfig, control,
         from_entry_info, from_log_entry, from_raft_id, from_raft_vote, is_sole_voter, to_log_entry,
@@ -47,6 +49,8 @@ pub(crate) struct LogStore {
     replica: Arc<Replica>,
     /// Whether this node is the only voter according to the last appended entry.
     sole_voter: bool,
+    timing: Arc<Timing>,
+    clock: Arc<Clock>,
 }
 
 impl LogStore {
@@ -56,6 +60,17 @@ impl LogStore {
         Self {
             replica,
             sole_voter,
+            timing: Arc::default(),
+            clock: Clock::new(),
+        }
+    }
+
+    /// Makes the flushes count for the times of the node and of the instance.
+    pub(crate) fn timed_by(self, timing: Arc<Timing>, clock: Arc<Clock>) -> Self {
+        Self {
+            timing,
+            clock,
+            ..self
         }
     }
 }
@@ -120,7 +135,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .log
             .save_vote(from_raft_vote(vote), done)
             .map_err(io::Error::other)?;
-        rx.await
+        let _timed = self.timing.time_flush();
+        self.clock
+            .while_storing_vote(vote.is_committed(), rx)
+            .await
             .map_err(|_| io::Error::other("the store was closed before the vote was durable"))?
             .map_err(io::Error::other)
     }
@@ -155,7 +173,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let committed_by_flush = self
             .sole_voter
             .then(|| (Arc::clone(&self.replica), pending_appends.clone()));
+        let timed = self.timing.time_flush();
         let done = Box::new(move |result: Result<(), quipu_storage::StorageFailure>| {
+            drop(timed);
             if result.is_ok()
                 && let Some((replica, pending_appends)) = committed_by_flush
             {

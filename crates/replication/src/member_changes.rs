@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use openraft::{
-    ChangeMembers, EmptyNode, Precondition,
+    ChangeMembers, EmptyNode, EntryPayload, Precondition,
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
     metrics::RaftServerMetrics,
@@ -34,6 +34,21 @@ fn is_changing(server: &RaftServerMetrics<TypeConfig>) -> bool {
 }
 
 type Change = ChangeMembers<u64, EmptyNode>;
+
+/// Returns the joint membership through which a change of the voters must pass.
+///
+/// openraft skips this step if all old and new majorities overlap. But a replica reports its newest
+/// membership, and only a joint one tells the broker that the old voters can still return.
+fn joint_step(members: &Membership, change: &Change) -> Option<Membership> {
+    let (Change::ReplaceAllVoters(goal), sets) = (change, members.get_joint_config()) else {
+        return None;
+    };
+    // openraft refuses a voter that is not a member yet.
+    let are_members = goal.iter().all(|it| members.get_node(it).is_some());
+    let joint = vec![sets.last()?.clone(), goal.clone()];
+    (are_members && !sets.contains(goal))
+        .then(|| Membership::new_with_defaults(joint, members.non_write_voter_ids()))
+}
 
 impl Partition {
     /// Returns a receiver of the current leadership. It remains valid when the replica restarts.
@@ -257,6 +272,15 @@ impl Partition {
             let same_leader = Precondition::<TypeConfig>::CommittedLeaderId {
                 committed_leader_id: term.into(),
             };
+            if let Some(joint) = joint_step(members.membership(), &change) {
+                let last_membership_log_id = *members.log_id();
+                let same_members = Precondition::LastMembershipLogId {
+                    last_membership_log_id,
+                };
+                let conditions = [same_leader.clone(), same_members];
+                raft.append_membership(joint, EntryPayload::Blank, conditions)
+                    .await?;
+            }
             let changed = raft.change_membership_if(change, false, [same_leader]);
             changed.await.map(drop)
         });
@@ -269,7 +293,10 @@ impl Partition {
         };
         let error = match refused {
             ClientWriteError::PreconditionFailed(_)
-            | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)) => {
+            | ClientWriteError::ChangeMembershipError(
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_),
+            ) => {
                 return None;
             }
             ClientWriteError::ForwardToLeader(to) => self.not_leader(to.leader_id.map(NodeId::new)),

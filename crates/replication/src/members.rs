@@ -14,6 +14,9 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     /// The leader's epoch, or the newest known epoch if no leader is known.
     pub epoch: LeaderEpoch,
+    /// The epoch since which this replica has led without a break, or else `epoch`. A leader wins
+    /// a new epoch each time it wakes from its sleep, and keeps all that it had before.
+    pub since: LeaderEpoch,
     /// Whether this replica is the leader and has applied an entry of its term. Its high watermark
     /// then covers every record that was ever acknowledged.
     pub ready: bool,
@@ -35,7 +38,7 @@ impl Members {
     pub(crate) fn from_membership(membership: &Membership) -> Self {
         Self {
             voters: membership.voter_ids().map(NodeId::new).collect(),
-            learners: membership.learner_ids().map(NodeId::new).collect(),
+            learners: membership.non_write_voter_ids().map(NodeId::new).collect(),
             changing: membership.get_joint_config().len() > 1,
         }
     }

@@ -160,6 +160,22 @@ pub struct VoteRequest {
     pub transfer: bool,
 }
 
+impl VoteRequest {
+    /// Returns a pre-vote that no replica can grant. Its answer names the voter's last entry.
+    pub(crate) fn question(node: NodeId, last: Option<LogId>) -> Self {
+        let candidate = Vote {
+            term: Term::default(),
+            node,
+            committed: false,
+        };
+        Self {
+            candidate,
+            last,
+            transfer: false,
+        }
+    }
+}
+
 /// The response to a [`VoteRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteResponse {

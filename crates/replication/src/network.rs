@@ -35,20 +35,23 @@ use crate::{
         AppendRequest, Request, Response, SnapshotRequest, SnapshotResponse, TransferRequest,
         TransferResponse, VoteRequest, VoteResponse,
     },
-    runtime::watch,
+    runtime::{Clock, watch},
     state_machine::SnapshotContents,
+    timing::Timing,
     transport::{MIN_PACED_BYTES, Transport, TransportError},
     type_config::TypeConfig,
 };
 
 const MIN_NEW_VOTER_PAUSE: Duration = Duration::from_millis(5);
+/// An answer to a vote counts for as long as its election lasts.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A quiesced leader returns to openraft this often, which cannot end a stream that waits.
 const QUIESCED_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 type RaftError = RPCError<TypeConfig>;
 type BoxResult<'a, T> = openraft::base::BoxFuture<'a, Result<T, RaftError>>;
 type AppendResults<'a> =
-    openraft::base::BoxStream<'a, Result<raft::StreamAppendResult<TypeConfig>, RaftError>>;
+    openraft::base::BoxStream<'a, Result<raft::AppendResult<TypeConfig>, RaftError>>;
 
 /// Sends requests to the other replicas of a group, and creates openraft's clients for them.
 #[derive(Debug)]
@@ -60,11 +63,17 @@ pub(crate) struct Network {
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: AtomicBool,
     pub(crate) first_election: FirstElection,
+    pub(crate) timing: Arc<Timing>,
     /// Only `Quiescence` changes it.
     pub(crate) quiesced: watch::Sender<bool>,
 }
 
 impl Network {
+    /// Returns whether this replica has offered its leadership of `term` to another one.
+    pub(crate) fn has_offered(&self, term: Term) -> bool {
+        *self.transferred_term.borrow() >= term
+    }
+
     /// Applies the rate limit for catch-up to the entries that a learner lacks at present. Later
     /// entries are not limited, so that the learner catches up with a busy partition.
     fn paced(
@@ -103,13 +112,32 @@ impl Network {
         self.first_election.upholds(request, remaining, ask).await
     }
 
-    /// Sends a request whose response is a `T`. Any other response is an error.
+    /// Wakes another replica with a pre-vote request whose response is ignored.
+    pub(crate) async fn wake(&self, own: NodeId, other: NodeId) {
+        let request = Request::PreVote(VoteRequest::question(own, None));
+        drop(
+            self.call::<VoteResponse>(other, request, APPEND_TIMEOUT)
+                .await,
+        );
+    }
+
+    /// Sends a request whose response is a `T`. Any other response is an error. `timeout` is the
+    /// limit on healthy machines.
     pub(crate) fn call<T: TryFrom<Response>>(
         &self,
         node: NodeId,
         request: Request,
         timeout: Duration,
     ) -> impl Future<Output = Result<T, TransportError>> + Send {
+        let timeout = match request {
+            Request::PreVote(_) | Request::Quiesce(_) => self.timing.for_answer(node, timeout),
+            Request::Vote(_)
+            | Request::InstallSnapshot(_)
+            | Request::Transfer(_)
+            | Request::FetchSnapshot
+            | Request::Copy(_)
+            | Request::Abstain(_) => self.timing.for_stored_answer(node, timeout),
+        };
         let calling = self.transport.call(node, self.log.key(), request, timeout);
         calling.map(move |response| {
             T::try_from(response?).map_err(|_| {
@@ -120,25 +148,34 @@ impl Network {
     }
 }
 
-impl RaftNetworkFactory<TypeConfig> for Arc<Network> {
-    type Network = Peer;
+/// Creates the clients of one instance.
+#[derive(Debug)]
+pub(crate) struct Peers {
+    pub(crate) network: Arc<Network>,
+    pub(crate) clock: Arc<Clock>,
+}
 
-    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
+impl Peers {
+    fn client(&self, target: u64, heartbeats: bool) -> Peer {
         Peer {
             target: NodeId::new(target),
-            network: self.clone(),
-            heartbeats: false,
+            network: Arc::clone(&self.network),
+            clock: Arc::clone(&self.clock),
+            heartbeats,
             conflicts: Arc::default(),
         }
     }
+}
+
+impl RaftNetworkFactory<TypeConfig> for Peers {
+    type Network = Peer;
+
+    async fn new_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
+        self.client(target, false)
+    }
 
     async fn new_heartbeat_client(&mut self, target: u64, _: &EmptyNode) -> Peer {
-        Peer {
-            target: NodeId::new(target),
-            network: self.clone(),
-            heartbeats: true,
-            conflicts: Arc::default(),
-        }
+        self.client(target, true)
     }
 }
 
@@ -147,6 +184,7 @@ impl RaftNetworkFactory<TypeConfig> for Arc<Network> {
 pub(crate) struct Peer {
     target: NodeId,
     network: Arc<Network>,
+    clock: Arc<Clock>,
     /// Whether this client sends only heartbeats, which need no entries.
     heartbeats: bool,
     conflicts: Arc<Mutex<ConflictTracker>>,
@@ -213,23 +251,20 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: raft::AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<raft::AppendEntriesResponse<TypeConfig>, RaftError> {
+    ) -> Result<raft::AppendResult<TypeConfig>, RaftError> {
         let requests = stream::once(ready(rpc)).boxed();
         let node = self.target;
         let mut answers = self.stream_append(requests, option).await?;
-        let answer = answers.next().await.unwrap_or_else(|| {
+        answers.next().await.unwrap_or_else(|| {
             let reason = "the stream ended without a response".to_owned();
             Err(unreachable(TransportError { node, reason }).into())
-        })?;
-        Ok(answer.into())
+        })
     }
 
-    /// Polls `input` before it contacts the follower. openraft applies its retry backoff only when
-    /// `input` is polled. Without this poll, openraft would retry immediately, forever.
     fn stream_append<'s, S>(
         &'s mut self,
-        mut input: S,
-        option: RPCOption,
+        input: S,
+        _: RPCOption,
     ) -> BoxResult<'s, AppendResults<'s>>
     where
         S: Stream<Item = raft::AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
@@ -237,7 +272,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let needs_purged_entries = self.needs_purged_entries();
         let (network, transport) = (&self.network, &self.network.transport);
         let (target, key) = (self.target, self.network.log.key());
-        let timeout = option.hard_ttl().max(APPEND_TIMEOUT);
+        let timeout = network.timing.for_stored_answer(target, APPEND_TIMEOUT);
+        // openraft reads the clock for each request.
+        let mut input = Arc::clone(&self.clock).scope_stream(input);
         let shared = Arc::clone(network);
         let peer = &*self;
         Box::pin(async move {
@@ -319,7 +356,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         loop {
             let asking = self
                 .network
-                .call(self.target, Request::Vote(request), option.hard_ttl());
+                .call(self.target, Request::Vote(request), VOTE_TIMEOUT);
             match asking.await {
                 Err(_) if is_new && pause < option.hard_ttl() / 2 => {
                     tokio::time::sleep(pause).await
@@ -333,10 +370,10 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     async fn pre_vote(
         &mut self,
         rpc: raft::VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<raft::VoteResponse<TypeConfig>, RaftError> {
         let (network, request) = (&self.network, VoteRequest::from_raft(rpc));
-        let asking = network.call(self.target, Request::PreVote(request), option.hard_ttl());
+        let asking = network.call(self.target, Request::PreVote(request), VOTE_TIMEOUT);
         let mut answer: VoteResponse = asking.await.map_err(unreachable)?;
         answer.granted = answer.granted && network.upholds_pre_vote(request, self.target).await;
         Ok(answer.into_raft())
@@ -363,7 +400,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         option: RPCOption,
     ) -> Result<raft::TransferLeaderResponse<TypeConfig>, RaftError> {
         let request = TransferRequest::from_raft(req);
-        self.network.transferred_term.set(request.leader.term);
+        if !self.network.has_offered(request.leader.term) {
+            self.network.transferred_term.set(request.leader.term);
+            // openraft campaigns again unless the other replica wins within an election timeout.
+            self.clock.count_election();
+        }
         let request = Request::Transfer(request);
         let answer = self.network.call(self.target, request, option.hard_ttl());
         Ok(TransferResponse::into_raft(

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, Once};
 use quipu_model::{NodeId, PartitionKey};
 use tokio::time::Instant;
 
@@ -19,6 +19,7 @@ use crate::{
     node_status::NodeStatus,
     quiescence::Quiescence,
     tasks::TaskOwner,
+    timing::Timing,
     wake_permits::WakePermits,
 };
 
@@ -43,6 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub(crate) struct NodeReplicas {
     all: Mutex<HashMap<PartitionKey, Weak<Quiescence>>>,
     status: Arc<NodeStatus>,
+    measuring: Once,
     pub(crate) tasks: TaskOwner,
     pub(crate) jobs: Jobs,
     pub(crate) checkpoints: Checkpoints,
@@ -52,6 +54,14 @@ pub(crate) struct NodeReplicas {
 impl NodeReplicas {
     pub(crate) fn status(&self) -> &Arc<NodeStatus> {
         &self.status
+    }
+
+    /// Starts the task that measures the delays of this node, unless it runs.
+    pub(crate) fn start_measuring(&self) {
+        self.measuring.call_once(|| {
+            let measuring = Timing::measure(Arc::downgrade(&self.status.timing));
+            self.tasks.spawn("measuring of delays", Box::pin(measuring));
+        });
     }
 
     pub(crate) fn count(&self) -> usize {

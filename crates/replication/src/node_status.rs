@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use quipu_model::NodeId;
 use tokio::time::Instant;
 
-use crate::{agenda::Agendas, leadership_changes::LeadershipChanges};
+use crate::{agenda::Agendas, leadership_changes::LeadershipChanges, timing::Timing};
 
 /// If more replicas than this are awake on a node, its groups quiesce sooner and send fewer
 /// heartbeats. The heartbeats of thousands of awake groups need more than one processor.
@@ -31,6 +31,7 @@ pub(crate) struct NodeStatus {
     many_awake: OnceLock<usize>,
     /// Has one reference for each replica that is not asleep.
     instances: Arc<()>,
+    pub(crate) timing: Arc<Timing>,
     pub(crate) agendas: Agendas,
     pub(crate) leaderships: LeadershipChanges,
 }
@@ -67,8 +68,8 @@ impl NodeStatus {
         Arc::strong_count(&self.instances) - 1
     }
 
-    /// Records that the timer of a replica has started or stopped.
-    pub(crate) fn count_timer(&self, runs: bool) {
+    /// Records that the heartbeats of a replica have started or stopped.
+    pub(crate) fn count_heartbeats(&self, runs: bool) {
         match runs {
             true => self.awake.fetch_add(1, Ordering::Relaxed),
             false => self.awake.fetch_sub(1, Ordering::Relaxed),
@@ -84,6 +85,7 @@ impl NodeStatus {
     pub(crate) fn record_lost_node(&self, node: NodeId) {
         self.lost.lock().insert(node);
         self.returning.lock().remove(&node);
+        self.timing.forget(node);
     }
 
     /// Records that a node is connected. Returns the time of its return if it was lost.

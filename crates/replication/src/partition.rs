@@ -16,7 +16,7 @@ use quipu_storage::{
     AppendError as LogError, PartitionDamage, PartitionLog, ReadBatches, ReadError, ReserveError,
     Store, TermEnd, TimestampedOffset,
 };
-use tokio::{sync::Notify, time::Instant};
+use tokio::sync::Notify;
 
 use crate::{
     blocking::blocking,
@@ -24,7 +24,7 @@ use crate::{
     error::AppendError,
     in_sync::SyncSamples,
     jobs::Job,
-    lifecycle::{Lifecycle, RunState},
+    lifecycle::{Caller, Lifecycle, RunState},
     metrics::Metrics,
     network::Network,
     node_replicas::NodeReplicas,
@@ -151,6 +151,15 @@ impl Partition {
         Ok((raft_handle, term))
     }
 
+    /// Returns the instance for work that began in `term`, and the term in which it continues. The
+    /// replica does not fall asleep while the caller has the instance, so that term stays.
+    pub(crate) async fn wake_in(&self, term: Term) -> Result<(RaftHandle, Term), AppendError> {
+        let raft_handle = self.instance().await?;
+        self.check_epoch(&raft_handle, term.leader_epoch())?;
+        let term = raft_handle.leading().map_err(|it| self.not_leader(it))?;
+        Ok((raft_handle, term))
+    }
+
     /// Returns the state of Raft, also of a sleeping replica.
     pub(crate) fn view(&self) -> Result<RaftView, AppendError> {
         self.check_undamaged()?;
@@ -158,10 +167,15 @@ impl Partition {
         view.ok_or_else(|| self.out_of_service_error())
     }
 
-    /// Returns the instance of Raft. A sleeping replica starts one.
+    /// Returns the instance of Raft for a request. A sleeping replica starts one, and a leader
+    /// then holds its election first.
     pub(crate) async fn instance(&self) -> Result<RaftHandle, AppendError> {
+        self.instance_for(Caller::Client).await
+    }
+
+    pub(crate) async fn instance_for(&self, caller: Caller) -> Result<RaftHandle, AppendError> {
         self.check_undamaged()?;
-        let instance = self.inner.lifecycle.instance().await;
+        let instance = self.inner.lifecycle.instance(caller).await;
         instance.ok_or_else(|| self.out_of_service_error())
     }
 
@@ -402,42 +416,6 @@ impl Partition {
         members.voters.iter().eq([&self.inner.replica.node])
     }
 
-    /// Returns whether this replica is the leader and a quorum has responded recently. This is
-    /// assumed for a group that is quiesced or has just woken. If the result is `false`, the other
-    /// replicas may already have another leader.
-    pub fn has_quorum(&self) -> bool {
-        let assume_quorum = self.is_quiesced() || self.inner.quiescence.woke_recently();
-        self.view()
-            .is_ok_and(|it| it.leading().is_ok() && (assume_quorum || !it.is_lease_expired()))
-    }
-
-    /// Confirms that this replica leads in `epoch` and that a quorum still follows it. On success,
-    /// this replica's log contains every record that has been reported as committed.
-    ///
-    /// # Errors
-    /// Returns an error if this replica does not lead in that epoch, or no quorum responds in time.
-    pub fn confirm_leadership(
-        &self,
-        epoch: LeaderEpoch,
-        timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), AppendError>> {
-        Box::pin(async move {
-            // No other replica can depose the only voter.
-            if self.is_asleep() && self.is_sole_voter() && self.leading()?.leader_epoch() == epoch {
-                return Ok(());
-            }
-            let deadline = Instant::now() + timeout;
-            let (raft_handle, term) = self.leading_in_epoch(Some(epoch), deadline).await?;
-            // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
-            let has_lease = *self.inner.network.transferred_term.borrow() < term;
-            let left = deadline.saturating_duration_since(Instant::now());
-            match has_lease || raft_handle.heartbeat_quorum(left).await {
-                true => Ok(()),
-                false => Err(self.not_leader(None)),
-            }
-        })
-    }
-
     /// Makes this replica report each commit to its followers at once whenever it leads. See
     /// [`crate::Replicator::announce_commits`].
     pub fn announce_commits(&self) {
@@ -455,10 +433,14 @@ impl Partition {
             [data.last_applied, data.cluster_committed].map(|id| id.map(|it| it.index))
         };
         let (replica, samples) = (&self.inner().replica, &self.inner().sync_samples);
+        // The leader of a quiesced group is silent, so only its link shows that it would be heard.
+        let timing = &self.inner.network.timing;
+        let is_cut_off = |leader| timing.cannot_reach_back(leader);
+        let is_idle = self.is_quiesced() && !self.leader().0.is_some_and(is_cut_off);
         !samples
             .sample(replica.node, applied, committed)
             .is_proven_high()
-            && samples.hears_leader(self.is_quiesced())
+            && samples.hears_leader(is_idle)
             && (offset <= replica.high_watermark() || offset <= self.end_offset())
     }
 
@@ -510,7 +492,7 @@ impl Partition {
     /// on, its high watermark covers every record that was ever acknowledged.
     pub fn wait_leader(&self, timeout: Duration) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
-            if self.is_asleep() && self.inner.lifecycle.current_leadership().ready {
+            if self.inner.lifecycle.current_leadership().ready {
                 return Ok(());
             }
             let raft = self.instance().await?.raft;
@@ -567,20 +549,32 @@ impl Partition {
         self.log().set_config(config);
     }
 
+    /// Quiesced followers would wait forever for a leader that stops.
+    async fn wake_followers(&self) {
+        let Inner {
+            quiescence,
+            node_replicas,
+            ..
+        } = &*self.inner;
+        if self.is_asleep() {
+            // If the whole node stops, they learn that from the links.
+            if !node_replicas.status().is_draining() {
+                quiescence.wake_voters();
+            }
+        } else if quiescence.wake()
+            && let Ok(raft_handle) = self.instance_for(Caller::Replica).await
+        {
+            raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
+        }
+    }
+
     /// Stops the replica. Batches in flight receive an indefinite error, and later requests are
     /// rejected.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.inner.lifecycle.announce_shutdown();
-            // The followers of a sleeping leader learn from the links that its node has stopped.
-            let may_sleep_on = self.is_asleep() && self.inner.node_replicas.status().is_draining();
-            if !may_sleep_on
-                && self.leading().is_ok()
-                && self.inner.quiescence.wake()
-                && let Ok(raft_handle) = self.instance().await
-            {
-                // Quiesced followers would otherwise wait for this leader forever.
-                raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;
+            if self.leading().is_ok() {
+                self.wake_followers().await;
             }
             // Wait for the appends that already hold or wait for the lock.
             let _append_guard = self.block_appends().await;
@@ -588,10 +582,8 @@ impl Partition {
             self.inner.lifecycle.notify_watchers();
             self.inner.repairer.stop().await;
             drop(self.inner.lifecycle.transition.lock().await);
-            if let RunState::Running(raft_handle) = run_state
-                && let Err(error) = raft_handle.shut_down().await
-            {
-                tracing::warn!(topic_id = %self.key().topic, partition = %self.key().partition, %error, "the replica did not stop cleanly");
+            if let Some(raft_handle) = run_state.raft_handle() {
+                raft_handle.shut_down().await;
             }
         })
     }

@@ -17,8 +17,7 @@
 //! stay awake until they have another leader or the node is reachable again. A restarted member may
 //! not know all committed entries. If it is a voter, it sends pre-vote requests, at once or in its
 //! turn (see `elections`). If it is a learner, it wakes the voters repeatedly until it receives a
-//! message from the leader. So does a leader whose transfer has failed, because it neither accepts
-//! appends nor sends heartbeats.
+//! message from the leader.
 //!
 //! **A lost node does not keep groups awake.** The groups that it does not lead quiesce without it.
 //! When it is reachable again, the leaders of these groups wake, a limited number at a time, and
@@ -33,7 +32,6 @@
 //! is overdue.
 
 use std::{
-    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
@@ -43,22 +41,20 @@ use std::{
 
 use futures::future::{join_all, try_join_all};
 use parking_lot::{Mutex, RwLock};
-use quipu_model::{NodeId, PartitionKey, Term, Vote};
+use quipu_model::{NodeId, PartitionKey};
 use tokio::time::Instant;
 
 use crate::{
-    config::LEASE,
-    lifecycle::{Lifecycle, RunState},
-    messages::{QuiesceRequest, QuiesceResponse, Request, VoteRequest, VoteResponse},
+    lifecycle::{Caller, Lifecycle},
+    messages::{QuiesceRequest, QuiesceResponse, Request},
     network::Network,
     node_status::NodeStatus,
     raft_view::{QuiescePoint, RaftView},
     rounds::{AppendLock, is_appending},
-    runtime::watch,
+    runtime::{TICK, watch},
 };
 
-/// The time to wait for the last heartbeats to arrive. It is longer than the timeout of a
-/// heartbeat.
+/// The time to wait for the last heartbeats to arrive.
 const HEARTBEAT_DRAIN_DELAY: Duration = Duration::from_millis(300);
 /// The timeout for the request to quiesce. An overloaded node answers late, and only its answers
 /// can end the overload. The link to a silent node breaks sooner.
@@ -67,9 +63,9 @@ const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a quiesced follower waits for a heartbeat after it has rejected a pre-vote request.
 const LEADER_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A follower that has accepted a message of its leader within this time needs no timer. It checks
-/// again after the same time, which is still before its election timeout.
-pub(crate) const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A replica that wakes has waited for its leader longer than any election timeout. It does not
+/// campaign for this time, in which it handles the message that has woken it.
+const WAKE_GRACE_PERIOD: Duration = TICK;
 
 /// Whether a replica is awake, quiesced or dormant. Controls the timer of its Raft instance.
 #[derive(Debug)]
@@ -84,8 +80,6 @@ pub(crate) struct Quiescence {
     woken_at: RwLock<Option<Instant>>,
     /// The end of the last instance that has received records.
     used_at: RwLock<Option<Instant>>,
-    /// The time at which the replica last accepted a message of its leader.
-    followed_at: Mutex<Option<Instant>>,
     /// Whether a wake-up is scheduled.
     wake_scheduled: AtomicBool,
     /// Whether a leader has sent a message since the replica was started.
@@ -107,7 +101,6 @@ impl Quiescence {
             is_counted: Mutex::new(false),
             woken_at: RwLock::default(),
             used_at: RwLock::default(),
-            followed_at: Mutex::default(),
             wake_scheduled: AtomicBool::new(false),
             heard_from_leader: AtomicBool::new(false),
             agreements: AtomicU32::new(0),
@@ -150,22 +143,23 @@ impl Quiescence {
     }
 
     fn update_ticks_for(&self, quiesced: bool) {
-        let runs = match &*self.lifecycle.run_state() {
-            RunState::Running(raft_handle) => {
-                let may_campaign = !self.node_status.is_draining() || raft_handle.leading().is_ok();
-                let may_vote = self.lifecycle.replica().log.may_vote();
-                let followed_at = *self.followed_at.lock();
-                let hears_leader =
-                    followed_at.is_some_and(|at| at.elapsed() < LEADER_CHECK_INTERVAL);
-                let wanted = !quiesced && may_campaign && may_vote;
-                raft_handle.update_ticks(wanted, hears_leader, self.node_status.are_many_awake())
-            }
-            _ => false,
-        };
+        let run_state = self.lifecycle.run_state();
+        let runs = run_state.raft_handle().is_some_and(|raft_handle| {
+            let is_active = !quiesced && self.lifecycle.replica().log.may_vote();
+            let may_lead = !self.node_status.is_draining();
+            raft_handle.allow_campaigns(is_active && may_lead && self.grace_end().is_none());
+            is_active && (may_lead || raft_handle.leading().is_ok()) && raft_handle.has_heartbeats()
+        });
         let mut is_counted = self.is_counted.lock();
         if std::mem::replace(&mut *is_counted, runs) != runs {
-            self.node_status.count_timer(runs);
+            self.node_status.count_heartbeats(runs);
         }
+    }
+
+    /// Returns the time from which a replica that has just woken may campaign.
+    pub(crate) fn grace_end(&self) -> Option<Instant> {
+        let end = self.woken_at()? + WAKE_GRACE_PERIOD;
+        (Instant::now() < end).then_some(end)
     }
 
     /// Wakes the replica. Returns whether it was quiesced.
@@ -196,14 +190,6 @@ impl Quiescence {
 
     pub(crate) fn note_use(&self) {
         *self.used_at.write() = Some(Instant::now());
-    }
-
-    /// Returns whether the replica woke so recently that the other members may not have responded
-    /// yet.
-    pub(crate) fn woke_recently(&self) -> bool {
-        self.woken_at
-            .read()
-            .is_some_and(|woken_at| woken_at.elapsed() < LEASE)
     }
 
     /// Quiesces the replica if `may` returns `true`. Returns whether the replica is quiesced.
@@ -310,11 +296,6 @@ impl Quiescence {
         self.on_leader_found();
     }
 
-    /// Records that Raft has accepted a message, so its sender is the current leader.
-    pub(crate) fn on_leader_followed(&self) {
-        *self.followed_at.lock() = Some(Instant::now());
-    }
-
     pub(crate) fn has_heard_from_leader(&self) -> bool {
         self.heard_from_leader.load(Ordering::Relaxed)
     }
@@ -367,8 +348,11 @@ impl Quiescence {
             return false;
         }
         if view.leading().is_ok() {
+            // The election of a leader that slept takes the place of the heartbeat.
+            let was_asleep = self.lifecycle.is_asleep();
             self.wake();
-            if let Some(raft_handle) = self.lifecycle.instance().await {
+            if !was_asleep && let Some(raft_handle) = self.lifecycle.instance(Caller::Replica).await
+            {
                 raft_handle.heartbeat_quorum(RESPONSE_TIMEOUT).await;
             }
         } else if !self.wake_scheduled.swap(true, Ordering::Relaxed) {
@@ -379,7 +363,10 @@ impl Quiescence {
 
     async fn wake_if_heartbeat_overdue(self: Arc<Self>) {
         let woken_before = *self.woken_at.read();
-        tokio::time::sleep(LEADER_WAKE_TIMEOUT).await;
+        let leader = self.lifecycle.current_leadership().leader;
+        let timing = &self.network.timing;
+        let timeout = leader.map(|it| timing.for_answer(it, LEADER_WAKE_TIMEOUT));
+        tokio::time::sleep(timeout.unwrap_or(LEADER_WAKE_TIMEOUT)).await;
         self.wake_scheduled.store(false, Ordering::Relaxed);
         // If the heartbeat has arrived, the group may have quiesced again.
         if *self.woken_at.read() == woken_before {
@@ -388,13 +375,14 @@ impl Quiescence {
     }
 
     /// Quiesces the group, unless something happens after `point` or a member refuses. Runs on
-    /// the leader.
+    /// the leader, which sends no heartbeats meanwhile.
     pub(crate) async fn quiesce_group(&self, append_lock: &AppendLock, point: QuiescePoint) {
-        self.update_ticks_for(true);
-        tokio::time::sleep(HEARTBEAT_DRAIN_DELAY).await;
+        let timing = &self.network.timing;
+        let round_trip = point.others.iter().map(|it| timing.round_trip(*it)).max();
+        tokio::time::sleep(HEARTBEAT_DRAIN_DELAY + round_trip.unwrap_or_default()).await;
         let last = self.lifecycle.replica().log.state().last;
         if last != Some(point.last) || is_appending(append_lock) {
-            return self.update_ticks();
+            return;
         }
         let request = QuiesceRequest {
             leader: point.leader,
@@ -410,30 +398,19 @@ impl Quiescence {
         let all_agreed = try_join_all(asking).await.is_ok();
         // If another task holds the append lock, that task is about to append.
         let append_lock = append_lock.try_lock();
-        let now_quiesced = all_agreed
-            && append_lock.as_ref().is_ok_and(|it| !it.holds_batches())
-            && self.try_quiesce(|view| self.quiesce_point(view).as_ref() == Some(&point));
-        if !now_quiesced {
-            self.update_ticks();
+        if all_agreed && append_lock.as_ref().is_ok_and(|it| !it.holds_batches()) {
+            self.try_quiesce(|view| self.quiesce_point(view).as_ref() == Some(&point));
         }
     }
-}
 
-/// Wakes the group by sending pre-vote requests whose responses are ignored. Runs on a replica
-/// that needs a new leader or a message from it, but does not campaign.
-pub(crate) async fn wake_group(own: NodeId, voters: BTreeSet<NodeId>, network: Arc<Network>) {
-    let request = VoteRequest {
-        candidate: Vote {
-            term: Term::default(),
-            node: own,
-            committed: false,
-        },
-        last: None,
-        transfer: false,
-    };
-    let others = voters.iter().filter(|voter| **voter != own);
-    join_all(others.map(|voter| {
-        network.call::<VoteResponse>(*voter, Request::PreVote(request), RESPONSE_TIMEOUT)
-    }))
-    .await;
+    /// Wakes the other voters. Runs on a replica that needs a new leader or a message from it, but
+    /// does not campaign.
+    pub(crate) fn wake_voters(&self) {
+        let (own, network) = (self.lifecycle.replica().node, self.network.clone());
+        let voters = self.lifecycle.members().voters.clone();
+        tokio::spawn(async move {
+            let others = voters.into_iter().filter(|voter| *voter != own);
+            join_all(others.map(|voter| network.wake(own, voter))).await;
+        });
+    }
 }

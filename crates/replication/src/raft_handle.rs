@@ -2,6 +2,7 @@
 
 use std::{
     fmt,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     ops::{Deref, DerefMut},
     sync::Arc,
     time::Duration,
@@ -9,14 +10,13 @@ use std::{
 
 use futures::FutureExt;
 use openraft::{
-    ServerState, async_runtime::watch::WatchReceiver as _,
+    ServerState, async_runtime::watch::WatchReceiver as _, metrics::RaftServerMetrics,
     raft::linearizable_read::LinearizerOption,
 };
-use quipu_model::NodeId;
-use tokio::{task::JoinError, time::Instant};
 
 use crate::{
     raft_view::RaftView,
+    runtime::Clock,
     state_machine::StateMachine,
     type_config::{Membership, TypeConfig},
 };
@@ -28,6 +28,7 @@ pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachine>;
 #[derive(Clone)]
 pub(crate) struct RaftHandle {
     pub(crate) raft: Arc<Raft>,
+    pub(crate) clock: Arc<Clock>,
     pub(crate) view: RaftView,
 }
 
@@ -51,15 +52,31 @@ impl DerefMut for RaftHandle {
     }
 }
 
+/// Leaves out the time of the leader's last message, which would wake the supervisor of a follower
+/// for each batch.
+fn role_digest(server: &RaftServerMetrics<TypeConfig>) -> u64 {
+    let members = [
+        &server.membership_config,
+        &server.committed_membership_config,
+    ];
+    let members = members.map(|it| it.log_id().map(|id| (id.leader_id.term, id.index)));
+    let (vote, is_committed) = (server.vote.leader_id(), server.vote.is_committed());
+    let role = (server.state as u8, server.current_leader);
+    let digested = (vote.term, vote.voted_for, is_committed, role, members);
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(digested)
+}
+
 impl RaftHandle {
-    pub(crate) fn new(raft: Raft) -> Self {
+    pub(crate) fn new(raft: Raft, clock: Arc<Clock>) -> Self {
         let view = RaftView {
             server: raft.server_metrics(),
             data: raft.data_metrics(),
-            started_at: Instant::now(),
+            clock: Some(Arc::clone(&clock)),
+            continued: None,
         };
+        view.server.notify_only_of(role_digest);
         let raft = Arc::new(raft);
-        Self { raft, view }
+        Self { raft, clock, view }
     }
 
     /// Waits until the instance has handled all earlier requests. Returns the index of its last
@@ -71,71 +88,59 @@ impl RaftHandle {
         reading.boxed().await.ok()
     }
 
-    /// Stops the instance, even if the caller is cancelled. If the first wait for the end of an
-    /// instance is cancelled, openraft panics in all later requests.
-    pub(crate) async fn shut_down(&self) -> Result<(), JoinError> {
-        let raft = self.raft.clone();
-        tokio::spawn(async move { raft.shutdown().await }).await?
-    }
-
-    /// Confirms that a quorum still follows this leader, unless recent acknowledgements prove it.
-    /// openraft rejects proposals if a leader has received no acknowledgements for [`LEASE`].
-    ///
-    /// # Errors
-    /// Returns the current leader, if known, if no quorum responds in time.
-    pub(crate) async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Option<NodeId>> {
-        if self.is_confirmed() || self.heartbeat_quorum(timeout).await {
-            Ok(())
-        } else {
-            Err(self.leading().err().flatten())
-        }
+    /// Stops the instance, and waits for its end.
+    pub(crate) async fn shut_down(&self) {
+        // This never fails. The metrics say why an instance has ended by itself.
+        drop(self.raft.shutdown().boxed().await);
     }
 
     /// Sends a heartbeat to all members. Returns whether a quorum responds in time.
     pub(crate) async fn heartbeat_quorum(&self, timeout: Duration) -> bool {
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(timeout);
         // Boxed because openraft's futures are deeply nested, and most operations contain this one.
-        self.raft.get_read_linearizer(option).boxed().await.is_ok()
+        let asking = self.raft.get_read_linearizer(option).boxed();
+        // openraft's own limit is by its clock, and does not end while it stores a vote.
+        matches!(tokio::time::timeout(timeout, asking).await, Ok(Ok(_)))
     }
 
-    /// Sends a heartbeat to the members that have not just answered.
+    /// Sends a heartbeat to all members.
     pub(crate) async fn heartbeat(&self) {
         // The supervisor learns of the end of an instance from its metrics.
         drop(self.raft.trigger().heartbeat().boxed().await);
     }
 
-    /// Enables openraft's timer if it is `wanted` and the replica needs it: a leader with other
-    /// members needs it for heartbeats, and a voter that is not the leader needs it for elections.
-    /// Returns whether it is needed.
-    ///
-    /// The timer of a follower rests while it `hears_leader`, and that of a leader while its
-    /// supervisor `sends_heartbeats`. On a node with many groups, these ticks would cost as much as
-    /// the heartbeats.
-    pub(crate) fn update_ticks(
-        &self,
-        wanted: bool,
-        hears_leader: bool,
-        sends_heartbeats: bool,
-    ) -> bool {
-        let needed = wanted && {
-            let server = self.server.borrow_watched();
-            let members = server.membership_config.membership();
-            let committed = server.committed_membership_config.membership();
-            let votes = |members: &Membership| members.voter_ids().any(|voter| voter == server.id);
-            if server.state == ServerState::Leader {
-                members.nodes().any(|(node, _)| *node != server.id)
-            } else {
-                votes(members) || votes(committed)
+    /// Ends the lease for the present vote, unless the vote changes first. The next message of its
+    /// leader begins a new one.
+    pub(crate) async fn end_lease(&self) {
+        let (clock, vote) = (Arc::clone(&self.clock), self.vote());
+        let ending = self.raft.external_request(move |state| {
+            let granted_at = state.vote_last_modified();
+            if let Some(at) = granted_at.filter(|_| *state.vote_ref() == vote) {
+                clock.end_lease(at);
             }
-        };
-        let rests = hears_leader && self.follows() || sends_heartbeats && self.leading().is_ok();
-        self.raft.runtime_config().tick(needed && !rests);
-        needed
+        });
+        drop(ending.boxed().await);
     }
 
-    /// Returns whether this replica is a voter that knows another one as its leader.
-    pub(crate) fn follows(&self) -> bool {
+    /// Lets the replica campaign when its election timeout expires, or not.
+    pub(crate) fn allow_campaigns(&self, allowed: bool) {
+        let config = self.raft.runtime_config();
+        // Each call wakes the instance.
+        if config.is_elect_enabled() != allowed {
+            config.elect(allowed);
+        }
+    }
+
+    /// Returns whether the replica sends or expects heartbeats while it is awake.
+    pub(crate) fn has_heartbeats(&self) -> bool {
         let server = self.server.borrow_watched();
-        server.state == ServerState::Follower && server.current_leader.is_some()
+        let members = server.membership_config.membership();
+        let committed = server.committed_membership_config.membership();
+        let votes = |members: &Membership| members.voter_ids().any(|voter| voter == server.id);
+        if server.state == ServerState::Leader {
+            members.nodes().any(|(node, _)| *node != server.id)
+        } else {
+            votes(members) || votes(committed)
+        }
     }
 }

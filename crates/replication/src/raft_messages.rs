@@ -4,9 +4,9 @@
 
 use openraft::{
     alias::{SnapshotMetaOf, SnapshotOf},
-    raft::{self, StreamAppendError, TransferLeaderError},
+    raft::{self, AppendError, TransferLeaderError},
 };
-use quipu_model::{LogId, NodeId};
+use quipu_model::{LogId, NodeId, Vote};
 
 use crate::{
     messages::{
@@ -67,19 +67,22 @@ impl AppendRequest {
 }
 
 impl AppendResponse {
-    pub(crate) fn from_raft(response: raft::StreamAppendResult<TypeConfig>) -> Self {
+    pub(crate) fn from_raft(response: raft::AppendResult<TypeConfig>) -> Self {
         match response {
             Ok(matched) => Self::Matched(from_id(matched)),
-            Err(StreamAppendError::Conflict(at)) => Self::Conflict(from_raft_id(&at)),
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(from_raft_vote(&vote)),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Self::Conflict(from_raft_id(&log_id)),
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(from_raft_vote(&vote)),
         }
     }
 
-    pub(crate) fn into_raft(self) -> raft::StreamAppendResult<TypeConfig> {
+    pub(crate) fn into_raft(self) -> raft::AppendResult<TypeConfig> {
         match self {
             Self::Matched(matched) => Ok(to_id(matched)),
-            Self::Conflict(at) => Err(StreamAppendError::Conflict(to_raft_id(at))),
-            Self::HigherVote(vote) => Err(StreamAppendError::HigherVote(to_raft_vote(vote))),
+            Self::Conflict(at) => Err(AppendError::Conflict {
+                log_id: to_raft_id(at),
+                hint: None,
+            }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(to_raft_vote(vote))),
         }
     }
 }
@@ -89,13 +92,17 @@ impl VoteRequest {
         Self {
             candidate: from_raft_vote(&request.vote),
             last: from_id(request.last_log_id),
-            transfer: request.leadership_transfer,
+            transfer: request.leadership_transfer_from.is_some(),
         }
     }
 
-    pub(crate) fn into_raft(self) -> raft::VoteRequest<TypeConfig> {
+    /// `own` is the vote of the receiver. A transfer begins the term after that of the leader that
+    /// asked for it, and a term has one leader. So the request need not name that leader.
+    pub(crate) fn into_raft(self, own: Option<Vote>) -> raft::VoteRequest<TypeConfig> {
         let mut request = raft::VoteRequest::new(to_raft_vote(self.candidate), to_id(self.last));
-        request.leadership_transfer = self.transfer;
+        let has_asked = |it: &Vote| it.committed && it.term.get() + 1 == self.candidate.term.get();
+        let leader = own.filter(|it| self.transfer && has_asked(it));
+        request.leadership_transfer_from = leader.map(to_raft_vote);
         request
     }
 }
@@ -217,7 +224,7 @@ mod tests {
     use quipu_model::{LogId, NodeId, Offset, Term, Vote};
     use quipu_storage::{Control, ControlKind, LogEntry, Payload};
 
-    use crate::{AppendRequest, AppendResponse, SnapshotRequest, TransferResponse};
+    use crate::{AppendRequest, AppendResponse, SnapshotRequest, TransferResponse, VoteRequest};
 
     const VOTE: Vote = Vote {
         term: Term::new(7),
@@ -262,6 +269,28 @@ mod tests {
             manifest: Bytes::new(),
         };
         assert!(data.into_raft().is_err());
+    }
+
+    #[test]
+    fn a_transfer_overrides_only_the_lease_of_the_leader_before_it() {
+        let overrides = |term, transfer| {
+            let candidate = Vote {
+                term: Term::new(term),
+                node: NodeId::new(3),
+                committed: false,
+            };
+            let request = VoteRequest {
+                candidate,
+                last: None,
+                transfer,
+            };
+            request
+                .into_raft(Some(VOTE))
+                .leadership_transfer_from
+                .is_some()
+        };
+        assert!(overrides(8, true));
+        assert!(!overrides(8, false) && !overrides(7, true) && !overrides(9, true));
     }
 
     #[test]

@@ -1,15 +1,15 @@
 //! The state that the openraft instance of a replica reports.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, ops::RangeInclusive, sync::Arc, time::Duration};
 
 use openraft::{
-    Instant, ServerState,
+    ServerState,
     alias::{VoteOf, WatchReceiverOf},
     async_runtime::watch::WatchReceiver as _,
     metrics::{RaftDataMetrics, RaftServerMetrics},
     type_config::TypeConfigExt as _,
 };
-use quipu_model::{LogId, NodeId, RaftIndex, Term, Vote};
+use quipu_model::{LeaderEpoch, LogId, NodeId, RaftIndex, Term, Vote};
 use quipu_storage::ControlKind;
 
 use crate::{
@@ -17,20 +17,16 @@ use crate::{
     members::{FollowerProgress, Leadership, Members},
     messages::{QuiesceRequest, VoteResponse},
     replica::{AppliedState, Replica},
+    runtime::{Clock, RaftInstant},
     type_config::{
         RaftLogId, TypeConfig, from_raft_id, from_raft_vote, is_sole_voter, to_raft_id,
         to_raft_vote,
     },
 };
 
-/// If the last acknowledgement from a quorum is older than this, the leadership is confirmed before
-/// a proposal. While the timer of Raft sends heartbeats that reach a quorum, acknowledgements never
-/// become this old.
+/// A leader relies on an acknowledgement for this time. While heartbeats reach a healthy quorum,
+/// acknowledgements never become this old.
 const MAX_ACK_AGE: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
-
-/// If no quorum has responded for this long, the leader assumes that it has been replaced.
-pub(crate) const QUORUM_LOSS_TIMEOUT: Duration =
-    Duration::from_millis(LEASE.as_millis() as u64 * 2);
 
 /// The state in which a leader can quiesce its group: its vote, its last entry, and the other
 /// members that are not away.
@@ -46,7 +42,10 @@ pub(crate) struct QuiescePoint {
 pub(crate) struct RaftView {
     pub(crate) server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     pub(crate) data: WatchReceiverOf<TypeConfig, RaftDataMetrics<TypeConfig>>,
-    pub(crate) started_at: tokio::time::Instant,
+    /// `None` if the instance has ended.
+    pub(crate) clock: Option<Arc<Clock>>,
+    /// The first epoch of a leadership that has continued across sleeps, and its newest one.
+    pub(crate) continued: Option<(LeaderEpoch, LeaderEpoch)>,
 }
 
 impl fmt::Debug for RaftView {
@@ -107,6 +106,7 @@ impl RaftView {
             vote: to_raft_vote(vote),
             state,
             current_leader: (state == ServerState::Leader).then_some(id),
+            last_leader_contact: None,
             membership_config: Arc::clone(&members),
             committed_membership_config: members,
         };
@@ -120,7 +120,8 @@ impl RaftView {
         Self {
             server: TypeConfig::watch_channel(server).1,
             data: TypeConfig::watch_channel(data).1,
-            started_at: tokio::time::Instant::now(),
+            clock: None,
+            continued: None,
         }
     }
 
@@ -142,7 +143,8 @@ impl RaftView {
         Self {
             server: TypeConfig::watch_channel(server).1,
             data: TypeConfig::watch_channel(data).1,
-            started_at: self.started_at,
+            clock: None,
+            continued: self.continued,
         }
     }
 
@@ -183,11 +185,28 @@ impl RaftView {
         let followed = server.current_leader.filter(|leader| {
             leads || (stored && *leader == vote.voted_for && *leader != server.id)
         });
+        let epochs = self.epochs_until(Term::new(vote.term));
         Leadership {
             leader: followed.map(NodeId::new),
-            epoch: Term::new(vote.term).leader_epoch(),
+            epoch: *epochs.end(),
+            since: *epochs.start(),
             ready: leads && followed.is_some() && applied.get() == vote.term,
         }
+    }
+
+    /// Returns the epochs of the current leadership. See [`Leadership::since`].
+    pub(crate) fn epochs(&self) -> RangeInclusive<LeaderEpoch> {
+        self.epochs_until(Term::new(self.vote().leader_id().term))
+    }
+
+    fn epochs_until(&self, term: Term) -> RangeInclusive<LeaderEpoch> {
+        let epoch = term.leader_epoch();
+        let continued = self.continued.filter(|(_, newest)| *newest == epoch);
+        continued.map_or(epoch, |(first, _)| first)..=epoch
+    }
+
+    pub(crate) fn last_index(&self) -> Option<u64> {
+        self.data.borrow_watched().last_log.map(|it| it.index)
     }
 
     pub(crate) fn vote(&self) -> VoteOf<TypeConfig> {
@@ -217,9 +236,33 @@ impl RaftView {
             .collect()
     }
 
-    pub(crate) fn is_confirmed(&self) -> bool {
+    /// Returns the real time that corresponds to a time of this instance.
+    pub(crate) fn stretched(&self, time: Duration) -> Duration {
+        self.clock.as_ref().map_or(time, |it| it.stretched(time))
+    }
+
+    /// Returns the real time since the last request that a quorum has answered.
+    pub(crate) fn quorum_ack_age(&self) -> Option<Duration> {
         let answered = self.data.borrow_watched().last_quorum_acked;
-        answered.is_some_and(|at| is_recent(*at)) || self.is_sole_voter()
+        answered.map(|at| at.age())
+    }
+
+    /// Returns whether a quorum has promised to elect no other leader yet. This counts real time,
+    /// because the clocks of the followers may not be stretched.
+    pub(crate) fn has_lease(&self) -> bool {
+        self.quorum_ack_age().is_some_and(|age| age < MAX_ACK_AGE) || self.is_sole_voter()
+    }
+
+    /// Returns whether openraft, by its own clock, has a lease for the next proposals.
+    pub(crate) fn accepts_proposals(&self) -> bool {
+        self.has_quorum_ack_within(MAX_ACK_AGE)
+    }
+
+    fn has_quorum_ack_within(&self, time: Duration) -> bool {
+        let answered = self.data.borrow_watched().last_quorum_acked;
+        let is_recent = |(at, clock): (RaftInstant, &Arc<Clock>)| clock.now() - at < time;
+        let answered = answered.map(|at| *at).zip(self.clock.as_ref());
+        answered.is_some_and(is_recent) || self.is_sole_voter()
     }
 
     /// Returns whether this replica is the only voter.
@@ -229,25 +272,9 @@ impl RaftView {
     }
 
     /// Returns whether this replica considers itself the leader, but has had no acknowledgements
-    /// from a quorum for so long that the others have replaced it.
-    pub(crate) fn has_lost_quorum(&self) -> bool {
-        self.leads_without_acks_for(QUORUM_LOSS_TIMEOUT)
-    }
-
-    /// Returns whether this replica considers itself the leader, but has had no acknowledgements
-    /// from a quorum for [`LEASE`]. From then on, the others may vote for another candidate.
-    pub(crate) fn is_lease_expired(&self) -> bool {
-        self.leads_without_acks_for(LEASE)
-    }
-
-    fn leads_without_acks_for(&self, time: Duration) -> bool {
-        let server = self.server.borrow_watched();
-        let answered = self.data.borrow_watched().last_quorum_acked;
-        // A leader that resumes after its sleep has no votes that would count as answers.
-        let silence = answered.map_or_else(|| self.started_at.elapsed(), |at| at.elapsed());
-        server.state == ServerState::Leader
-            && silence > time
-            && !is_sole_voter(server.id, server.membership_config.membership())
+    /// from a quorum for some time of its clock.
+    pub(crate) fn leads_without_acks_for(&self, time: Duration) -> bool {
+        self.leading().is_ok() && !self.has_quorum_ack_within(time)
     }
 
     pub(crate) fn node(&self) -> NodeId {
@@ -262,7 +289,7 @@ impl RaftView {
 
     pub(crate) fn is_learner(&self) -> bool {
         let server = self.server.borrow_watched();
-        let mut learners = server.membership_config.membership().learner_ids();
+        let mut learners = server.membership_config.membership().non_write_voter_ids();
         learners.any(|learner| learner == server.id)
     }
 
@@ -300,7 +327,7 @@ impl RaftView {
             .heartbeat
             .as_ref()
             .and_then(|it| *it.get(&member.get())?);
-        sent.is_some_and(|at| at.elapsed() <= since.elapsed())
+        sent.is_some_and(|at| at.age() <= since.elapsed())
     }
 
     /// Returns whether this replica and `others` are a majority of unchanging voters.
@@ -315,17 +342,17 @@ impl RaftView {
 
     /// Returns whether all of these members have responded to this leader recently.
     pub(crate) fn are_responsive(&self, members: &[NodeId]) -> bool {
-        let data = self.data.borrow_watched();
+        let (recent, data) = (self.stretched(MAX_ACK_AGE), self.data.borrow_watched());
         let answered = data.heartbeat.iter().flatten();
         let mut answered = answered.filter(|(node, _)| members.contains(&NodeId::new(**node)));
-        answered.all(|(_, at)| at.as_ref().is_some_and(|at| is_recent(**at)))
+        answered.all(|(_, at)| at.as_ref().is_some_and(|at| at.age() < recent))
     }
 
     /// Returns whether each other member has answered a request that is younger than `age`.
     pub(crate) fn have_all_answered(&self, age: Duration) -> bool {
         let (own, data) = (self.node().get(), self.data.borrow_watched());
         let mut answered = data.heartbeat.iter().flatten();
-        answered.all(|(node, at)| *node == own || at.as_ref().is_some_and(|at| at.elapsed() < age))
+        answered.all(|(node, at)| *node == own || at.as_ref().is_some_and(|at| at.age() < age))
     }
 
     /// Returns whether this replica follows the leader and has committed and applied the leader's
@@ -351,8 +378,4 @@ impl RaftView {
             last: last.as_ref().map(from_raft_id),
         }
     }
-}
-
-fn is_recent(answered: impl Instant) -> bool {
-    answered.elapsed() < MAX_ACK_AGE
 }

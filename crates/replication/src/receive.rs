@@ -14,6 +14,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     error::AppendError,
+    lifecycle::Caller,
     messages::{
         AppendRequest, AppendResponse, BadMessage, QuiesceRequest, QuiesceResponse, Request,
         Response, SnapshotRequest, SnapshotResponse, TransferRequest, TransferResponse,
@@ -65,7 +66,7 @@ impl Partition {
     ) -> BoxStream<'static, Result<AppendResponse, AppendError>> {
         let partition = self.clone();
         let starting = async move {
-            match partition.instance().await {
+            match partition.instance_for(Caller::Replica).await {
                 Ok(raft_handle) => partition.stream_to(raft_handle.raft, requests),
                 Err(error) => stream::once(ready(Err(error))).boxed(),
             }
@@ -95,7 +96,6 @@ impl Partition {
         let answers = raft.stream_append(requests).map(move |answer| {
             if matches!(answer, Ok(Ok(_))) {
                 partition.inner().network.first_election.end();
-                partition.inner().quiescence.on_leader_followed();
             }
             answer.map(AppendResponse::from_raft).map_err(failed)
         });
@@ -139,7 +139,8 @@ impl Partition {
             }
         }
         if let Some(reservation) = last {
-            let deadline = Instant::now() + RESERVE_TIMEOUT;
+            let disk = self.inner().network.timing.delays().disk;
+            let deadline = Instant::now() + RESERVE_TIMEOUT + disk;
             *reservation = Some(self.reserve(bytes, deadline).await?);
         }
         Ok(())
@@ -155,11 +156,12 @@ impl Partition {
             if !self.inner().quiescence.is_dormant() {
                 self.inner().quiescence.wake();
             }
-            let raft_handle = self.instance().await?;
+            let raft_handle = self.instance_for(Caller::Replica).await?;
             if !self.log().may_vote() {
                 return Ok(raft_handle.vote_rejection());
             }
-            let answer = raft_handle.raft.vote(request.into_raft()).await;
+            let request = request.into_raft(self.log().vote());
+            let answer = raft_handle.raft.vote(request).await;
             answer.map(VoteResponse::from_raft).map_err(failed)
         })
     }
@@ -178,8 +180,8 @@ impl Partition {
             {
                 return Ok(view.vote_rejection());
             }
-            let raft_handle = self.instance().await?;
-            let answer = raft_handle.raft.pre_vote(request.into_raft()).await;
+            let raft_handle = self.instance_for(Caller::Replica).await?;
+            let answer = raft_handle.raft.pre_vote(request.into_raft(None)).await;
             let mut answer = VoteResponse::from_raft(answer.map_err(failed)?);
             if answer.granted {
                 let network = &self.inner().network;
@@ -208,7 +210,7 @@ impl Partition {
             // Lost voters would make the supervisor restart Raft in the middle of the installation.
             let members = snapshot.meta.last_membership;
             snapshot.meta.last_membership = self.inner().replica.force_stored(members);
-            let raft = self.instance().await?.raft;
+            let raft = self.instance_for(Caller::Replica).await?.raft;
             let answer = raft.install_full_snapshot(vote, snapshot).await;
             answer.map(SnapshotResponse::from_raft).map_err(failed)
         })
@@ -229,7 +231,7 @@ impl Partition {
                 "it restarted without its files and has not caught up enough to lead",
             ));
         }
-        let raft = self.instance().await?.raft;
+        let raft = self.instance_for(Caller::Replica).await?.raft;
         let answer = raft.handle_transfer_leader(request.into_raft()).await;
         answer.map(TransferResponse::from_raft).map_err(failed)
     }

@@ -33,15 +33,10 @@ impl Quiescence {
     /// Returns whether `leader` has repeated its request to quiesce, and this replica has agreed.
     pub(crate) async fn is_readmitted_by(&self, leader: NodeId) -> bool {
         let (replica, agreed_before) = (self.lifecycle().replica(), self.agreements());
-        let question = Request::PreVote(VoteRequest {
-            candidate: Vote {
-                term: Term::default(),
-                node: replica.node,
-                committed: false,
-            },
-            last: replica.log.state().last,
-            transfer: false,
-        });
+        let question = Request::PreVote(VoteRequest::question(
+            replica.node,
+            replica.log.state().last,
+        ));
         let network = self.network();
         let asking = network.call::<VoteResponse>(leader, question, RESPONSE_TIMEOUT * 2);
         asking.await.is_ok() && self.is_quiesced() && self.agreements() != agreed_before

@@ -42,6 +42,7 @@ use crate::{
     sleep::SleepOptions,
     supervisor::{ReplicaOptions, Supervisor},
     tasks::TaskOwner,
+    timing::Timing,
     transport::Transport,
 };
 
@@ -124,6 +125,11 @@ impl Replicator {
         self.node_replicas.agenda()
     }
 
+    /// Returns the measured delays of this node. The transport must record its pings there.
+    pub fn timing(&self) -> &Arc<Timing> {
+        &self.node_replicas.status().timing
+    }
+
     /// Returns the changes of leadership of all replicas.
     pub fn leadership_changes(&self) -> &LeadershipChanges {
         &self.node_replicas.status().leaderships
@@ -190,7 +196,7 @@ impl Replicator {
     }
 
     /// Lets a replica that is the only member of its group start without an instance, once the node
-    /// has [`Replicator::max_instances`] replicas. Its epoch then changes when it first needs one.
+    /// has [`Replicator::max_instances`] replicas.
     pub fn start_asleep(mut self) -> Self {
         self.may_start_asleep = true;
         self
@@ -296,6 +302,7 @@ impl Replicator {
         start_mode: StartMode<'_>,
         config: TopicConfig,
     ) -> Result<Partition, AppendError> {
+        self.node_replicas.start_measuring();
         let stores = self.stores.clone();
         let opening = blocking(self.stores.first(), move || {
             stores.create_partition(key, config)
@@ -327,6 +334,7 @@ impl Replicator {
                 transferred_term: watch::Sender::default(),
                 quiesced: watch::Sender::new(false),
                 first_election,
+                timing: Arc::clone(self.timing()),
                 announces_commits: self.announces_commits.into(),
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
@@ -346,10 +354,7 @@ impl Replicator {
         replica
             .awaits_restore
             .store(self.awaits_restore, Ordering::Relaxed);
-        let raft_handle = match &run_state {
-            RunState::Running(raft_handle) => Some(raft_handle.clone()),
-            _ => None,
-        };
+        let raft_handle = run_state.raft_handle().cloned();
         let is_damaged = run_state.view().is_none();
         let node_status = Arc::clone(self.node_replicas.status());
         let lifecycle = Arc::new(Lifecycle::new(replica, node_status, run_state));

@@ -118,8 +118,7 @@ impl Partition {
         if before > self.start_offset() {
             let deadline = Instant::now() + TRIM_TIMEOUT;
             let in_order = self.turn_to_delete().await;
-            let term = self.term_after_wake(term).await?;
-            let (raft_handle, _) = self
+            let (raft_handle, term) = self
                 .leading_in_epoch(Some(term.leader_epoch()), deadline)
                 .await?;
             self.propose(&raft_handle, term, Proposal::Trim(before))
@@ -173,15 +172,6 @@ impl Partition {
                 Err(error) => Err(AppendError::Fatal(error.to_string())),
             }
         })
-    }
-
-    /// Returns the term in which to carry out a decision of `term`. A sole voter that has started
-    /// asleep gets a new one with its first instance, and no other replica has led in between.
-    pub(crate) async fn term_after_wake(&self, term: Term) -> Result<Term, AppendError> {
-        match self.is_asleep() && self.is_sole_voter() && self.leading()? == term {
-            true => Ok(self.leading_instance().await?.1),
-            false => Ok(term),
-        }
     }
 
     /// Proposes an entry in `term`, and waits until it is applied.

@@ -8,8 +8,7 @@
 //! - The instance has ended and the log is flushed before the next instance starts.
 //!
 //! A sleeping replica reports the last state of its instance, and serves committed records. It
-//! starts an instance before it votes, acknowledges or proposes anything. A leader then continues
-//! in its term, so its clients keep their epoch. It has no lease until a quorum has answered.
+//! starts an instance before it votes, acknowledges or proposes anything. See `supervisor::wake`.
 
 use std::time::Duration;
 
@@ -17,8 +16,8 @@ use openraft::{alias::VoteOf, async_runtime::watch::WatchReceiver as _};
 use tokio::time::Instant;
 
 use crate::{
-    config::LEASE, partition::Inner, raft_handle::RaftHandle, raft_view::RaftView,
-    sleeper::Sleeper, type_config::TypeConfig,
+    config::LEASE, lifecycle::RunState, partition::Inner, raft_handle::RaftHandle,
+    raft_view::RaftView, type_config::TypeConfig,
 };
 
 /// The longest interval at which an idle replica checks whether it can fall asleep.
@@ -62,7 +61,7 @@ fn activity(inner: &Inner, view: &RaftView) -> Option<Activity> {
     };
     let is_settled = match view.leading() {
         // A transfer lets others campaign at once, and the next instance would not know that.
-        Ok(term) => applied == last && *inner.network.transferred_term.borrow() < term,
+        Ok(term) => applied == last && !inner.network.has_offered(term),
         Err(_) => applied == committed,
     };
     let replica = &inner.replica;
@@ -153,38 +152,32 @@ impl Drowsiness {
         timeout.max(shortest)
     }
 
-    /// Ends the instance of a replica that is due, unless something happens meanwhile.
-    pub(crate) async fn fall_asleep(&self, inner: &Inner, raft_handle: &RaftHandle) -> Attempt {
+    /// Ends the instance of a replica that is due, unless something happens meanwhile. Returns
+    /// whether it has ended.
+    pub(crate) async fn fall_asleep(&self, inner: &Inner, raft_handle: &RaftHandle) -> bool {
         let (lifecycle, expected) = (&inner.lifecycle, self.idle.map(|it| it.0));
         let _transition = lifecycle.transition.lock().await;
         if !lifecycle.begin_sleep() {
-            return Attempt::Disturbed;
+            return false;
         }
         let is_undisturbed = raft_handle.settle().await == expected.map(|it| it.last_index)
             && activity(inner, raft_handle) == expected;
-        if !is_undisturbed && lifecycle.resume(raft_handle.clone()) {
-            return Attempt::Disturbed;
-        }
-        if raft_handle.shut_down().await.is_err() {
-            return Attempt::Ended(None);
+        if !is_undisturbed && lifecycle.resume(RunState::Running(raft_handle.clone())) {
+            return false;
         }
         let replica = &inner.replica;
-        let view = raft_handle.compact(replica);
-        lifecycle.keep_view(&view);
-        let sleeper = Sleeper::flush(view, replica).await;
+        // An instance reports its own end, so the copy comes first.
+        lifecycle.keep_view(&raft_handle.compact(replica));
+        raft_handle.shut_down().await;
+        // The next instance takes the whole log for durable.
+        if replica.flush().await.is_err() {
+            // Its start finds the damage or the failure.
+            lifecycle.request_instance();
+        }
         replica.sequencer.lock().shrink();
         replica.log.shrink();
-        Attempt::Ended(sleeper)
+        true
     }
-}
-
-/// The result of an attempt to fall asleep.
-#[derive(Debug)]
-pub(crate) enum Attempt {
-    /// The instance continues.
-    Disturbed,
-    /// Without a sleeper, the replica must restart at once.
-    Ended(Option<Sleeper>),
 }
 
 #[cfg(test)]

@@ -1,6 +1,5 @@
 //! The steps with which a follower succeeds a leader on a lost node. See `failover`.
 
-use openraft::raft::TransferLeaderRequest;
 use quipu_model::NodeId;
 
 use crate::{
@@ -38,16 +37,12 @@ impl Lifecycle {
         u32::try_from((own + others.len() - first) % others.len()).ok()
     }
 
-    /// Releases the lease of the leader on `node`, so that this replica can vote for another
-    /// candidate. openraft does this on every leadership transfer, regardless of its target.
+    /// Releases the lease of the leader on `node`, whose process has ended, so that this replica
+    /// can vote for another candidate.
     pub(crate) async fn release_lease(&self, node: NodeId) {
-        let Some(raft_handle) = self.handle_if_led_by(node) else {
-            return;
-        };
-        let vote = raft_handle.vote();
-        let request = TransferLeaderRequest::new(vote, node.get(), None);
-        // If the Raft core has stopped, the supervisor restarts it without a lease.
-        drop(raft_handle.raft.handle_transfer_leader(request).await);
+        if let Some(raft_handle) = self.handle_if_led_by(node) {
+            raft_handle.end_lease().await;
+        }
     }
 
     /// Campaigns if no other leader is known yet. Returns whether it did.

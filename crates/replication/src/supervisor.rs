@@ -1,32 +1,29 @@
 //! The background job of each replica. See `Supervisor`.
 
+mod pulse;
 mod requests;
+mod wake;
 
 use std::{ops::ControlFlow, task::Waker, time::Duration};
 
 use futures::{
     FutureExt,
-    future::{BoxFuture, Fuse, FusedFuture},
+    future::{BoxFuture, Fuse, FusedFuture, OptionFuture},
 };
 use openraft::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
-use self::requests::Requests;
+use self::{pulse::Pulse, requests::Requests};
 use crate::{
+    config::LEASE,
     factory::{ReplicaFactory, StartedRaft},
     jobs::Job,
     lifecycle::{Lifecycle, RunState},
-    node_replicas::IDLE_CHECK_INTERVAL,
     opaque::Opaque,
     partition::Inner,
-    quiescence::{LEADER_CHECK_INTERVAL, wake_group},
     raft_handle::RaftHandle,
-    raft_view::{QuiescePoint, RaftView},
-    replica::Replica,
-    rounds::is_appending,
-    runtime::sleep_until_tick,
-    sleep::{self, Attempt, Drowsiness, SleepOptions},
-    sleeper::Sleeper,
+    raft_view::QuiescePoint,
+    sleep::{self, Drowsiness, SleepOptions},
     trims::{free_files, purge_or_warn, trim_or_warn},
 };
 
@@ -36,15 +33,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// The interval at which a restarted learner wakes its group until it receives a message from the
 /// leader.
 const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
-/// On a node with many awake groups, a follower gets a heartbeat if it has answered nothing for
-/// this time. The next check can add [`IDLE_CHECK_INTERVAL`], which is still well within the lease.
-const MAX_SILENCE: Duration = Duration::from_millis(300);
 /// The interval at which a replica that may not vote checks whether its timer can start.
 const ABSTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader with a damaged log waits for another replica to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a woken replica without other voters may take to store its vote and its first entry.
-const SOLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
@@ -58,9 +50,9 @@ pub(crate) struct ReplicaOptions {
 
 type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 
-/// Supervises a replica until it is shut down. Restarts it after a failure, enables and disables
-/// its timer, notifies the watchers of the leadership and the members, quiesces the group after
-/// `idle_timeout` without traffic, and executes the trims and purges that are requested.
+/// Supervises a replica until it is shut down. Restarts it after a failure, sets its times,
+/// notifies the watchers of the leadership and the members, sends heartbeats, quiesces the group
+/// after `idle_timeout` without traffic, and executes the trims and purges that are requested.
 ///
 /// A run lasts until the replica falls asleep.
 pub(crate) struct Supervisor {
@@ -70,9 +62,17 @@ pub(crate) struct Supervisor {
     requests: Requests,
     drowsiness: Drowsiness,
     /// `None` while an instance runs, and after the last one.
-    next: Option<Box<Next>>,
-    /// Set if the next instance waits for a request. A replica that starts asleep has no time.
-    asleep_since: Option<Option<Instant>>,
+    next: Option<Next>,
+}
+
+/// How a replica gets its next instance.
+enum Next {
+    Run(Box<RaftHandle>),
+    /// The replica has fallen asleep at this time, and waits for a request.
+    Wake(Instant),
+    /// The replica has started asleep at this time, and waits for a request.
+    FirstWake(Instant),
+    Restart,
 }
 
 impl Supervisor {
@@ -82,17 +82,15 @@ impl Supervisor {
         raft_handle: Option<RaftHandle>,
         options: ReplicaOptions,
     ) -> Self {
-        let is_asleep = inner.lifecycle.is_asleep();
         let next = match raft_handle {
-            Some(raft_handle) => Next::Run(raft_handle),
-            None if is_asleep => Next::Wake(None),
+            Some(raft_handle) => Next::Run(Box::new(raft_handle)),
+            None if inner.lifecycle.is_asleep() => Next::FirstWake(Instant::now()),
             None => Next::Restart,
         };
         Self {
             requests: Requests::of(&inner),
             drowsiness: Drowsiness::new(options.sleep),
-            next: Some(Box::new(next)),
-            asleep_since: is_asleep.then_some(None),
+            next: Some(next),
             inner,
             factory,
             options,
@@ -101,13 +99,14 @@ impl Supervisor {
 
     /// Returns whether the replica sleeps on until `alarm` rings.
     fn sleeps_on(&mut self, alarm: &Waker) -> bool {
-        let (Some(since), replica) = (self.asleep_since, &self.inner.replica) else {
+        let (Some(Next::Wake(_) | Next::FirstWake(_)), replica) = (&self.next, &self.inner.replica)
+        else {
             return false;
         };
         if !self.requests.have_arrived(replica, &self.options, alarm) {
             return true;
         }
-        if let Some(since) = since {
+        if let Some(Next::Wake(since)) = self.next {
             self.drowsiness.note_sleep(since.elapsed());
         }
         false
@@ -128,105 +127,37 @@ impl Job for Supervisor {
                 let state = (&mut self.requests, &mut self.drowsiness);
                 let running = run_instance(inner, &self.factory, next, state, self.options);
                 self.next = Box::pin(running).await;
-                let sleeps = matches!(self.next.as_deref(), Some(Next::Wake(Some(_))));
-                self.asleep_since = sleeps.then(|| Some(Instant::now()));
             }
             ControlFlow::Continue(())
         })
     }
 }
 
-/// How a replica gets its next instance.
-enum Next {
-    Run(RaftHandle),
-    Wake(Option<Sleeper>),
-    Restart,
-}
-
 /// Runs one instance until it has ended to sleep. Returns `None` if the replica must not run.
 async fn run_instance(
     inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
-    next: Box<Next>,
+    next: Next,
     state: (&mut Requests, &mut Drowsiness),
     options: ReplicaOptions,
-) -> Option<Box<Next>> {
+) -> Option<Next> {
     let end_offset = inner.replica.log.state().end_offset;
-    let raft_handle = match *next {
-        Next::Run(raft_handle) => raft_handle,
-        Next::Wake(sleeper) => Box::pin(end_sleep(inner, factory, sleeper)).await?,
+    let raft_handle = match next {
+        Next::Run(raft_handle) => *raft_handle,
+        // A replica falls asleep only after its lease.
+        Next::Wake(since) => Box::pin(wake::end_sleep(inner, factory, since - LEASE)).await?,
+        Next::FirstWake(since) => Box::pin(wake::end_sleep(inner, factory, since)).await?,
         Next::Restart => Box::pin(restart(inner, factory, None)).await?,
     };
-    let mut sleeper = event_loop(inner, factory, raft_handle, state, options).await;
+    let slept_at = event_loop(inner, factory, raft_handle, state, options).await;
     if inner.replica.log.state().end_offset != end_offset {
         inner.quiescence.note_use();
     }
-    sleeper.take_if(|it| !it.matches(&inner.replica));
-    let is_asleep = inner.lifecycle.is_asleep();
-    is_asleep.then(|| Box::new(Next::Wake(sleeper)))
+    slept_at.map(Next::Wake)
 }
 
-/// Starts the instance of a sleeping replica. Returns `None` if the replica must not run.
-async fn end_sleep(
-    inner: &Opaque<Inner>,
-    factory: &ReplicaFactory,
-    sleeper: Option<Sleeper>,
-) -> Option<RaftHandle> {
-    let (replica, lifecycle) = (&inner.replica, &inner.lifecycle);
-    let (transition, leads) = (
-        lifecycle.transition.lock().await,
-        lifecycle.current_leadership().leader == Some(replica.node),
-    );
-    if lifecycle.is_shut_down() {
-        return None;
-    }
-    if let Some(sleeper) = sleeper.filter(|it| it.matches(replica)) {
-        // A leader learns the progress of its followers anew.
-        if leads {
-            inner.quiescence.wake();
-        }
-        if let Ok(raft_handle) = factory.resume(replica, sleeper).await {
-            return continue_with(inner, raft_handle).await;
-        }
-    }
-    if leads {
-        // Quiesced followers would otherwise wait for this leader forever.
-        let voters = lifecycle.members().voters.clone();
-        tokio::spawn(wake_group(replica.node, voters, inner.network.clone()));
-    }
-    if replica.log.damage().is_some() {
-        lifecycle.record_damage(None);
-        lifecycle.notify_watchers();
-    } else if let Ok(started) = factory.start(replica).await {
-        if leads && lifecycle.members().voters.len() == 1 {
-            // The requests that wait for this instance must not find it without a leader.
-            let electing = await_leadership(replica, started.raft_handle.view.clone());
-            let _ = tokio::time::timeout(SOLE_ELECTION_TIMEOUT, electing).await;
-        }
-        // A replica that has started asleep keeps its turn, and hides the leader from before.
-        if started.must_campaign && lifecycle.awaits_leader() {
-            return continue_with(inner, started.raft_handle).await;
-        }
-        return resume(inner, started.raft_handle).await;
-    }
-    drop(transition);
-    restart(inner, factory, None).await
-}
-
-/// Waits until an instance leads and has applied an entry of its term, or until it has ended.
-async fn await_leadership(replica: &Replica, mut view: RaftView) {
-    let mut applied = replica.applied_term.subscribe();
-    while !view.leadership(*applied.borrow_and_update()).ready {
-        tokio::select! {
-            _ = applied.changed() => {}
-            changed = view.server.changed() => if changed.is_err() {
-                return;
-            },
-        }
-    }
-}
-
-/// Runs until the replica is shut down, or until it has ended its instance to sleep.
+/// Runs until the replica has ended its instance to sleep, and returns that time. Returns `None`
+/// when the replica is shut down.
 async fn event_loop(
     inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
@@ -237,7 +168,7 @@ async fn event_loop(
         catch_up_threshold_bytes,
         ..
     }: ReplicaOptions,
-) -> Option<Sleeper> {
+) -> Option<Instant> {
     let _counted = inner.node_replicas.status().count_instance();
     let Requests {
         trim: requested_trim,
@@ -256,37 +187,42 @@ async fn event_loop(
     let (mut freeing, mut must_free): (BackgroundTask, _) = (Fuse::terminated(), false);
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // The state of the idle group, and the time at which it was first seen.
-    let mut idle: Option<(QuiescePoint, Instant)> = None;
-    // The last entry that was seen, with its time and the time since the one before it.
-    let (mut last_entry, mut written_at, mut pause) = (None, Instant::now(), Duration::ZERO);
-    let idle_check_interval = idle_timeout.min(IDLE_CHECK_INTERVAL);
-    let idle_timer = tokio::time::sleep(idle_check_interval);
-    let sleep_timer = tokio::time::sleep_until(drowsiness.next_check());
-    let leader_timer = sleep_until_tick(LEADER_CHECK_INTERVAL);
-    tokio::pin!(idle_timer, sleep_timer, leader_timer);
+    let (mut pulse, mut timing_changes) =
+        (Pulse::new(idle_timeout), inner.network.timing.changes());
+    let beat_timer = sleep_until(pulse.next_beat(inner));
+    let sleep_timer = sleep_until(drowsiness.next_check());
+    tokio::pin!(beat_timer, sleep_timer);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
             (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
             raft_handle = Box::pin(restart_with_survivors(inner, factory, &raft_handle)).await?;
         }
+        let stretch = inner.network.timing.stretch(|| raft_handle.members());
+        raft_handle.clock.set_stretch(stretch);
+        let is_waking = wake::goes_on(inner, &mut raft_handle);
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();
             inner.network.first_election.end();
         }
-        let abstains = !inner.replica.log.may_vote();
+        // These states end without an event. The grace period is read before it takes effect.
+        let next_look = match inner.quiescence.grace_end() {
+            Some(end) => Some(end),
+            None if is_waking => Some(Instant::now() + wake::CHECK_INTERVAL),
+            None if inner.replica.log.may_vote() => None,
+            None => Some(Instant::now() + ABSTENTION_CHECK_INTERVAL),
+        };
         inner.quiescence.update_ticks();
         inner.lifecycle.notify_watchers();
         if must_free && freeing.is_terminated() {
             (freeing, must_free) = (free_files(inner.clone()).boxed().fuse(), false);
         }
-        let may_quiesce =
+        let beats =
             raft_handle.leads_others() && quiescing.is_terminated() && !*quiesced.borrow_watched();
         let is_busy = must_free
+            || is_waking
             || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
-        let follows = raft_handle.follows() && !*quiesced.borrow_watched();
         let is_learner = !inner.quiescence.has_heard_from_leader() && raft_handle.is_learner();
         tokio::select! {
             changed = raft_handle.server.changed() => if changed.is_err() {
@@ -305,53 +241,28 @@ async fn event_loop(
                 inner.quiescence.wake();
             }
             () = inner.began_abstention.notified() => {}
-            () = tokio::time::sleep(ABSTENTION_CHECK_INTERVAL), if abstains => {}
+            Some(()) = OptionFuture::from(next_look.map(sleep_until)) => {}
+            () = timing_changes.next() => {}
             _ = quiesced.changed() => {
-                idle = None;
-                idle_timer.as_mut().reset(Instant::now() + idle_check_interval);
+                pulse.reset();
+                beat_timer.as_mut().reset(pulse.next_beat(inner));
             }
-            () = &mut idle_timer, if may_quiesce => {
-                let now = Instant::now();
-                let last = inner.replica.log.state().last;
-                if std::mem::replace(&mut last_entry, last) != last {
-                    pause = now - std::mem::replace(&mut written_at, now);
+            () = &mut beat_timer, if beats => {
+                if let Some(point) = pulse.beat(inner, &raft_handle).await {
+                    quiescing = quiesce_group(inner.clone(), point).boxed().fuse();
                 }
-                let previous = idle.take();
-                let point = inner.quiescence.quiesce_point(&raft_handle);
-                let point = point.filter(|_| !is_appending(&inner.append_lock));
-                idle = point.map(|point| match previous {
-                    Some((seen, since)) if seen == point => (point, since),
-                    _ => (point, now),
-                });
-                if let Some((point, since)) = &idle
-                    && now - *since >= inner.node_replicas.idle_timeout(idle_timeout, pause)
-                {
-                    if point.leader.term <= *transferred_term.borrow_watched() {
-                        wake_voters(inner, &raft_handle);
-                    } else if may_agree(inner, &raft_handle, point) {
-                        quiescing = quiesce_group(inner.clone(), point.clone()).boxed().fuse();
-                    }
-                }
-                // The followers of a group that quiesces must learn of the last commit.
-                let is_due =
-                    !quiescing.is_terminated() || !raft_handle.have_all_answered(MAX_SILENCE);
-                if is_due && inner.node_replicas.status().are_many_awake() {
-                    raft_handle.heartbeat().await;
-                }
-                idle_timer.as_mut().reset(now + idle_check_interval);
+                beat_timer.as_mut().reset(pulse.next_beat(inner));
             }
-            // The next turn starts the timer of Raft if the leader has become silent.
-            () = &mut leader_timer, if follows => leader_timer.set(sleep_until_tick(LEADER_CHECK_INTERVAL)),
             () = &mut quiescing, if !quiescing.is_terminated() => {}
             () = &mut sleep_timer, if may_sleep => {
                 if drowsiness.is_due(inner, &raft_handle)
-                    && let Attempt::Ended(sleeper) = drowsiness.fall_asleep(inner, &raft_handle).await
+                    && drowsiness.fall_asleep(inner, &raft_handle).await
                 {
-                    return sleeper;
+                    return Some(Instant::now());
                 }
                 sleep_timer.as_mut().reset(drowsiness.next_check());
             }
-            _ = learner_wake.tick(), if is_learner => wake_voters(inner, &raft_handle),
+            _ = learner_wake.tick(), if is_learner => inner.quiescence.wake_voters(),
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();
                 let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
@@ -371,22 +282,6 @@ async fn event_loop(
             () = &mut freeing, if !freeing.is_terminated() => {}
         }
     }
-}
-
-/// Returns whether it is worth asking the members to quiesce. On a node with many awake groups,
-/// late heartbeats are no reason to go on with them.
-fn may_agree(inner: &Inner, view: &RaftView, point: &QuiescePoint) -> bool {
-    view.are_responsive(&point.others) && !view.is_lease_expired()
-        || inner.node_replicas.status().are_many_awake() && view.is_quorum_with(&point.others)
-}
-
-fn wake_voters(inner: &Inner, raft_handle: &RaftHandle) {
-    let voters = raft_handle.members().voters;
-    tokio::spawn(wake_group(
-        raft_handle.node(),
-        voters,
-        inner.network.clone(),
-    ));
 }
 
 async fn quiesce_group(inner: Opaque<Inner>, point: QuiescePoint) {
@@ -439,8 +334,7 @@ async fn restart_with_survivors(
 ) -> Option<RaftHandle> {
     let key = inner.replica.log.key();
     tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
-    // An instance that has ended by itself needs the restart too.
-    drop(before.shut_down().await);
+    before.shut_down().await;
     let Ok(StartedRaft { raft_handle, .. }) = factory.start(&inner.replica).await else {
         return restart(inner, factory, Some(before)).await;
     };
@@ -450,17 +344,15 @@ async fn restart_with_survivors(
 /// Continues with a new Raft instance. Stops it if the replica was shut down meanwhile.
 async fn resume(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
     inner.quiescence.reset();
-    continue_with(inner, raft_handle).await
+    continue_with(inner, RunState::Running(raft_handle)).await
 }
 
-async fn continue_with(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
-    if inner.lifecycle.resume(raft_handle.clone()) {
+async fn continue_with(inner: &Inner, next: RunState) -> Option<RaftHandle> {
+    let raft_handle = next.raft_handle()?.clone();
+    if inner.lifecycle.resume(next) {
         return Some(raft_handle);
     }
-    if let Err(error) = raft_handle.shut_down().await {
-        let key = inner.replica.log.key();
-        tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "the replica did not stop cleanly");
-    }
+    raft_handle.shut_down().await;
     None
 }
 
@@ -484,7 +376,6 @@ fn record_failure(lifecycle: &Lifecycle, reason: String) -> Option<()> {
 /// Stops the Raft instance of a replica whose log is damaged. If the replica is the leader, it
 /// first asks another one to take over.
 async fn stop_damaged(inner: &Inner, raft_handle: &RaftHandle) {
-    let key = inner.replica.log.key();
     let leads = raft_handle.leads_others();
     let was_quiesced = inner.quiescence.wake();
     inner.lifecycle.record_damage(None);
@@ -495,9 +386,7 @@ async fn stop_damaged(inner: &Inner, raft_handle: &RaftHandle) {
         }
         step_down(raft_handle).await;
     }
-    if let Err(error) = raft_handle.shut_down().await {
-        tracing::debug!(topic_id = %key.topic, partition = %key.partition, %error, "the replica had already stopped");
-    }
+    raft_handle.shut_down().await;
 }
 
 /// Asks the most up-to-date voter to take over the leadership, and waits briefly until it does.

@@ -23,6 +23,8 @@ const READINESS_TIMEOUT: Duration = Duration::from_millis(500);
 const FIRST_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum time for which the append lock is held while the follower receives the last entries.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time in which the follower wins its election, or else any replica wins the next one.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Partition {
     /// Transfers the leadership to `to`. Must be called on the leader. Returns once another replica
@@ -87,11 +89,15 @@ impl Partition {
         })
     }
 
-    /// Checks that `to` can take over the leadership. This is necessary because a leader cannot
-    /// cancel a transfer: it rejects proposals until another replica leads.
+    /// Checks that `to` can take over the leadership. A failed transfer costs an
+    /// election timeout without appends, and an election.
     async fn check_target(&self, raft_handle: &RaftHandle, to: NodeId) -> Result<(), AppendError> {
         if !raft_handle.members().voters.contains(&to) {
             return Err(self.refused(format!("node {to} is not a voter")));
+        }
+        let timing = &self.inner().network.timing;
+        if timing.has_much_slower_disk(to) {
+            return Err(self.refused(format!("the disk of node {to} is slow")));
         }
         self.check_readiness(raft_handle, to).await?;
         // A leader knows the lag only after the follower's first acknowledgement in this term.
@@ -100,7 +106,7 @@ impl Partition {
             while raft_handle.lag_entries(to).is_none() && data.changed().await.is_ok() {}
             raft_handle.lag_entries(to)
         };
-        match tokio::time::timeout(FIRST_ACK_TIMEOUT, lag).await {
+        match tokio::time::timeout(timing.for_stored_answer(to, FIRST_ACK_TIMEOUT), lag).await {
             Ok(Some(entries)) if entries <= MAX_LAG_ENTRIES => Ok(()),
             _ => Err(self.refused(format!("node {to} is far behind"))),
         }
@@ -140,6 +146,7 @@ impl Partition {
         to: NodeId,
         deadline: Instant,
     ) -> Result<(), AppendError> {
+        let timing = &self.inner().network.timing;
         {
             // While the append lock is held, the follower can receive all entries. The leader also
             // waits until it has committed and applied its own log. Otherwise, appends in flight
@@ -161,7 +168,8 @@ impl Partition {
                 }
                 Some(())
             };
-            let catch_up_deadline = deadline.min(Instant::now() + CATCH_UP_TIMEOUT);
+            let catch_up_deadline =
+                deadline.min(Instant::now() + timing.for_stored_answer(to, CATCH_UP_TIMEOUT));
             let caught_up = tokio::time::timeout_at(catch_up_deadline, caught_up).await;
             if caught_up.ok().flatten().is_none() {
                 return Err(self.refused(format!("node {to} does not catch up")));
@@ -172,9 +180,14 @@ impl Partition {
         let epoch = term.leader_epoch();
         let mut leadership = self.leadership();
         let another = leadership.wait_for(|now| now.epoch > epoch && now.leader.is_some());
-        // This handle owns the sender, so the channel stays open.
-        drop(another.await);
-        Ok(())
+        // If all nodes stop at once, none takes over.
+        let timeout = timing.for_stored_answer(to, TAKEOVER_TIMEOUT);
+        let own = raft_handle.node();
+        match tokio::time::timeout(timeout, another).await {
+            Ok(Ok(now)) if now.leader != Some(own) => Ok(()),
+            Ok(_) => Err(self.refused(format!("node {to} did not take over"))),
+            Err(_) => Err(AppendError::TimedOut(timeout)),
+        }
     }
 }
 

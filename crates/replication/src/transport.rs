@@ -32,8 +32,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
     /// Sends requests as they arrive, and returns the responses in the same order. If a follower
     /// accepts requests but does not respond for `timeout`, the stream ends with an error.
     ///
-    /// Dropping the responses must drop `requests`. All request streams for a follower share a
-    /// position and a lock, so an old stream would take the requests of the next one, or block it.
+    /// Dropping the responses must drop `requests`.
     fn append(
         &self,
         target: NodeId,
@@ -53,7 +52,7 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         Box::pin(async {})
     }
 
-    /// Returns whether a node has answered a request of any group within some time.
+    /// Returns whether a node has answered a ping or a request of any group within some time.
     fn has_answered(&self, _node: NodeId, _within: Duration) -> bool {
         false
     }

@@ -25,7 +25,9 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, EmptyNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
+    type Payload = EntryPayload<Proposal, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId<u64>, Self::Payload>;
     type AsyncRuntime = crate::runtime::Runtime;
     type Responder<T>
@@ -230,7 +232,7 @@ pub(crate) fn from_entry_info(info: EntryInfo) -> Result<RaftEntry, UnsupportedF
 
 fn from_control(
     control: &Control,
-) -> Result<EntryPayload<Proposal, u64, EmptyNode>, UnsupportedFormat> {
+) -> Result<EntryPayload<Proposal, Membership>, UnsupportedFormat> {
     match control.kind {
         ControlKind::Blank => Ok(EntryPayload::Blank),
         ControlKind::Remote => match Change::decode(&control.bytes) {
@@ -281,7 +283,7 @@ pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
     for set in sets {
         put_nodes(&mut out, set.iter().copied());
     }
-    put_nodes(&mut out, membership.learner_ids());
+    put_nodes(&mut out, membership.non_write_voter_ids());
     out.freeze()
 }
 

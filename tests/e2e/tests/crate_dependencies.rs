@@ -8,9 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 32] = [
-    // Replaces a dependency of openraft.
-    ("base2histogram", &[]),
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 31] = [
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
     ("quipu-io", &["quipu-model"]),

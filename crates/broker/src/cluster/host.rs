@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, ready};
 use quipu_metadata::{METADATA_KEY, Metadata, node_removed_error};
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_node::{LeaderTable, PartitionTable};
-use quipu_replication::{Partition, Replicator};
+use quipu_replication::{Partition, Replicator, Timing};
 use quipu_storage::{Revision, Store};
 use quipu_transport::{
     ClusterClock,
@@ -133,6 +133,14 @@ impl Host for NodeHost {
 
     fn clock(&self) -> &ClusterClock {
         &self.clock
+    }
+
+    fn timing(&self) -> &Timing {
+        self.replicator.timing()
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.connected_nodes.borrow().contains(&node)
     }
 
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {

@@ -137,6 +137,7 @@ impl ClusterClock {
         TimeAnswer {
             time_asked,
             now_ms: self.own.now().get(),
+            ..TimeAnswer::default()
         }
     }
 

@@ -45,9 +45,9 @@ use crate::{listener::Listener, stream::Stream};
 const REJECTED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of open connections beyond the limit. A new one replaces the oldest.
 const MAX_REJECTED_CONNECTIONS: usize = 32;
-/// The time after which a silent connection of another node is closed. Nodes send a ping after each
-/// second without traffic.
-const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time after which a silent connection of another node is closed. Nodes send a ping every
+/// half second, unless they lack processor time.
+const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time limit for a client to send the HTTP/2 preface. From then on, the server sends pings to
 /// detect dead connections.

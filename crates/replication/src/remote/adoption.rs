@@ -52,6 +52,7 @@ impl Partition {
                 let path = format!("{}/{}", place.directory, object.name());
                 check(&place, &path, object, false).await?;
             }
+            let (_awake, leading) = self.wake_in(leading).await?;
             while let Some(&own) = list.objects_from(next).first() {
                 let object = match own.base == next {
                     true => own,

@@ -82,8 +82,9 @@ impl Partition {
     /// Like [`Partition::leading`], but requires that all entries of earlier terms are applied.
     /// It also succeeds during a restore.
     fn leading_with_list(&self) -> Result<Term, AppendError> {
+        // A leader that wakes applies the entry of its next term before it reports that term.
         match self.view()?.leading() {
-            Ok(term) if *self.inner().replica.applied_term.borrow() == term => Ok(term),
+            Ok(term) if *self.inner().replica.applied_term.borrow() >= term => Ok(term),
             leader => Err(self.not_leader(leader.err().flatten())),
         }
     }

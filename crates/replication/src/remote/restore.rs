@@ -98,6 +98,7 @@ impl Partition {
         Box::pin(async move {
             let _turn = self.inner().uploads().turn.lock().await;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
+            let (_awake, leading) = self.wake_in(leading).await?;
             self.change_list(leading, &Change::BARRIER).await?;
             if !self.is_restoring() {
                 return Ok(());

@@ -31,7 +31,7 @@ impl Partition {
             let uploads = self.inner().uploads();
             let mut draft = uploads.turn.lock().await;
             self.leading()?;
-            let (leading, place) = (self.leading_with_list()?, self.place()?);
+            let (mut leading, place) = (self.leading_with_list()?, self.place()?);
             let (SweepPlan { now, before, .. }, list) = (plan, self.log().remote());
             let swept_at = *uploads.swept_at.lock().get_or_insert_with(Instant::now);
             let deletes = uploads.has_garbage.load(Relaxed)
@@ -40,6 +40,8 @@ impl Partition {
             uploads.has_garbage.fetch_or(deletes, Relaxed);
             // After this entry, no earlier proposal of this term can still name an object.
             if deletes || list.has_newly_retired() {
+                let _awake;
+                (_awake, leading) = self.wake_in(leading).await?;
                 self.change_list(leading, &Change::Forget { now, before })
                     .await?;
             }

@@ -24,6 +24,7 @@ impl Partition {
             let _turn = uploads.turn.lock().await;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
+            let (_awake, leading) = self.wake_in(leading).await?;
             // Each transaction that begins in the list has its marker before this end.
             let (list, end) = (self.log().remote(), self.inner().replica.high_watermark());
             let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), list.end());

@@ -51,7 +51,7 @@ impl Partition {
         Box::pin(async move {
             let mut draft = self.inner().uploads().turn.lock().await;
             self.leading()?;
-            let (mut leading, place) = (self.leading_with_list()?, self.place()?);
+            let (leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
             loop {
                 let list = self.log().remote();
@@ -64,7 +64,7 @@ impl Partition {
                     draft.clear();
                     return Ok(list);
                 }
-                leading = self.term_after_wake(leading).await?;
+                let (_awake, leading) = self.wake_in(leading).await?;
                 match self
                     .upload_next(&mut draft, leading, &place, goal.1.max(list.end()))
                     .await

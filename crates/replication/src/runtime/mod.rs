@@ -1,14 +1,14 @@
-//! The runtime of openraft: Tokio, with small channels and with timers that all groups share.
+//! The runtime of openraft: Tokio, with small channels and with a clock for each instance.
 //!
 //! A batch passes about twenty channels of its group, and a node with many groups finds none of
 //! them in the processor's cache. Tokio's channels are built for many threads and occupy many cache
 //! lines. These have one lock each.
 //!
-//! Each awake replica has a periodic timer. At arbitrary times, these timers would wake a thread
+//! Each awake leader has a periodic timer. At arbitrary times, these timers would wake a thread
 //! for each replica, and every heartbeat would need its own message.
 
+mod clock;
 mod mpsc;
-mod task;
 pub(crate) mod watch;
 
 use std::{
@@ -17,17 +17,17 @@ use std::{
     time::Duration,
 };
 
-use openraft::{AsyncRuntime, Instant as _, OptionalSend, impls::TokioRuntime};
+use futures::future::BoxFuture;
+use openraft::{AsyncRuntime, OptionalSend, impls::TokioRuntime};
 use tokio::time::Instant;
+
+pub(crate) use self::clock::{Clock, RaftInstant};
 
 /// The interval at which the timer of a replica fires.
 pub(crate) const TICK: Duration = Duration::from_millis(70);
 /// The number of times within [`TICK`] at which timers fire. At a single time, thousands of
 /// replicas would delay the requests of clients.
 const PHASES: u32 = 4;
-/// openraft has one other use for a deadline: it pauses for a moment between two notifications of
-/// flushes. That pause must stay short.
-const MAX_PAUSE: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
@@ -40,16 +40,20 @@ fn next_tick(wanted: Duration, phase: u32) -> Duration {
     Duration::from_nanos_u128(ticks * TICK.as_nanos()) - shift
 }
 
-/// Sleeps for `time`, and then until the timers of other replicas fire.
-pub(crate) fn sleep_until_tick(time: Duration) -> tokio::time::Sleep {
-    Runtime::sleep_until(<Runtime as AsyncRuntime>::Instant::now() + time)
+/// Returns the first time after `time` from now at which the timers of other replicas fire too.
+pub(crate) fn tick_after(time: Duration) -> Instant {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    let now = Instant::now();
+    let since_origin = now.saturating_duration_since(*ORIGIN.get_or_init(|| now));
+    let task = BuildHasherDefault::<DefaultHasher>::new().hash_one(tokio::task::try_id());
+    now + (next_tick(since_origin + time, task as u32) - since_origin)
 }
 
 impl AsyncRuntime for Runtime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
-    type JoinHandle<T: OptionalSend + 'static> = task::JoinHandle<T>;
+    type JoinHandle<T: OptionalSend + 'static> = tokio::task::JoinHandle<T>;
     type Sleep = tokio::time::Sleep;
-    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
+    type Instant = RaftInstant;
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
@@ -59,16 +63,7 @@ impl AsyncRuntime for Runtime {
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        static ORIGIN: OnceLock<Instant> = OnceLock::new();
-        let left = deadline.saturating_duration_since(Self::Instant::now());
-        if left <= MAX_PAUSE {
-            return TokioRuntime::sleep_until(deadline);
-        }
-        let now = Instant::now();
-        let since_origin = now.saturating_duration_since(*ORIGIN.get_or_init(|| now));
-        let task = BuildHasherDefault::<DefaultHasher>::new().hash_one(tokio::task::try_id());
-        let tick = next_tick(since_origin + left, task as u32);
-        tokio::time::sleep_until(now + (tick - since_origin))
+        tokio::time::sleep_until(deadline.wake_time())
     }
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
@@ -76,7 +71,12 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        task::spawn(Box::pin(future))
+        // With the box, Tokio's task is compiled once for each type of result.
+        let future: BoxFuture<'static, T::Output> = Box::pin(future);
+        match Clock::current() {
+            Some(clock) => tokio::spawn(clock.scope(future)),
+            None => tokio::spawn(future),
+        }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -94,7 +94,7 @@ impl AsyncRuntime for Runtime {
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        tokio::time::timeout_at(deadline.wake_time(), future)
     }
 
     fn is_panic(error: &Self::JoinError) -> bool {

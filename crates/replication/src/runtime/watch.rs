@@ -6,7 +6,7 @@ use std::{
     future::poll_fn,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     task::{Poll, Waker, ready},
 };
@@ -25,16 +25,29 @@ struct Shared<T> {
     value: RwLock<T>,
     /// The number of changes. It grows under the write lock of `value`.
     version: AtomicU64,
-    senders: AtomicUsize,
-    receivers: AtomicUsize,
-    waiting: Mutex<Waiting>,
+    senders: AtomicU32,
+    receivers: AtomicU32,
+    waiting: Mutex<Waiting<T>>,
 }
 
-#[derive(Default)]
-struct Waiting {
+struct Waiting<T> {
     /// At most one waker for each receiver, ordered by the ids of the receivers.
     wakers: Vec<(u64, Waker)>,
     last_id: u64,
+    digest: Option<Box<Digest<T>>>,
+}
+
+/// See [`Receiver::notify_only_of`].
+struct Digest<T> {
+    of: fn(&T) -> u64,
+    last: u64,
+}
+
+impl<T> Digest<T> {
+    fn has_changed(&mut self, value: &T) -> bool {
+        let now = (self.of)(value);
+        std::mem::replace(&mut self.last, now) != now
+    }
 }
 
 /// A value whose changes others can wait for. Clones share it.
@@ -81,9 +94,13 @@ impl<T> Sender<T> {
         Self(Arc::new(Shared {
             value: RwLock::new(value),
             version: AtomicU64::new(0),
-            senders: AtomicUsize::new(1),
-            receivers: AtomicUsize::new(0),
-            waiting: Mutex::default(),
+            senders: AtomicU32::new(1),
+            receivers: AtomicU32::new(0),
+            waiting: Mutex::new(Waiting {
+                wakers: Vec::new(),
+                last_id: 0,
+                digest: None,
+            }),
         }))
     }
 
@@ -102,9 +119,17 @@ impl<T> Sender<T> {
         if !modify(&mut value) {
             return false;
         }
-        self.0.version.fetch_add(1, Ordering::Release);
-        drop(value);
-        self.0.wake_receivers();
+        let mut waiting = self.0.waiting.lock();
+        if waiting
+            .digest
+            .as_mut()
+            .is_none_or(|it| it.has_changed(&value))
+        {
+            self.0.version.fetch_add(1, Ordering::Release);
+            let wakers = std::mem::take(&mut waiting.wakers);
+            drop((waiting, value));
+            wakers.into_iter().for_each(|(_, waker)| waker.wake());
+        }
         true
     }
 
@@ -223,6 +248,15 @@ impl<T> Receiver<T> {
                 None => self.changed().await?,
             }
         }
+    }
+
+    /// Lets only the changes of a digest count as changes, for all receivers of the value.
+    pub(crate) fn notify_only_of(&self, of: fn(&T) -> u64) {
+        let value = self.borrow();
+        self.shared.waiting.lock().digest = Some(Box::new(Digest {
+            of,
+            last: of(&value),
+        }));
     }
 
     /// Marks the present value as seen.

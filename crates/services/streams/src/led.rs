@@ -17,7 +17,7 @@ use crate::{
     streams::{StreamState, Streams, partition_of},
 };
 
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Led {
@@ -72,12 +72,12 @@ impl Streams {
             },
             recovered: image.assignment(key).and_then(|it| it.recovered_end),
             topic: Arc::clone(topic),
-            epoch: leadership.epoch,
+            epoch: leadership.since,
             state,
         };
-        if *led.state.prepared_in.lock() != Some(leadership.epoch) {
+        if *led.state.prepared_in.lock() != Some(leadership.since) {
             Box::pin(led.prepare()).await?;
-            *led.state.prepared_in.lock() = Some(leadership.epoch);
+            *led.state.prepared_in.lock() = Some(leadership.since);
         }
         Ok(led)
     }

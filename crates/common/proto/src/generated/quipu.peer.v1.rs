@@ -58,7 +58,8 @@ pub struct Requests {
     /// value has changed; it is initially false.
     #[prost(bool, optional, tag = "4")]
     pub disk_full: ::core::option::Option<bool>,
-    /// Asks for the time of day of the receiver. The answer repeats this number.
+    /// Asks for the time of day of the receiver. The answer repeats this number. This is also the ping
+    /// of a link.
     #[prost(uint64, optional, tag = "5")]
     pub time_asked: ::core::option::Option<u64>,
 }
@@ -273,6 +274,12 @@ pub struct TimeAnswer {
     /// Milliseconds since the Unix epoch, by the sender's own clock.
     #[prost(int64, tag = "2")]
     pub now_ms: i64,
+    /// The longest time that a recent flush of the sender has waited for its disk.
+    #[prost(uint32, tag = "3")]
+    pub flush_ms: u32,
+    /// Whether the sender lacks its own links to the node that has asked.
+    #[prost(bool, tag = "4")]
+    pub cannot_reach_back: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Answer {

@@ -24,6 +24,7 @@ use super::{
 /// The maximum number of unanswered bytes of a call, not counting its last request. The limit
 /// leaves capacity for other groups.
 const MAX_CALL_BYTES: usize = 8 << 20;
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Starts a call. The first requests determine the link: a single request without entries is a
 /// heartbeat and uses the control link, everything else uses the data link.
@@ -111,8 +112,8 @@ struct AppendCall {
     pending_request: Option<Request>,
     flush_policy: FlushPolicy,
     timeout: Duration,
-    /// Fires no later than the deadline of the next answer. It outlives that answer, so that a busy
-    /// call does not set a timer for each request.
+    /// Fires no later than about the deadline of the next answer. It outlives that answer, so that
+    /// a busy call does not set a timer for each request.
     timer: Option<Pin<Box<Sleep>>>,
     finished: bool,
 }
@@ -160,7 +161,9 @@ impl AppendCall {
     async fn event(&mut self) -> Event {
         if self.timer.is_none() {
             let deadline = self.call.deadline(self.timeout);
-            self.timer = deadline.map(|deadline| Box::pin(sleep_until(deadline)));
+            // An unanswered ping moves the deadline with the time, so it can stay just ahead.
+            let earliest = || Instant::now() + self.timeout.min(MIN_CHECK_INTERVAL);
+            self.timer = deadline.map(|deadline| Box::pin(sleep_until(deadline.max(earliest()))));
         }
         let requests = self
             .requests

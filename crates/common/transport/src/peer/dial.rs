@@ -9,7 +9,8 @@ use http_body_util::StreamBody;
 use parking_lot::Mutex;
 use quipu_model::NodeId;
 use quipu_proto::peer::v1::{Answers, Requests, TimeAnswer};
-use tokio::time::{Instant, timeout};
+use quipu_replication::PeerReport;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{
     Status,
@@ -28,13 +29,17 @@ use crate::connector::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
-/// The keepalive detects a dead machine in about the time in which an active group replaces its
-/// leader. Quiesced groups send no heartbeats and depend on it to notice a lost leader.
+/// Both timeouts double each time one expires, up to this factor.
+const MAX_PATIENCE: u32 = 4;
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// A healthy node is lost after this silence on all its links. That is about the time in which an
+/// active group replaces its leader. Quiesced groups depend on it to notice a lost leader.
+const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The pings of HTTP/2 end a connection that has failed alone. On a narrow link, they wait behind
+/// megabytes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_FRAME_BYTES: u32 = 1 << 20;
-/// The interval between requests for the time of day of another node.
-const TIME_INTERVAL: Duration = Duration::from_secs(5);
 const MIN_RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -156,15 +161,17 @@ impl Peer {
     }
 
     async fn reconnect(&self, class: LinkClass) -> std::convert::Infallible {
-        let mut backoff = MIN_RECONNECT_BACKOFF;
+        let (mut backoff, mut patience) = (MIN_RECONNECT_BACKOFF, 1);
         loop {
             let began = Instant::now();
-            let last_error = match self.dial().await {
+            let last_error = match self.dial(patience).await {
                 Ok((link, messages)) => {
+                    patience = 1;
                     self.link_up(class, &link);
                     let last_error = tokio::select! {
-                        last_error = self.receive(&link, messages) => last_error,
-                        never = self.ask_time(class, &link) => match never {},
+                        biased;
+                        last_error = self.receive(class, &link, messages) => last_error,
+                        last_error = self.ping(&link, began.elapsed()) => last_error,
                     };
                     self.link_down(class, &last_error);
                     last_error
@@ -172,6 +179,9 @@ impl Peer {
                 Err(connect_error) => {
                     if connect_error.connection_refused {
                         self.report_process_exit();
+                    }
+                    if began.elapsed() >= CONNECT_TIMEOUT {
+                        patience = MAX_PATIENCE.min(patience * 2);
                     }
                     self.report_unreachable();
                     connect_error.reason
@@ -266,15 +276,15 @@ impl Peer {
     pub(super) async fn exchange_hellos(self: Arc<Self>) {
         let dialed = tokio::select! {
             () = self.stop.cancelled() => return,
-            dialed = self.dial() => dialed,
+            dialed = self.dial(MAX_PATIENCE) => dialed,
         };
         if let Ok((link, _)) = dialed {
             link.close("it was opened only to exchange hellos");
         }
     }
 
-    async fn dial(&self) -> Result<(Arc<Link>, Messages), ConnectError> {
-        let channel = self.connect().await?;
+    async fn dial(&self, patience: u32) -> Result<(Arc<Link>, Messages), ConnectError> {
+        let channel = self.connect(CONNECT_TIMEOUT * patience).await?;
         let own = self.host.identity();
         let link = Link::new(self.max_link_bytes);
         let first = Requests {
@@ -289,9 +299,9 @@ impl Peer {
             let answer: Option<Answers> = messages.next().await?;
             Ok::<_, StreamError>((answer.unwrap_or_default(), messages))
         };
-        let handshake_result = timeout(HELLO_TIMEOUT, handshake).await;
+        let handshake_result = timeout(HELLO_TIMEOUT * patience, handshake).await;
         let (answer, messages) = handshake_result
-            .map_err(|_| format!("the node sent no hello within {HELLO_TIMEOUT:?}"))?
+            .map_err(|_| "the node sent no hello in time")?
             .map_err(|error| {
                 if let StreamError::Rejected(rejection) = &error {
                     self.host.on_rejected(self.node, rejection);
@@ -308,33 +318,73 @@ impl Peer {
         }
         let verified = self.host.verify_peer(peer).await;
         verified.map_err(|rejection| rejection.reason)?;
-        self.note_time(answer.time);
+        if let Some(time) = answer.time {
+            self.host.clock().handle_answer(self.node, time);
+        }
         Ok((link, messages))
     }
 
-    /// Periodically requests the time of day of the other node on the control link.
-    async fn ask_time(&self, class: LinkClass, link: &Link) -> std::convert::Infallible {
-        if class != LinkClass::Control {
-            return std::future::pending().await;
-        }
+    /// Returns the time of the last message from the node on any link.
+    pub(super) fn last_message_at(&self) -> Option<Instant> {
+        let state = self.state.lock();
+        let links = [&state.control, &state.data, &state.catch_up];
+        links
+            .into_iter()
+            .flatten()
+            .map(|it| it.last_message_at())
+            .max()
+    }
+
+    /// Sends pings until the node has been silent for too long on all links. Returns the reason.
+    /// `handshake` is the time that this link took to open.
+    async fn ping(&self, link: &Link, handshake: Duration) -> String {
+        let (mut silent_since, mut next_ping) = (Instant::now(), Instant::now() + PING_INTERVAL);
         loop {
-            tokio::time::sleep(TIME_INTERVAL).await;
-            link.ask_time(self.host.clock().question());
+            let mut limit = self.host.timing().for_answer(self.node, SILENCE_TIMEOUT);
+            if !link.with_pings(|it| it.has_round_trip()) {
+                limit += handshake * 2;
+            }
+            silent_since = self
+                .last_message_at()
+                .map_or(silent_since, |it| it.max(silent_since));
+            if silent_since.elapsed() >= limit {
+                return "the node does not answer pings".to_owned();
+            }
+            let due = next_ping.min(silent_since + limit);
+            sleep_until(due).await;
+            // This node could neither ask nor listen while it was late.
+            silent_since = Instant::now().min(silent_since + due.elapsed());
+            if Instant::now() >= next_ping {
+                link.ping(self.host.clock().question());
+                next_ping = Instant::now() + PING_INTERVAL;
+            }
         }
     }
 
-    fn note_time(&self, answer: Option<TimeAnswer>) {
-        if let Some(answer) = answer {
-            self.host.clock().handle_answer(self.node, answer);
-        }
+    fn handle_ping_answer(&self, class: LinkClass, link: &Link, answer: TimeAnswer) {
+        let round_trip = link.with_pings(|it| it.answer(answer.time_asked));
+        // The pings of the other links wait behind records, which votes and heartbeats do not.
+        let Some(round_trip) = round_trip.filter(|_| class == LinkClass::Control) else {
+            return;
+        };
+        let report = PeerReport {
+            disk: Duration::from_millis(answer.flush_ms.into()),
+            cannot_reach_back: answer.cannot_reach_back,
+        };
+        self.host
+            .timing()
+            .record_ping(self.node, round_trip, report);
+        self.host.clock().handle_answer(self.node, answer);
     }
 
     /// Handles answers until the link breaks. Returns the reason.
-    async fn receive(&self, link: &Link, mut messages: Messages) -> String {
+    async fn receive(&self, class: LinkClass, link: &Link, mut messages: Messages) -> String {
         loop {
             match messages.next::<Answers>().await {
                 Ok(Some(mut answers)) => {
-                    self.note_time(answers.time.take());
+                    if let Some(answer) = answers.time.take() {
+                        self.handle_ping_answer(class, link, answer);
+                    }
                     if let Err(error) = link.handle_answers(answers) {
                         return error;
                     }
@@ -345,16 +395,16 @@ impl Peer {
         }
     }
 
-    async fn connect(&self) -> Result<Channel, ConnectError> {
+    async fn connect(&self, timeout: Duration) -> Result<Channel, ConnectError> {
         let address = &self.address;
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|error| format!("{address:?} is not an address ({error}): write host:port"))?;
         let endpoint = endpoint
-            .connect_timeout(CONNECT_TIMEOUT)
+            .connect_timeout(timeout)
             .tcp_nodelay(true)
             .max_frame_size(MAX_FRAME_BYTES)
-            .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
+            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true);
         self.connector
             .connect(endpoint)

@@ -133,7 +133,13 @@ impl InboundLink {
     /// end the stream.
     pub(super) fn handle_requests(self: &Arc<Self>, message: Requests) -> Result<(), String> {
         if let Some(asked) = message.time_asked {
-            self.state.lock().time = Some(self.host.clock().answer(asked));
+            let flush_ms = self.host.timing().delays().disk.as_millis();
+            let answer = TimeAnswer {
+                flush_ms: u32::try_from(flush_ms).unwrap_or(u32::MAX),
+                cannot_reach_back: !self.host.is_connected(self.from),
+                ..self.host.clock().answer(asked)
+            };
+            self.state.lock().time = Some(answer);
             self.wake.notify_one();
         }
         for request in message.requests {

@@ -20,7 +20,8 @@ use tokio::{
 };
 
 use super::{
-    MAX_LINK_BYTES, MAX_LINK_CALLS, TARGET_MESSAGE_BYTES, convert::to_group, frame::encode_requests,
+    MAX_LINK_BYTES, MAX_LINK_CALLS, TARGET_MESSAGE_BYTES, convert::to_group,
+    frame::encode_requests, pings::Pings,
 };
 
 /// How long a heartbeat waits for the heartbeats of other groups, to share a message with them.
@@ -70,7 +71,10 @@ struct State {
     last_wire_id: u64,
     /// The time at which the socket last accepted data.
     last_write_at: Instant,
-    last_answer_at: Option<Instant>,
+    /// The time of the last message from the peer, and of the last one that answered a call.
+    last_message_at: Instant,
+    last_result_at: Option<Instant>,
+    pings: Pings,
     broken: Option<Arc<str>>,
 }
 
@@ -117,7 +121,9 @@ impl Link {
                 calls_by_wire_id: HashMap::new(),
                 last_wire_id: 0,
                 last_write_at: Instant::now(),
-                last_answer_at: None,
+                last_message_at: Instant::now(),
+                last_result_at: None,
+                pings: Pings::default(),
                 broken: None,
             }),
             wake: Notify::new(),
@@ -139,9 +145,18 @@ impl Link {
         self.pace.slowdown(self.opened_at.elapsed())
     }
 
-    pub(super) fn has_answered(&self, within: Duration) -> bool {
-        let last = self.state.lock().last_answer_at;
+    pub(super) fn last_message_at(&self) -> Instant {
+        self.state.lock().last_message_at
+    }
+
+    /// Returns whether the peer has answered a call on this link within some time.
+    pub(super) fn has_results(&self, within: Duration) -> bool {
+        let last = self.state.lock().last_result_at;
         last.is_some_and(|at| at.elapsed() < within)
+    }
+
+    pub(super) fn with_pings<T>(&self, access: impl FnOnce(&mut Pings) -> T) -> T {
+        access(&mut self.state.lock().pings)
     }
 
     /// Closes the link. Every open call fails with `reason`.
@@ -198,10 +213,10 @@ impl Link {
         self.wake.notify_one();
     }
 
-    /// Requests the time of day of the other node. The answer repeats
-    /// `time_asked`.
-    pub(super) fn ask_time(&self, time_asked: u64) {
+    /// Requests the time of day of the other node. The answer repeats `time_asked`.
+    pub(super) fn ping(&self, time_asked: u64) {
         let mut state = self.state.lock();
+        state.pings.send(time_asked);
         state.time_asked = Some(time_asked);
         state.linger_until = None;
         drop(state);
@@ -331,7 +346,10 @@ impl Link {
         let now = Instant::now();
         let mut state = self.state.lock();
         let state = &mut *state;
-        state.last_answer_at = Some(now);
+        state.last_message_at = now;
+        if !message.answers.is_empty() {
+            state.last_result_at = Some(now);
+        }
         for Answer { call, kind } in message.answers {
             if call > state.last_wire_id {
                 return Err(format!(
@@ -489,7 +507,8 @@ impl Call {
 
     /// Returns the time by which the next answer must arrive if the peer may take `timeout`.
     /// Returns `None` if no answer is due. While requests wait in the queue, every write to the
-    /// socket extends the deadline, because the peer cannot answer yet.
+    /// socket extends the deadline, because the peer cannot answer yet. So does the time that the
+    /// bytes of the socket take to arrive.
     pub(super) fn deadline(&self, timeout: Duration) -> Option<Instant> {
         let state = self.link.state.lock();
         let call_state = state.calls.get(&self.id)?;
@@ -500,7 +519,7 @@ impl Call {
         } else {
             call_state.due_since.max(state.last_write_at)
         };
-        Some(since + timeout)
+        Some(since + timeout + state.pings.delay())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, hash_map::Entry},
+    pin::pin,
     sync::Arc,
     time::Duration,
 };
@@ -228,10 +229,8 @@ impl Transport for PeerLinks {
     }
 
     fn has_answered(&self, node: NodeId, within: Duration) -> bool {
-        let links = LinkClass::ALL.into_iter();
-        links
-            .filter_map(|class| self.link_to(node, class))
-            .any(|it| it.has_answered(within))
+        let last = self.peer(node).ok().and_then(|it| it.last_message_at());
+        last.is_some_and(|at| at.elapsed() < within)
     }
 
     fn call(
@@ -249,8 +248,19 @@ impl Transport for PeerLinks {
         let peer = self.peer(target);
         async move {
             let peer = peer?;
-            let answer = tokio::time::timeout(timeout, call_peer(&peer, class, key, kind)).await;
-            let answer = answer.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}")));
+            let mut calling = pin!(call_peer(&peer, class, key, kind));
+            // On a narrow link, a copy can wait for minutes behind those of other partitions.
+            let is_in_line = || {
+                class == LinkClass::CatchUp
+                    && peer.link(class).is_ok_and(|it| it.has_results(timeout))
+            };
+            let answer = loop {
+                match tokio::time::timeout(timeout, &mut calling).await {
+                    Ok(answer) => break answer,
+                    Err(_) if is_in_line() => {}
+                    Err(_) => break Err(format!("no answer within {timeout:?}")),
+                }
+            };
             let response = answer.and_then(from_answer);
             response.map_err(|reason| TransportError {
                 node: target,

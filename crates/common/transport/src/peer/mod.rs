@@ -14,6 +14,7 @@ mod hello;
 mod inbound;
 mod link;
 mod links;
+mod pings;
 mod serve;
 mod throttle;
 
@@ -25,7 +26,7 @@ use std::{error::Error, fmt::Debug, sync::Arc};
 use futures::future::BoxFuture;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_proto::peer::v1::{Request, request::Kind};
-use quipu_replication::Partition;
+use quipu_replication::{Partition, Timing};
 use quipu_storage::{Revision, Revisions};
 use uuid::Uuid;
 
@@ -92,6 +93,10 @@ pub trait Host: Debug + Send + Sync + 'static {
     fn identity(&self) -> NodeIdentity;
     /// Returns the clock of this node. The links check it against the clocks of the other nodes.
     fn clock(&self) -> &ClusterClock;
+    /// Returns the delays of this node. The links add those of the other nodes.
+    fn timing(&self) -> &Timing;
+    /// Returns the last value of [`Host::on_connection_changed`] for a node.
+    fn is_connected(&self, node: NodeId) -> bool;
     /// Checks the identity of a node that connects to this one or accepts its connection. Stores
     /// the identity before the nodes exchange anything else.
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>>;

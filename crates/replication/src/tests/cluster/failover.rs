@@ -2,21 +2,28 @@
 
 use std::time::Duration;
 
-use quipu_model::NodeId;
+use quipu_model::{NodeId, Term, Vote};
 
 use super::{Cluster, wait_for_leadership};
+use crate::{PeerReport, VoteRequest};
 
-/// Reports the exit of the leader to its followers until they have replaced it. Unlike an exited
-/// process, this leader still sends heartbeats, and a heartbeat cancels a running pre-vote.
+/// Ends the leader, reports its exit to its followers, and waits until they have replaced it.
 async fn report_exit(cluster: &Cluster, old: NodeId, followers: [NodeId; 2]) {
-    /// Longer than the campaigns of both followers, and no multiple of the heartbeat interval.
-    const REPORT_INTERVAL: Duration = Duration::from_millis(1130);
+    // With such round trips, a timeout would replace the leader after 41 s at the earliest.
+    const ROUND_TRIP: Duration = Duration::from_secs(8);
+    const SOONER: Duration = Duration::from_secs(30);
+    for (follower, other) in followers.into_iter().zip(followers.into_iter().rev()) {
+        let timing = cluster.members[&follower].replicator.timing();
+        timing.record_ping(other, ROUND_TRIP, PeerReport::default());
+    }
+    cluster.cut_off(old);
+    // A message that is on its way begins a new lease, so the report is repeated.
     let reporting = async {
         loop {
             for follower in followers {
                 cluster.members[&follower].replicator.node_exited(old);
             }
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            tokio::time::sleep(Duration::from_secs(2)).await;
         }
     };
     let replaced = wait_for_leadership(cluster.partition(followers[0]), |l| {
@@ -24,8 +31,9 @@ async fn report_exit(cluster: &Cluster, old: NodeId, followers: [NodeId; 2]) {
     });
     tokio::select! {
         () = reporting => {}
-        _ = replaced => {}
+        replaced = tokio::time::timeout(SOONER, replaced) => assert!(replaced.is_ok()),
     }
+    cluster.heal();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,7 +44,6 @@ async fn exited_leader_is_replaced_without_timeout() {
     let (old, leader) = cluster.leader().await;
     let before = wait_for_leadership(leader, |l| l.ready).await;
     let others = cluster.followers().await;
-    // The old leader keeps sending heartbeats, so an election timeout would never replace it.
     report_exit(&cluster, old, others).await;
     for other in others {
         let now = wait_for_leadership(cluster.partition(other), |l| {
@@ -57,13 +64,31 @@ async fn single_false_exit_report_keeps_leader() {
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 20).await;
     let (leading, leader) = cluster.leader().await;
     let before = wait_for_leadership(leader, |l| l.ready).await;
-    let [mistaken, _] = cluster.followers().await;
+    let [mistaken, other] = cluster.followers().await;
     cluster.members[&mistaken].replicator.node_exited(leading);
     // Longer than the follower would wait before it campaigns.
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.fill(20, 40).await;
     assert_eq!(*leader.leadership().borrow(), before);
+    // The leader relies on the lease of this follower again.
+    let (follower, timing) = (
+        cluster.partition(mistaken),
+        cluster.members[&mistaken].replicator.timing(),
+    );
+    timing.record_ping(leading, Duration::from_secs(8), PeerReport::default());
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 40).await;
+    let candidate = Vote {
+        term: Term::new(follower.last_term().get() + 1),
+        node: other,
+        committed: false,
+    };
+    let last = follower.log().state().last;
+    let request = VoteRequest {
+        candidate,
+        last,
+        transfer: false,
+    };
+    assert!(!follower.receive_vote(request).await.unwrap().granted);
     cluster.stop().await;
 }
 

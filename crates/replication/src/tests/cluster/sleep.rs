@@ -6,7 +6,6 @@ use std::{
     time::Duration,
 };
 
-use futures::FutureExt;
 use quipu_model::{NodeId, Offset};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -52,21 +51,70 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn a_leader_continues_its_epoch_and_its_producers_after_a_sleep() {
+async fn a_leader_that_wakes_wins_an_epoch_without_a_break_for_its_clients() {
     for voters in [&[1][..], &[1, 2, 3]] {
         let cluster = Cluster::drowsy(voters).await;
-        let (_, leader, _) = cluster.asleep().await;
+        let (id, leader, before) = cluster.asleep().await;
         let mut leadership = leader.leadership();
-        leadership.mark_unchanged();
-
+        let is_break = move |now: &Leadership| {
+            (now.leader, now.since, now.ready) != (Some(id), before.since, true)
+        };
+        let interrupted = tokio::spawn(async move { leadership.wait_for(is_break).await });
         let append =
             |sequence| leader.append(idempotent_batch(5, 0, sequence, 2), Acks::All, TEST_TIMEOUT);
         assert_eq!(append(10).await.unwrap().base_offset, at(10));
         assert!(append(8).await.unwrap().duplicate);
         cluster.assert_replicas_equal(voters, 0, 12).await;
-        assert!(leadership.changed().now_or_never().is_none());
+        assert!(leader.leader().1 > before.epoch);
+        // A coordinator writes and reads with the epoch in which it has loaded its state.
+        cluster.asleep().await;
+        let appended = leader.append_in_epoch(before.since, plain_batch(1), TEST_TIMEOUT);
+        assert_eq!(appended.await.unwrap().base_offset, at(12));
+        leader
+            .confirm_leadership(before.since, TEST_TIMEOUT)
+            .await
+            .unwrap();
+        assert!(!interrupted.is_finished());
         cluster.stop().await;
     }
+}
+
+#[tokio::test]
+async fn a_leadership_that_another_replica_has_interrupted_begins_anew() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (id, leader, before) = cluster.asleep().await;
+    let [next, _] = cluster.followers().await;
+    leader.transfer_leader(next, TEST_TIMEOUT).await.unwrap();
+    let (_, other, _) = cluster.asleep().await;
+    other.transfer_leader(id, TEST_TIMEOUT).await.unwrap();
+    cluster.asleep().await;
+    let refused = leader
+        .append_in_epoch(before.since, plain_batch(1), TEST_TIMEOUT)
+        .await;
+    assert!(
+        matches!(refused, Err(AppendError::NotLeader { .. })),
+        "{refused:?}"
+    );
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn followers_replace_a_sleeping_leader_whose_disk_hangs() {
+    let cluster = Cluster::drowsy(&[1, 2, 3]).await;
+    let (id, leader, _) = cluster.asleep().await;
+    let [follower, _] = cluster.followers().await;
+    let gate = &cluster.members[&id].gate;
+    gate.hold();
+    let refused = leader.append(plain_batch(1), Acks::All, TEST_TIMEOUT).await;
+    assert!(
+        matches!(refused, Err(AppendError::NotLeader { .. })),
+        "{refused:?}"
+    );
+    let is_replaced = |now: &Leadership| now.leader.is_some_and(|it| it != id);
+    wait_for_leadership(cluster.partition(follower), is_replaced).await;
+    gate.release();
+    cluster.fill(10, 12).await;
+    cluster.stop().await;
 }
 
 #[tokio::test]

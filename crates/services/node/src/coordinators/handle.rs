@@ -107,8 +107,8 @@ impl<S: StateMachine> fmt::Debug for CoordinatorHandle<S> {
 impl<S: StateMachine> CoordinatorHandle<S> {
     /// The maximum number of queued events. Further events fail with [`Reason::Overloaded`].
     const MAX_QUEUED_EVENTS: usize = 4096;
-    /// The time limit for a quorum to confirm the leadership of this node before a read.
-    const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
+    /// The time limit for a slow quorum to confirm the leadership of this node before a read.
+    const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);
     const REFUSAL_LIFETIME: Duration = Duration::from_secs(2);
 
     pub fn new(notifications: Arc<dyn NotificationHandler<S::Notification>>) -> Self {
@@ -265,13 +265,20 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         let seen = operation.await?;
         // The confirmation comes last: it proves that this node still led in the same epoch when
         // the state was read.
-        match partition
-            .confirm_leadership(epoch, Self::CONFIRMATION_TIMEOUT)
-            .await
-        {
-            Ok(()) => Ok(seen),
-            Err(_) => Err(not_coordinator_error()),
-        }
+        Self::confirm(&partition, epoch).await?;
+        Ok(seen)
+    }
+
+    async fn confirm(partition: &Partition, epoch: LeaderEpoch) -> Result<(), BrokerError> {
+        let confirming = partition.confirm_leadership(epoch, Self::CONFIRMATION_TIMEOUT);
+        // librdkafka does not ask again if a coordinator that has not moved says "not here".
+        confirming.await.map_err(|_| match partition.has_quorum() {
+            true => BrokerError::new(
+                Reason::CoordinatorLoading,
+                "the other nodes have not confirmed this coordinator yet: retry shortly",
+            ),
+            false => not_coordinator_error(),
+        })
     }
 
     /// Like [`CoordinatorHandle::call`]. If the event writes nothing, a quorum confirms that the
@@ -294,8 +301,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         });
         let (result, is_read) = calling.await?;
         if is_read {
-            let confirming = partition.confirm_leadership(epoch, Self::CONFIRMATION_TIMEOUT);
-            confirming.await.map_err(|_| not_coordinator_error())?;
+            Self::confirm(&partition, epoch).await?;
         }
         Ok(result)
     }

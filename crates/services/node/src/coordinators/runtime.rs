@@ -34,7 +34,7 @@ use crate::partitions::RunningReplica;
 /// The reason why a coordinator could not load its state or stopped.
 #[derive(Debug, thiserror::Error)]
 enum StopReason {
-    /// The replica is no longer the leader, or leads in another epoch.
+    /// The replica is no longer the leader, or another one has led in between.
     #[error("this node is no longer the leader")]
     Deposed,
     #[error(transparent)]
@@ -360,8 +360,9 @@ impl<S: StateMachine> Runtime<S> {
     }
 }
 
-/// The state of a coordinator in one epoch of its leader.
+/// The state of a coordinator in one leadership of its replica.
 struct Serving<S: StateMachine> {
+    /// See [`Leadership::since`].
     epoch: LeaderEpoch,
     state_machine: S,
     writer: Writer,
@@ -411,7 +412,7 @@ impl<S: StateMachine> Coordination<S> {
             let now = *self.leadership.borrow_and_update();
             let epoch = match &self.serving {
                 Some(serving) => serving.epoch,
-                None if now.leader == Some(runtime.node) && now.ready => now.epoch,
+                None if now.leader == Some(runtime.node) && now.ready => now.since,
                 None => return,
             };
             let serving =
@@ -419,7 +420,7 @@ impl<S: StateMachine> Coordination<S> {
             let stopped = tokio::select! {
                 // A deposed coordinator must not rest.
                 biased;
-                _ = self.leadership.wait_for(|now| now.epoch != epoch || !now.ready) => StopReason::Deposed,
+                _ = self.leadership.wait_for(|now| now.since != epoch || !now.ready) => StopReason::Deposed,
                 served = serving => match served {
                     Ok(()) => return,
                     Err(stopped) => stopped,

@@ -196,8 +196,6 @@ impl Reconciler {
         let is_refilled = refill.is_some_and(|it| it.is_whole);
         let replicator = match entry.topic.restores(key.partition) || is_refilled {
             true => replicator.await_restore(),
-            // A coordinator would load its state again when the epoch changes.
-            false if entry.topic.name.is_internal() => replicator,
             false => replicator.start_asleep(),
         };
         let config = entry.topic.config.clone();

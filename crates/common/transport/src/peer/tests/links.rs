@@ -15,7 +15,8 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt, stream};
 use quipu_model::{LeaderEpoch, LogId, NodeId, Term, TimestampMs, Vote};
 use quipu_proto::peer::v1::{
-    Answer, Answers, AppendAnswer, Done, Hello, LogId as WireId, Requests, answer, append_answer,
+    Answer, Answers, AppendAnswer, Done, Hello, LogId as WireId, Requests, TimeAnswer, answer,
+    append_answer,
     peer_server::{Peer, PeerServer},
 };
 use quipu_replication::{AppendRequest, TransferRequest, Transport, TransportError, VoteRequest};
@@ -288,7 +289,7 @@ async fn process_exit_is_reported_once() {
 
 type Script = fn(Requests) -> Result<Option<Answers>, Status>;
 
-/// A fake node 2, which sends a hello and then scripted answers.
+/// A fake node 2, which sends a hello, the answers to pings, and scripted answers.
 struct Scripted {
     script: Script,
 }
@@ -317,7 +318,21 @@ impl Peer for Scripted {
                     hello: Some(hello.clone()),
                     ..Answers::default()
                 })),
-                None => script(requests),
+                None if requests.time_asked.is_none() => script(requests),
+                None => {
+                    let time = requests.time_asked.map(|time_asked| TimeAnswer {
+                        time_asked,
+                        ..TimeAnswer::default()
+                    });
+                    let scripted = match requests.requests.is_empty() {
+                        true => None,
+                        false => script(requests)?,
+                    };
+                    Ok(Some(Answers {
+                        time,
+                        ..scripted.unwrap_or_default()
+                    }))
+                }
             });
             futures::future::ready(answers.transpose())
         });

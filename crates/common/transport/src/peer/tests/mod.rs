@@ -24,7 +24,7 @@ use quipu_model::{
     LeaderEpoch, NodeId, PartitionId, PartitionKey, RecordBatch, TimestampMs, TopicConfig, TopicId,
     batch::{BatchBuilder, Compression},
 };
-use quipu_replication::{Partition, Replicator, StartMode};
+use quipu_replication::{Partition, Replicator, StartMode, Timing};
 use quipu_storage::{
     Revision, Revisions, Store, StoreConfig, UnrecoveredStore,
     io::{FaultyDisk, ManualClock},
@@ -62,6 +62,7 @@ type LedGroups = Vec<(PartitionKey, LeaderEpoch)>;
 pub(crate) struct TestHost {
     identity: Mutex<NodeIdentity>,
     clock: ClusterClock,
+    timing: Timing,
     known: Mutex<HashMap<NodeId, [u8; 16]>>,
     /// The newest revision of each node's directory that this one remembers.
     remembered: watch::Sender<HashMap<NodeId, Revision>>,
@@ -101,6 +102,7 @@ impl TestHost {
         Arc::new(Self {
             identity: Mutex::new(identity),
             clock: ClusterClock::new(Arc::new(ManualClock::new(now))),
+            timing: Timing::default(),
             known: Mutex::default(),
             remembered: watch::Sender::default(),
             partition: Mutex::default(),
@@ -164,6 +166,12 @@ impl Host for TestHost {
     }
     fn clock(&self) -> &ClusterClock {
         &self.clock
+    }
+    fn timing(&self) -> &Timing {
+        &self.timing
+    }
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.connected.borrow().get(&node) == Some(&true)
     }
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
         Box::pin(ready(self.check(&peer)))

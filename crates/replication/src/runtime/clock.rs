@@ -1,0 +1,279 @@
+//! The clock of one Raft instance, which runs slower while its group is slow.
+//!
+//! openraft fixes the lease and the election timeouts when an instance starts, and measures them
+//! with this clock. So a slower clock lengthens them all, without a restart and without a rule of
+//! our own for votes.
+//!
+//! The clock never runs faster than real time. A follower therefore keeps its lease for at least
+//! [`LEASE`], whatever it has measured. A leader relies only on that, by [`RaftInstant::age`].
+
+use std::{
+    ops::{Add, AddAssign, Sub, SubAssign},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures::{Stream, StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{config::LEASE, timing::Stretch};
+
+/// Each failed election doubles the times of the next one, this many times at most.
+const MAX_DOUBLINGS: u32 = 3;
+/// A timer looks at the clock again after this time, because the clock can become faster.
+const MAX_STRETCHED_SLEEP: Duration = Duration::from_secs(1);
+
+tokio::task_local! {
+    /// openraft asks for the time without naming its instance.
+    static CURRENT: Arc<Clock>;
+}
+
+#[derive(Debug)]
+pub(crate) struct Clock(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    /// The reading at the last change of the rate.
+    changed_at: RaftInstant,
+    stretch: Stretch,
+    /// The elections that this replica has seen begin since it last had a leader.
+    elections: u32,
+    is_stopped: bool,
+}
+
+impl State {
+    fn factor(&self) -> u32 {
+        match self.elections.checked_sub(1) {
+            None => self.stretch.with_leader,
+            Some(failed) => {
+                Stretch::MAX_FACTOR.min(self.stretch.electing << failed.min(MAX_DOUBLINGS))
+            }
+        }
+    }
+
+    /// The caller holds the lock, so readings have the order of their real times.
+    fn read(&self) -> RaftInstant {
+        let real = Instant::now();
+        let passed = match self.is_stopped {
+            true => Duration::ZERO,
+            false => (real - self.changed_at.real) / self.factor(),
+        };
+        let shown = self.changed_at.shown + passed;
+        RaftInstant { shown, real }
+    }
+}
+
+impl Clock {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::new(State {
+            changed_at: RaftInstant::unstretched(),
+            stretch: Stretch::NONE,
+            elections: 0,
+            is_stopped: false,
+        })))
+    }
+
+    /// Returns the clock of the instance whose task is running.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// Makes this the clock of a future, and of the tasks that openraft spawns from it.
+    pub(crate) fn scope<F: Future>(self: Arc<Self>, future: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, future)
+    }
+
+    /// Makes this the clock of a stream, which a transport may poll in any task.
+    pub(crate) fn scope_stream<S: Stream + Unpin>(
+        self: Arc<Self>,
+        mut stream: S,
+    ) -> impl Stream<Item = S::Item> + Unpin {
+        stream::poll_fn(move |cx| {
+            CURRENT.sync_scope(Arc::clone(&self), || stream.poll_next_unpin(cx))
+        })
+    }
+
+    pub(crate) fn now(&self) -> RaftInstant {
+        self.0.lock().read()
+    }
+
+    /// Returns the real time in which this clock advances by `time` at its present rate.
+    pub(crate) fn stretched(&self, time: Duration) -> Duration {
+        time.saturating_mul(self.0.lock().factor())
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.0.lock();
+        state.changed_at = state.read();
+        change(&mut state);
+    }
+
+    pub(crate) fn set_stretch(&self, stretch: Stretch) {
+        self.change(|state| state.stretch = stretch);
+    }
+
+    /// Gives an election that begins more time than the one before it.
+    pub(crate) fn count_election(&self) {
+        self.change(|state| state.elections = state.elections.saturating_add(1));
+    }
+
+    /// Stops the clock while a vote is stored. The instance handles no message meanwhile, so this
+    /// time says nothing about the other replicas.
+    pub(crate) async fn while_storing_vote<T>(
+        &self,
+        has_leader: bool,
+        storing: impl Future<Output = T>,
+    ) -> T {
+        self.change(|state| state.is_stopped = true);
+        // Only the end of the instance cancels this.
+        let stored = storing.await;
+        self.change(|state| {
+            state.is_stopped = false;
+            state.elections = match has_leader {
+                true => 0,
+                false => state.elections.saturating_add(1),
+            };
+        });
+        stored
+    }
+
+    /// Ends a lease that began at `granted_at`. The caller knows that no leader relies on it.
+    pub(crate) fn end_lease(&self, granted_at: RaftInstant) {
+        let end = granted_at.shown + LEASE + Duration::from_millis(1);
+        self.change(|state| state.changed_at.shown = end.max(state.changed_at.shown));
+    }
+}
+
+/// A reading of a [`Clock`], with the real time at which it was taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RaftInstant {
+    shown: Instant,
+    real: Instant,
+}
+
+impl RaftInstant {
+    fn unstretched() -> Self {
+        let real = Instant::now();
+        Self { shown: real, real }
+    }
+
+    /// Returns the real time since this reading.
+    pub(crate) fn age(self) -> Duration {
+        self.real.elapsed()
+    }
+
+    /// Returns the real time at which a timer for this deadline fires. openraft reads the clock
+    /// when a timer has fired, and sets it again if it was early.
+    pub(super) fn wake_time(self) -> Instant {
+        let stretched = CURRENT.try_with(|clock| {
+            let state = clock.0.lock();
+            let now = state.read();
+            let factor = match state.is_stopped {
+                true => Stretch::MAX_FACTOR,
+                false => state.factor(),
+            };
+            let left = self - now;
+            now.real
+                + left
+                    .saturating_mul(factor)
+                    .min(MAX_STRETCHED_SLEEP.max(left))
+        });
+        stretched.unwrap_or(self.shown)
+    }
+}
+
+impl openraft::Instant for RaftInstant {
+    fn now() -> Self {
+        let reading = CURRENT.try_with(|clock| clock.now());
+        reading.unwrap_or_else(|_| Self::unstretched())
+    }
+
+    fn checked_add(&self, time: Duration) -> Option<Self> {
+        let (shown, real) = (self.shown.checked_add(time)?, self.real.checked_add(time)?);
+        Some(Self { shown, real })
+    }
+
+    fn checked_sub(&self, time: Duration) -> Option<Self> {
+        let (shown, real) = (self.shown.checked_sub(time)?, self.real.checked_sub(time)?);
+        Some(Self { shown, real })
+    }
+}
+
+impl Add<Duration> for RaftInstant {
+    type Output = Self;
+
+    fn add(self, time: Duration) -> Self {
+        let (shown, real) = (self.shown + time, self.real + time);
+        Self { shown, real }
+    }
+}
+
+impl Sub<Duration> for RaftInstant {
+    type Output = Self;
+
+    fn sub(self, time: Duration) -> Self {
+        let (shown, real) = (self.shown - time, self.real - time);
+        Self { shown, real }
+    }
+}
+
+impl Sub for RaftInstant {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.shown.saturating_duration_since(earlier.shown)
+    }
+}
+
+impl AddAssign<Duration> for RaftInstant {
+    fn add_assign(&mut self, time: Duration) {
+        *self = *self + time;
+    }
+}
+
+impl SubAssign<Duration> for RaftInstant {
+    fn sub_assign(&mut self, time: Duration) {
+        *self = *self - time;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// Returns how far a clock advances in 32 seconds.
+    async fn shown_seconds(clock: &Clock) -> u64 {
+        let before = clock.now();
+        advance(32 * SECOND).await;
+        assert_eq!(before.age(), 32 * SECOND);
+        (clock.now() - before).as_secs()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_elections_back_off_until_there_is_a_leader() {
+        let (clock, mut shown) = (Clock::new(), Vec::new());
+        for has_leader in [false, false, false, false, false, true] {
+            clock.while_storing_vote(has_leader, async {}).await;
+            shown.push(shown_seconds(&clock).await);
+        }
+        assert_eq!(shown, [32, 16, 8, 4, 4, 32]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_disks_stretch_only_elections_and_the_own_sync_does_not_count() {
+        let clock = Clock::new();
+        clock.set_stretch(Stretch {
+            with_leader: 2,
+            electing: 16,
+        });
+        assert_eq!(shown_seconds(&clock).await, 16);
+        let storing = clock.while_storing_vote(false, shown_seconds(&clock));
+        assert_eq!(storing.await, 0);
+        assert_eq!(shown_seconds(&clock).await, 2);
+    }
+}
