@@ -6,8 +6,9 @@ use std::{
     time::Duration,
 };
 
+use futures::{StreamExt, future::BoxFuture};
 use quipu_metadata::{Assignment, BrokerError, state_data_key};
-use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
+use quipu_model::{LeaderEpoch, NodeId, PartitionKey, TopicName};
 use quipu_node::{Node, is_nearly_caught_up};
 use quipu_proto::peer::v1::{FinishReassignment, change_request::Change};
 use quipu_queues::Queues;
@@ -46,6 +47,7 @@ type LedMoves = HashMap<PartitionKey, LeaderEpoch>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Unfit {
     DiskFull,
+    DiskHangs,
     Maintenance,
 }
 
@@ -69,6 +71,8 @@ impl ReassignmentController {
     /// delay the reassignments.
     const IDLE_TRANSFER_TIME: Duration = Duration::from_secs(3);
     const TIMEOUT: Duration = Duration::from_secs(10);
+    /// The number of partitions that an unfit node gives up at a time.
+    const MAX_TRANSFERS: usize = 16;
 
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
@@ -99,6 +103,8 @@ impl ReassignmentController {
             self.links.announce_disk_full(is_full);
             if is_full {
                 self.transfer_all_leaders(Unfit::DiskFull).await;
+            } else if self.replicator.timing().is_disk_hanging() {
+                self.transfer_all_leaders(Unfit::DiskHangs).await;
             } else if self.is_in_maintenance(self.node.id) {
                 self.transfer_all_leaders(Unfit::Maintenance).await;
             } else if Instant::now() >= preferred {
@@ -319,42 +325,58 @@ impl ReassignmentController {
             .is_some_and(|known| known.maintenance)
     }
 
-    /// Transfers all partitions that this node leads to replicas with disk space.
+    /// Transfers the partitions that this node leads to other replicas.
     async fn transfer_all_leaders(&self, reason: Unfit) {
-        for entry in self.node.table.snapshot().values() {
-            if entry.topic.is_state_topic() {
+        let (topics, mut transfers) = (self.node.table.snapshot(), Vec::new());
+        for entry in topics.values() {
+            let must_move = |partition: &Partition| match reason {
+                // The followers of a sleeping leader replace it when a request fails to wake it.
+                // This node cannot store the vote for a successor, and so reports none.
+                Unfit::DiskHangs => !partition.is_asleep() && partition.has_quorum(),
                 // The leadership of a state partition follows the leader of its data partition.
-                continue;
+                _ => !entry.topic.is_state_topic() && partition.is_leader(),
+            };
+            for running in entry.running().filter(|it| must_move(&it.partition)) {
+                transfers.push(self.transfer_away(&entry.topic.name, &running.partition, reason));
             }
-            for running in entry
-                .running()
-                .filter(|running| running.partition.is_leader())
-            {
-                let partition = &running.partition;
-                let members = partition.members().borrow().clone();
-                let available = self
-                    .connected_nodes
-                    .borrow()
-                    .difference(&self.disk_full.borrow())
-                    .copied()
-                    .filter(|node| reason == Unfit::DiskFull || !self.is_in_maintenance(*node))
-                    .collect();
-                for node in leader_candidates(&members, partition.progress(), &available) {
-                    if reason == Unfit::Maintenance {
-                        self.queues.drain(partition.key()).await;
+        }
+        let transfers = futures::stream::iter(transfers);
+        transfers
+            .buffer_unordered(Self::MAX_TRANSFERS)
+            .count()
+            .await;
+    }
+
+    fn transfer_away<'a>(
+        &'a self,
+        topic: &'a TopicName,
+        partition: &'a Partition,
+        reason: Unfit,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let members = partition.members().borrow().clone();
+            let available = self
+                .connected_nodes
+                .borrow()
+                .difference(&self.disk_full.borrow())
+                .copied()
+                .filter(|node| reason != Unfit::Maintenance || !self.is_in_maintenance(*node))
+                .collect();
+            for node in leader_candidates(&members, partition.progress(), &available) {
+                if reason == Unfit::Maintenance {
+                    self.queues.drain(partition.key()).await;
+                }
+                match partition.transfer_leader(node, Self::TIMEOUT).await {
+                    Ok(()) => {
+                        tracing::info!(%topic, partition = %partition.key().partition, %node, ?reason, "transferred leadership to another replica");
+                        break;
                     }
-                    match partition.transfer_leader(node, Self::TIMEOUT).await {
-                        Ok(()) => {
-                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, ?reason, "transferred leadership to another replica");
-                            break;
-                        }
-                        Err(error) => {
-                            tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %node, ?reason, %error, "could not transfer leadership to another replica");
-                        }
+                    Err(error) => {
+                        tracing::info!(%topic, partition = %partition.key().partition, %node, ?reason, %error, "could not transfer leadership to another replica");
                     }
                 }
             }
-        }
+        })
     }
 
     /// Transfers partitions to their preferred leaders.
