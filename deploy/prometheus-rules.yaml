@@ -44,6 +44,12 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "a disk write failed on {{ $labels.instance }}: restart the broker, or replace the disk"
+      - alert: QuipuNodeSlow
+        expr: avg_over_time(quipu_delay_seconds[5m]) > 0.5
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} waits for its {{ $labels.cause }}: acknowledgements and failovers take longer"
       - alert: QuipuClockDiffers
         expr: abs(quipu_clock_difference_seconds) > 10
         for: 1m

@@ -134,3 +134,14 @@ tests:
           - exp_labels: {severity: ticket, instance: slow}
             exp_annotations: {summary: "slow uploads more slowly than its producers write: records lack a backup, and cannot be evicted"}
       - {alertname: QuipuUploadLagGrows, eval_time: 45m, exp_alerts: *lagging}
+  # One stall needs no operator.
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_delay_seconds{instance="slow",cause="disk"}', values: 2x15}
+      - {series: 'quipu_delay_seconds{instance="stalled",cause="link"}', values: 0x7 2 0x7}
+    alert_rule_test:
+      - alertname: QuipuNodeSlow
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: slow, cause: disk}
+            exp_annotations: {summary: "slow waits for its disk: acknowledgements and failovers take longer"}

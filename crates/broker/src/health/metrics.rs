@@ -13,7 +13,7 @@ use quipu_node::entries_behind;
 
 use super::{
     HealthChecker, cluster::encode, node::check_node, problems::Problems, report::ProblemKind,
-    resilience::check_with,
+    resilience::check_with, slowness::DelayMetrics,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -37,6 +37,7 @@ pub(crate) struct HealthMetrics {
     survives_zone: Gauge,
     zones: Gauge,
     clock_difference: Gauge<f64, AtomicU64>,
+    delays: DelayMetrics,
     lag: Family<FollowerLabels, Gauge>,
     /// The number of times that a replica on this node became leader.
     pub(crate) leader_changes: Counter,
@@ -121,6 +122,7 @@ impl HealthMetrics {
             Unit::Seconds,
             metrics.clock_difference.clone(),
         );
+        metrics.delays.register(registry);
         registry.register(
             "follower_lag_entries",
             "Largest number of log entries (mostly record batches) that a follower lacks of any partition led by this node, by the follower's node id. If it keeps growing, the follower is too slow",
@@ -137,6 +139,7 @@ impl HealthMetrics {
     /// Checks the node and updates the gauges.
     pub(crate) async fn update(&self, checker: &HealthChecker) {
         self.update_lag(checker);
+        self.delays.update(checker.replicator.timing().delays());
         checker.tiering.update_metrics();
         checker.transactions.update_metrics().await;
         let difference_ms = checker.node.clock.difference_ms();

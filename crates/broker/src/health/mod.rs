@@ -15,6 +15,7 @@ mod problems;
 mod report;
 mod resilience;
 mod service;
+mod slowness;
 
 pub(crate) use checker::HealthChecker;
 pub(crate) use cluster::check_cluster;

@@ -148,7 +148,9 @@ pub(crate) async fn check_node(checker: &HealthChecker) -> NodeHealth {
         health.problems.add_node(kind, checker.node.id, message);
     }
     // These do not stop the node's service, and released clients know no kind for them.
-    for message in checker.tiering.problems() {
+    let delays = checker.replicator.timing().lasting_delays();
+    let slowness = delays.and_then(|it| super::slowness::describe(checker.node.id, it));
+    for message in checker.tiering.problems().into_iter().chain(slowness) {
         health
             .problems
             .add_node(ProblemKind::Unknown, checker.node.id, message);
