@@ -26,18 +26,13 @@ pub(crate) fn capture_logs(trace: &Trace) {
     let _ = tracing::subscriber::set_global_default(lines);
     std::panic::set_hook(Box::new(|panic| {
         let _ = writeln!(std::io::stderr(), "{panic}");
-        let known = panic.to_string().contains(KNOWN_PANIC);
-        if !known && let Ok(mut panics) = PANICS.lock() {
+        if let Ok(mut panics) = PANICS.lock() {
             panics.push(panic.to_string());
         }
     }));
 }
 
-/// A known panic of openraft: a snapshot is installed while entries are still being applied
-/// (openraft issue 2116). The affected replica restarts.
-const KNOWN_PANIC: &str = "openraft-0.10.0-alpha.37/src/core/raft_core.rs:2522:";
-
-/// Reports a panic of any task as a violation, except for the known one.
+/// Reports a panic of any task as a violation.
 pub(crate) async fn panicked(cluster: &Cluster) {
     loop {
         let panic = PANICS

@@ -1,8 +1,9 @@
-//! Notifies replicas of unreachable nodes, as the broker's connections do.
+//! Notifies replicas of unreachable nodes and of round trips, as the broker's connections do.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quipu_model::NodeId;
+use quipu_replication::{PeerReport, Timing};
 use tokio::time::Instant;
 
 use crate::{cluster::Cluster, mutants::Mutant, trace::note};
@@ -49,6 +50,7 @@ pub(crate) async fn watch(cluster: Cluster) {
                     {
                         up.replicator.node_found(*other);
                     }
+                    ping(&cluster, *node, *other);
                 }
                 if (ended || now - link.last_heard > PEER_TIMEOUT) && !link.lost {
                     link.lost = true;
@@ -57,6 +59,31 @@ pub(crate) async fn watch(cluster: Cluster) {
             }
         }
     }
+}
+
+/// Lets a node measure its round trip to another one, and learn of that node's disk.
+pub(crate) fn ping(cluster: &Cluster, node: NodeId, other: NodeId) {
+    let timing_of = |node| Some(Arc::<Timing>::clone(cluster.up(node)?.replicator.timing()));
+    let (Some(timing), Some(theirs)) = (timing_of(node), timing_of(other)) else {
+        return;
+    };
+    if cluster.mutant == Some(Mutant::FixedTimes) {
+        return;
+    }
+    let (network, round_trip) = (cluster.network.clone(), cluster.network.round_trip());
+    let report = PeerReport {
+        disk: theirs.delays().disk,
+        cannot_reach_back: false,
+    };
+    if round_trip.is_zero() {
+        return timing.record_ping(other, round_trip, report);
+    }
+    tokio::spawn(async move {
+        tokio::time::sleep(round_trip).await;
+        if network.are_connected(node, other) {
+            timing.record_ping(other, round_trip, report);
+        }
+    });
 }
 
 fn report_lost_node(cluster: &Cluster, node: NodeId, lost: NodeId) {

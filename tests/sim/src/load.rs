@@ -16,7 +16,7 @@ use quipu_model::{
     batch::{BatchBuilder, Compression},
 };
 use quipu_replication::{Acks, AppendError};
-use tokio::time::timeout;
+use tokio::{task::JoinHandle, time::timeout};
 
 use crate::{
     cluster::Cluster,
@@ -24,6 +24,7 @@ use crate::{
     keyed_records,
     mutants::Mutant,
     rng::Rng,
+    run::Plan,
     trace::note,
 };
 
@@ -104,12 +105,51 @@ const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// batches per producer.
 const MAX_IN_FLIGHT_BATCHES: u64 = 5;
 
-pub(crate) struct Producer {
+struct Producer {
+    key: PartitionKey,
+    id: ProducerId,
+    cluster: Cluster,
+    rng: Rng,
+    progress: Arc<Progress>,
+    /// The longest time that it waits for an answer, in milliseconds.
+    patience_ms: u64,
+}
+
+pub(crate) struct RunningProducer {
     pub(crate) key: PartitionKey,
-    pub(crate) id: ProducerId,
-    pub(crate) cluster: Cluster,
-    pub(crate) rng: Rng,
     pub(crate) progress: Arc<Progress>,
+    pub(crate) task: JoinHandle<()>,
+}
+
+impl RunningProducer {
+    pub(crate) fn start_all(cluster: &Cluster, plan: &Plan) -> Vec<Self> {
+        let mut all = Vec::new();
+        for key in cluster.producer_partitions() {
+            for _ in 0..plan.producers {
+                let number = all.len() as u64;
+                let progress = Arc::<Progress>::default();
+                let producer = Producer {
+                    key,
+                    id: ProducerId::new(number as i64 + 1),
+                    cluster: cluster.clone(),
+                    rng: Rng::stream(plan.seed, 1000 + number),
+                    progress: Arc::clone(&progress),
+                    patience_ms: if plan.slow { 15_000 } else { 5000 },
+                };
+                let task = tokio::spawn(producer.run());
+                all.push(Self {
+                    key,
+                    progress,
+                    task,
+                });
+            }
+        }
+        all
+    }
+
+    pub(crate) fn batches(&self) -> u64 {
+        self.progress.batches.load(Ordering::Relaxed)
+    }
 }
 
 /// A batch that is not acknowledged yet.
@@ -134,7 +174,7 @@ enum Outcome {
 }
 
 impl Producer {
-    pub(crate) async fn run(mut self) {
+    async fn run(mut self) {
         let (mut ordinal, mut number, mut sequence) = (0, 0, 0);
         let mut node = *self.rng.pick(&self.cluster.nodes);
         let mut pending = VecDeque::new();
@@ -186,7 +226,7 @@ impl Producer {
         pending: &mut VecDeque<PendingBatch>,
         node: &mut NodeId,
     ) -> Option<bool> {
-        let max_wait = self.rng.millis(500..5000);
+        let max_wait = self.rng.millis(self.patience_ms / 10..self.patience_ms);
         // The batches share a connection, so either all arrive in order or none.
         let arriving = self.cluster.network.transmit_from_client(*node);
         let arrived = timeout(max_wait, arriving).await.is_ok();

@@ -36,6 +36,7 @@ mod rollbacks;
 mod run;
 mod seeds;
 mod sizes;
+mod slowness;
 mod steady_state;
 mod trace;
 mod transactions;
@@ -94,6 +95,10 @@ struct Options {
     /// replicas misses both moves.
     #[arg(long, conflicts_with_all = ["brokers", "operator", "mutants", "clocks", "rollbacks", "corrupts"])]
     returns: bool,
+    /// Instead of random faults, keep links, disks or processors slow, and check progress
+    /// meanwhile. With `--mutants`, run the mutants of slowness instead of the others.
+    #[arg(long, conflicts_with_all = ["brokers", "operator", "queues", "transactions", "returns", "clocks", "rollbacks", "corrupts"])]
+    slow: bool,
     /// Run queues instead of a consumer group and compaction. With `--mutants`, run the mutants of
     /// queues instead of the others.
     #[arg(long)]
@@ -142,8 +147,10 @@ impl Options {
             true => 3,
             false => self.replicas.unwrap_or(replicas),
         };
+        let slow = self.slow || self.mutant.is_some_and(Mutant::needs_slowness);
         // Corruption could hide the effects of other mutants.
-        let corrupts = self.corrupts || (self.mutant.is_none() && !returns && seed % 5 == 2);
+        let corrupts =
+            self.corrupts || (self.mutant.is_none() && !returns && !slow && seed % 5 == 2);
         let queues = self.queues || self.mutant.is_some_and(Mutant::needs_queues);
         let transactions = self.transactions || self.mutant.is_some_and(Mutant::needs_transactions);
         let compacts = match self.mutant {
@@ -167,6 +174,7 @@ impl Options {
             clocks: self.clocks || self.mutant.is_some_and(Mutant::needs_clocks),
             rollbacks: self.rollbacks,
             returns,
+            slow,
             compacts,
             groups: groups && !brokers,
             brokers,

@@ -58,6 +58,10 @@ pub(crate) enum Mutant {
     TransfersToLaggingReplica,
     /// Replicas are not notified of lost nodes.
     HidesLostNodes,
+    /// Nodes measure no round trips, so the times of Raft never grow.
+    FixedTimes,
+    /// An answer counts only if it arrives within the shortest election timeout.
+    DropsLateAnswers,
     /// Raft groups never quiesce.
     NeverQuiesces,
     /// The checksums of a segment are changed to match its corruption.
@@ -223,6 +227,10 @@ pub(crate) enum Mutant {
 }
 
 impl Mutant {
+    pub(crate) fn needs_slowness(self) -> bool {
+        matches!(self, Self::FixedTimes | Self::DropsLateAnswers)
+    }
+
     pub(crate) fn needs_operator(self) -> bool {
         matches!(
             self,
@@ -426,6 +434,7 @@ impl Mutant {
             ],
             Self::TransfersToLaggingReplica => &["leadership-transfer"],
             Self::HidesLostNodes => &["wake-up"],
+            Self::FixedTimes | Self::DropsLateAnswers => &["progress", "leader-stays"],
             Self::NeverQuiesces => &["silent"],
             // The corrupt replica may have no readers, but other replicas may copy its data.
             Self::HidesCorruption => &["unchanged", "equal", "repaired"],

@@ -41,6 +41,8 @@ struct State {
     lost: u64,
     /// The maximum additional delay of each message.
     delay_ms: u64,
+    /// The time that each message between nodes takes in addition.
+    latency: Duration,
     /// The number of replicas that have been started so far.
     served: u64,
     /// The number of messages between nodes so far.
@@ -66,6 +68,7 @@ impl Network {
             lagging: BTreeSet::new(),
             lost: 0,
             delay_ms: 0,
+            latency: Duration::ZERO,
             served: 0,
             messages: 0,
         };
@@ -166,12 +169,26 @@ impl Network {
         self.state.lock().delay_ms = millis;
     }
 
+    pub(crate) fn set_latency(&self, latency: Duration) {
+        self.state.lock().latency = latency;
+    }
+
+    /// Returns the time that a ping takes.
+    pub(crate) fn round_trip(&self) -> Duration {
+        let mut state = self.state.lock();
+        let more = state.delay_ms;
+        match more {
+            0 => 2 * state.latency,
+            _ => 2 * state.latency + state.rng.millis(0..more) + state.rng.millis(0..more),
+        }
+    }
+
     /// Ends all network faults.
     pub(crate) fn heal(&self) {
         let mut state = self.state.lock();
         state.blocked.clear();
         state.stalled.clear();
-        (state.lost, state.delay_ms) = (0, 0);
+        (state.lost, state.delay_ms, state.latency) = (0, 0, Duration::ZERO);
     }
 
     pub(crate) fn per_mille(&self, odds: u64) -> bool {
@@ -204,8 +221,13 @@ impl Network {
 
     /// Waits until a message has arrived. If it is lost, waits longer than any timeout.
     pub(crate) async fn transmit(&self, from: NodeId, to: NodeId) {
+        let latency = self.state.lock().latency;
+        self.transmit_in(from, to, self.send().map(|it| it + latency))
+            .await;
+    }
+
+    async fn transmit_in(&self, from: NodeId, to: NodeId, takes: Option<Duration>) {
         self.state.lock().messages += 1;
-        let takes = self.send();
         let Some(takes) = takes.filter(|_| !self.is_blocked(from, to)) else {
             return tokio::time::sleep(FOREVER).await;
         };
@@ -267,6 +289,14 @@ pub(crate) struct Link {
 impl Link {
     pub(crate) fn is_sender_up(&self) -> bool {
         self.network.boot(self.from) == Some(self.boot)
+    }
+
+    /// Waits until a stream can begin. The streams of real nodes share an open connection, so a
+    /// slow link does not lengthen this.
+    pub(crate) async fn open(&self) {
+        let takes = || Some(self.network.millis(2));
+        self.network.transmit_in(self.from, self.to, takes()).await;
+        self.network.transmit_in(self.to, self.from, takes()).await;
     }
 
     pub(crate) async fn transmit_request(&self) {

@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
         atomic::Ordering,
         mpsc::{self, RecvTimeoutError},
     },
@@ -14,7 +13,7 @@ use std::{
 use anyhow::Context as _;
 use bytes::{Bytes, BytesMut};
 use futures::future::join_all;
-use quipu_model::{NodeId, PartitionKey, ProducerId};
+use quipu_model::{NodeId, PartitionKey};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
@@ -33,14 +32,14 @@ use crate::{
         violated,
     },
     liveness,
-    load::{Producer, Progress},
+    load::RunningProducer,
     mutants::{self, Mutant},
     operator,
     queues::{self, QueueLoad},
     readers::Reader,
     reassignments, retention, returns,
     rng::Rng,
-    steady_state,
+    slowness, steady_state,
     trace::Trace,
     transactions, transfers, wrong_clocks,
 };
@@ -66,6 +65,8 @@ pub(crate) struct Plan {
     pub(crate) rollbacks: bool,
     /// Whether partitions return to their nodes, instead of all other faults.
     pub(crate) returns: bool,
+    /// Whether lasting slowness replaces all other faults.
+    pub(crate) slow: bool,
     /// Whether partitions are compacted instead of deleting old records.
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
@@ -301,14 +302,17 @@ impl Simulation {
             };
             tokio::spawn(reader.run());
         }
-        let producers = self.start_producers();
+        let producers = RunningProducer::start_all(cluster, &self.plan);
         let members = self.start_members();
         let queues = match self.plan.queues {
             true => Some(QueueLoad::start(cluster, self.plan.seed).await),
             false => None,
         };
         let cleanup = self.for_each_key(20_000, clean_up);
-        self.inject_faults(1).await;
+        match self.plan.slow {
+            true => self.keep_slow(&producers).await,
+            false => self.inject_faults(1).await,
+        }
         self.heal().await;
         cleanup.iter().for_each(JoinHandle::abort);
         self.wait_for_producers(&producers).await;
@@ -355,6 +359,20 @@ impl Simulation {
         fault_tasks.iter().for_each(JoinHandle::abort);
     }
 
+    async fn keep_slow(&self, producers: &[RunningProducer]) {
+        self.for_each_key(50_000, reassignments::drive_reassignments);
+        tokio::spawn(liveness::watch(self.cluster.clone()));
+        let acknowledged = || {
+            let mut batches = slowness::Acknowledged::new();
+            for producer in producers {
+                *batches.entry(producer.key).or_default() += producer.batches();
+            }
+            batches
+        };
+        let rng = Rng::stream(self.plan.seed, 90_000);
+        slowness::run(&self.cluster, rng, self.plan.fault_duration, acknowledged).await;
+    }
+
     /// Spawns a task for every partition, each with its own random number generator.
     fn for_each_key<F>(
         &self,
@@ -384,30 +402,6 @@ impl Simulation {
     fn start_members(&self) -> Option<GroupMembers> {
         let groups = self.plan.groups;
         groups.then(|| GroupMembers::start(&self.cluster, self.plan.seed))
-    }
-
-    fn start_producers(&self) -> Vec<RunningProducer> {
-        let mut all = Vec::new();
-        for key in self.cluster.producer_partitions() {
-            for _ in 0..self.plan.producers {
-                let number = all.len() as u64;
-                let progress = Arc::<Progress>::default();
-                let producer = Producer {
-                    key,
-                    id: ProducerId::new(number as i64 + 1),
-                    cluster: self.cluster.clone(),
-                    rng: Rng::stream(self.plan.seed, 1000 + number),
-                    progress: Arc::clone(&progress),
-                };
-                let task = tokio::spawn(producer.run());
-                all.push(RunningProducer {
-                    key,
-                    progress,
-                    task,
-                });
-            }
-        }
-        all
     }
 
     /// Ends all faults and restarts all nodes that are down.
@@ -571,17 +565,4 @@ async fn end_members(members: Option<GroupMembers>) {
 
 fn note(cluster: &Cluster, what: &str) {
     crate::trace::note!(cluster.trace, "{what}");
-}
-
-/// A running producer.
-struct RunningProducer {
-    key: PartitionKey,
-    progress: Arc<Progress>,
-    task: JoinHandle<()>,
-}
-
-impl RunningProducer {
-    fn batches(&self) -> u64 {
-        self.progress.batches.load(Ordering::Relaxed)
-    }
 }

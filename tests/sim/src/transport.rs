@@ -53,6 +53,14 @@ impl SimTransport {
         }
     }
 
+    /// Returns the time for which an answer counts.
+    fn limit(&self, within: Duration) -> Duration {
+        match self.cluster.mutant {
+            Some(Mutant::DropsLateAnswers) => within.min(Duration::from_millis(450)),
+            _ => within,
+        }
+    }
+
     /// Sends a request and waits for its response.
     fn round_trip<F>(
         &self,
@@ -64,7 +72,7 @@ impl SimTransport {
     where
         F: Future<Output = Result<Response, AppendError>> + Send + 'static,
     {
-        let link = self.link(to);
+        let (link, within) = (self.link(to), self.limit(within));
         let calling = {
             let link = link.clone();
             async move {
@@ -175,7 +183,7 @@ impl Transport for SimTransport {
         requests: BoxStream<'static, AppendRequest>,
         within: Duration,
     ) -> TransportFuture<'_, AppendResponseStream> {
-        let link = self.link(target);
+        let (link, within) = (self.link(target), self.limit(within));
         let open = Arc::new(AtomicU64::new(0));
         let (transport, request_link, taken) = (self.clone(), link.clone(), Arc::clone(&open));
         let (requests, owner) = lend(requests);
@@ -199,11 +207,7 @@ impl Transport for SimTransport {
         let part = key.partition;
         async move {
             // A connection attempt takes time even if it fails.
-            let connecting = async {
-                link.transmit_request().await;
-                link.transmit_response().await;
-            };
-            if timeout(within, connecting).await.is_err() {
+            if timeout(within, link.open()).await.is_err() {
                 return Err(link.lost("no connection"));
             }
             let partition = link.reach(key)?;
@@ -234,6 +238,10 @@ impl Transport for SimTransport {
             Ok(end_when_silent(answers, open, within, link))
         }
         .boxed()
+    }
+
+    fn has_answered(&self, node: NodeId, _: Duration) -> bool {
+        self.cluster.network.are_connected(self.node, node)
     }
 
     fn call(

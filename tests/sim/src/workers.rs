@@ -40,6 +40,7 @@ pub(crate) struct NodeWorkers {
 pub(crate) struct DiskLatency {
     rng: Mutex<Rng>,
     slow_us: AtomicU64,
+    hangs: AtomicBool,
 }
 
 impl DiskLatency {
@@ -47,12 +48,19 @@ impl DiskLatency {
         Self {
             rng: Mutex::new(rng),
             slow_us: AtomicU64::new(0),
+            hangs: AtomicBool::new(false),
         }
     }
 
     /// Sets the average additional delay of each step.
     pub(crate) fn slow_down(&self, by: Duration) {
         self.slow_us.store(by.as_micros() as u64, Ordering::Relaxed);
+        self.hangs.store(false, Ordering::Relaxed);
+    }
+
+    /// Holds back all steps until the next call of [`Self::slow_down`].
+    pub(crate) fn hang(&self) {
+        self.hangs.store(true, Ordering::Relaxed);
     }
 
     fn step(&self) -> Duration {
@@ -98,6 +106,9 @@ impl Task {
         let mut timed_out = false;
         loop {
             tokio::time::sleep(disk_latency.step()).await;
+            while disk_latency.hangs.load(Ordering::Relaxed) {
+                tokio::time::sleep(Duration::from_millis(100)).await;
+            }
             // Another task is running a step of this worker and will finish it.
             match self.step(timed_out).unwrap_or(Schedule::Now) {
                 Schedule::Now => timed_out = false,

@@ -15,7 +15,7 @@ use quipu_storage::io::Clock;
 use quipu_transport::peer::Host;
 use tokio::time::{Instant, sleep};
 
-use crate::{cluster::Cluster, network::Link, trace::note};
+use crate::{cluster::Cluster, liveness, network::Link, trace::note};
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -81,6 +81,7 @@ impl SimLinks {
                     host.on_connection_changed(peer, true);
                 }
                 open.insert(peer, (boot, Instant::now()));
+                liveness::ping(&cluster, node, peer);
                 other.on_leaders_announced(node, led.clone());
                 other.on_disk_full_announced(node, is_full);
                 if let Some(time) = cluster.own_time(peer) {
