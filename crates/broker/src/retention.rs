@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use quipu_metadata::Topic;
 use quipu_model::{TimestampMs, TopicConfig};
 use quipu_replication::{Agenda, Partition};
 use quipu_storage::{RetentionPolicy, io::Clock};
 
 use crate::readers::Readers;
+
+/// The number of partitions that are visited together, and so can share a checkpoint.
+const MAX_CONCURRENT_VISITS: usize = 256;
 
 /// Enforces retention and prepares compaction periodically until the node stops. The interval
 /// varies randomly by up to 20%.
@@ -21,14 +25,27 @@ pub(crate) async fn run(readers: Readers, agenda: Agenda, interval: Duration) {
             () = node.stop.cancelled() => return,
         }
         let due = agenda.next_round(node.clock.confirmed().unwrap_or_else(|| node.now()));
-        for (entry, partition) in node.table.snapshot().replicas(due) {
+        let table = node.table.snapshot();
+        let mut visits = FuturesUnordered::new();
+        for (entry, partition) in table.replicas(due) {
             if node.stop.is_cancelled() {
-                return;
+                break;
             }
-            enforce(&readers, &entry.topic, partition).await;
-            plan_next_visit(&agenda, &entry.topic.config, partition, &*node.clock);
-            tokio::task::coop::consume_budget().await;
+            visits.push(visit(&readers, &agenda, &entry.topic, partition));
+            if visits.len() == MAX_CONCURRENT_VISITS {
+                visits.next().await;
+            }
         }
+        while visits.next().await.is_some() {}
+    }
+}
+
+async fn visit(readers: &Readers, agenda: &Agenda, topic: &Topic, partition: &Partition) {
+    let node = &readers.node;
+    tokio::task::coop::consume_budget().await;
+    if !node.stop.is_cancelled() {
+        enforce(readers, topic, partition).await;
+        plan_next_visit(agenda, &topic.config, partition, &*node.clock);
     }
 }
 

@@ -13,7 +13,6 @@ use tokio::time::Instant;
 
 use crate::{
     agenda::{Agenda, Sleepers},
-    checkpoints::Checkpoints,
     election_queue::Need,
     jobs::Jobs,
     node_status::NodeStatus,
@@ -47,7 +46,6 @@ pub(crate) struct NodeReplicas {
     measuring: Once,
     pub(crate) tasks: TaskOwner,
     pub(crate) jobs: Jobs,
-    pub(crate) checkpoints: Checkpoints,
     pub(crate) permits: WakePermits,
 }
 

@@ -10,6 +10,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     blocking::blocking,
+    checkpoints::next_checkpoint,
     error::AppendError,
     partition::Partition,
     pending_append::ProposalFailure,
@@ -141,7 +142,7 @@ impl Partition {
     /// Returns an error if the partition or the store has failed.
     pub fn prepare_compaction(&self, now: TimestampMs) -> BoxFuture<'_, Result<(), AppendError>> {
         Box::pin(async move {
-            let (store, log) = (Arc::clone(self.store()), Arc::clone(self.log()));
+            let log = Arc::clone(self.log());
             let committed = self.inner().replica.high_watermark();
             // No append holds the lock of a sleeping log, so these calls need no other thread.
             if self.is_asleep()
@@ -152,19 +153,17 @@ impl Partition {
             }
             let asking = blocking(self.store(), move || {
                 log.roll_if_due(now)?;
-                let point = log.compaction_purge_point(committed, now);
-                // The applied state, above all the membership, must be durable before its entries
-                // are purged, and only sealed segments are compacted.
-                if point.is_some() {
-                    store.checkpoint()?;
-                }
-                Ok(point)
+                Ok(log.compaction_purge_point(committed, now))
             });
             let asked = asking.await;
             self.stir();
             match asked {
                 Ok(Ok(None)) => Ok(()),
                 Ok(Ok(point)) => {
+                    // The applied state, above all the membership, must be durable before its
+                    // entries are purged, and only sealed segments are compacted.
+                    let written = next_checkpoint(self.store()).await;
+                    written.map_err(AppendError::Fatal)?;
                     self.inner().replica.requested_purge.set(point);
                     Ok(())
                 }

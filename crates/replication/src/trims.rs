@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use quipu_model::{LogId, Offset};
 
 use crate::{
-    blocking::blocking, opaque::Opaque, partition::Inner, raft_handle::Raft, replica::offset_after,
-    type_config::to_raft_id,
+    blocking::blocking, checkpoints::next_checkpoint, opaque::Opaque, partition::Inner,
+    raft_handle::Raft, replica::offset_after, type_config::to_raft_id,
 };
 
 /// The timeout of a purge by openraft. If a purge times out, the next trim purges the entries.
@@ -15,11 +15,7 @@ const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) async fn free_files(inner: Opaque<Inner>) {
     if inner.replica.log.has_obsolete_files() {
         // The store reports its own failure.
-        let _ = inner
-            .node_replicas
-            .checkpoints
-            .next(&inner.replica.store)
-            .await;
+        let _ = next_checkpoint(&inner.replica.store).await;
     }
 }
 
@@ -43,7 +39,7 @@ async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> 
         offset_after(&own, Some(applied)).ok()
     });
     if checking.await.map_err(|e| e.to_string())? < Some(before) {
-        inner.node_replicas.checkpoints.next(store).await?;
+        next_checkpoint(store).await?;
     }
     let trimming = blocking(store, move || log.trim(before).map_err(|e| e.to_string()));
     trimming.await.map_err(|e| e.to_string())??;

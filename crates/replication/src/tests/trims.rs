@@ -9,7 +9,7 @@ use super::{Node, TEST_TIMEOUT, idempotent_batch};
 use crate::Acks;
 
 #[tokio::test]
-async fn trims_share_a_checkpoint_and_need_none_for_checkpointed_records() {
+async fn trims_need_no_checkpoint_for_checkpointed_records() {
     let node = Node::start(Arc::new(FaultyDisk::new(42)), TopicConfig::default()).await;
     let mut registry = prometheus_client::registry::Registry::default();
     node.store.register_metrics(&mut registry);
@@ -25,10 +25,5 @@ async fn trims_share_a_checkpoint_and_need_none_for_checkpointed_records() {
         assert_eq!(node.partition.delete_before(before).await.unwrap(), before);
     }
     assert!(has_counted(1));
-
-    let checkpoints = &node.partition.inner().node_replicas.checkpoints;
-    let waiting = (0..20).map(|_| checkpoints.next(&node.store));
-    futures::future::try_join_all(waiting).await.unwrap();
-    assert!(has_counted(2));
     node.stop().await;
 }

@@ -21,7 +21,7 @@ use crate::{
     config::StoreConfig,
     error::StorageFailure,
     io::{Clock, Disk, DiskFile, WorkerHandle, Workers},
-    wal::{Lsn, Wal, stopped_failure},
+    wal::{Completion, Lsn, Wal, stopped_failure},
 };
 
 pub(crate) use self::{
@@ -90,6 +90,13 @@ impl Context {
         bytes >= self.config.checkpoint_bytes
     }
 
+    /// Requests a checkpoint that need not begin at once. See
+    /// [`Store::share_checkpoint`](crate::Store::share_checkpoint).
+    pub(crate) fn share_checkpoint(&self, done: Completion) {
+        self.enqueue(Task::SharedCheckpoint(done));
+    }
+
+    /// Requests a checkpoint without delay, because space depends on it.
     pub(crate) fn request_checkpoint(&self) {
         if !self.checkpoint_requested.swap(true, Ordering::AcqRel) {
             self.enqueue(Task::Checkpoint);

@@ -7,12 +7,16 @@ use std::sync::{
 
 use quipu_model::PartitionKey;
 
-use crate::{context::RemovedDir, io::WorkerHandle, wal::WrittenRange};
+use crate::{
+    context::RemovedDir,
+    io::WorkerHandle,
+    wal::{Completion, WrittenRange},
+};
 
 /// A background task.
-#[derive(Debug)]
 pub(crate) enum Task {
     Checkpoint,
+    SharedCheckpoint(Completion),
     Cached(WrittenRange),
     EmptyDir(RemovedDir),
     MarkDamaged(PartitionKey),

@@ -79,7 +79,7 @@ impl PartitionLog {
         if let Err(error) = self.context.disk.remove_dir_all(&dir) {
             tracing::warn!(path = %dir.display(), %error, "could not remove a directory that is no longer needed");
         }
-        self.context.request_checkpoint();
+        self.context.share_checkpoint(Box::new(drop));
         Ok(())
     }
 

@@ -137,7 +137,7 @@ impl Compactor {
         }
         self.context.metrics.compaction.dirty_ratio.set(dirtiest);
         if is_unsealed {
-            self.context.request_checkpoint();
+            self.context.share_checkpoint(Box::new(drop));
         }
         match next {
             Some((_, log, plan)) => {

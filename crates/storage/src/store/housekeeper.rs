@@ -1,4 +1,4 @@
-//! The worker for tasks that no caller waits for.
+//! The worker for checkpoints, and for tasks that no caller waits for.
 
 use std::{
     collections::VecDeque,
@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Partitions, checkpoint, scrub::Scrubber};
+use super::{Partitions, checkpoint, scrub::Scrubber, shared_checkpoints::SharedCheckpoints};
 use crate::{
     context::{Context, Task},
     io::{Schedule, Worker},
@@ -27,30 +27,72 @@ struct Housekeeper {
     cached: CachedRanges,
     /// The time of the next step of the scrub.
     next_scrub_at: Option<Duration>,
+    shared: SharedCheckpoints,
+    /// Whether the worker's timer is set for a shared checkpoint.
+    awaits_checkpoint: bool,
 }
 
 impl Worker for Housekeeper {
-    fn step(&mut self, _timed_out: bool) -> Schedule {
-        let context = &self.context;
-        match self.tasks.try_recv() {
-            Ok(Task::Stop) | Err(TryRecvError::Disconnected) => return Schedule::Never,
-            Ok(Task::Cached(range)) => self.cached.add(range, context.config.cached_bytes),
-            Ok(task) => run_task(task, context, &self.partitions),
-            Err(TryRecvError::Empty) => {
-                let now = context.clock.monotonic();
-                match self.next_scrub_at {
-                    None => return Schedule::WhenWoken,
-                    Some(next_scrub_at) if next_scrub_at > now => {
-                        return Schedule::After(next_scrub_at - now);
-                    }
-                    Some(_) => {
-                        let delay = self.scrubber.step(context, &self.partitions);
-                        self.next_scrub_at = context.clock.monotonic().checked_add(delay);
-                    }
+    fn step(&mut self, timed_out: bool) -> Schedule {
+        if std::mem::take(&mut self.awaits_checkpoint) && timed_out {
+            self.checkpoint();
+            return Schedule::Now;
+        }
+        loop {
+            match self.tasks.try_recv() {
+                Ok(Task::SharedCheckpoint(done)) => {
+                    self.shared.add(done);
+                    continue;
                 }
+                Ok(Task::Checkpoint) => {
+                    let requested = &self.context.checkpoint_requested;
+                    requested.store(false, Ordering::Release);
+                    self.checkpoint();
+                }
+                Ok(Task::Cached(range)) => self.cached.add(range, self.context.config.cached_bytes),
+                Ok(Task::EmptyDir(removed)) => removed.empty(&*self.context.disk),
+                Ok(Task::MarkDamaged(key)) => {
+                    let log = self.partitions.read().get(&key).cloned();
+                    log.inspect(|log| log.write_damage_marker());
+                }
+                Ok(Task::Stop) | Err(TryRecvError::Disconnected) => return Schedule::Never,
+                Err(TryRecvError::Empty) => return self.run_due(),
             }
+            return Schedule::Now;
+        }
+    }
+}
+
+impl Housekeeper {
+    /// Runs a shared checkpoint or a step of the scrub, if its time has come.
+    fn run_due(&mut self) -> Schedule {
+        let now = self.context.clock.monotonic();
+        let checkpoint = self.shared.delay(now);
+        let scrub = self.next_scrub_at.map(|at| at.saturating_sub(now));
+        let Some(delay) = checkpoint.into_iter().chain(scrub).min() else {
+            return Schedule::WhenWoken;
+        };
+        let is_checkpoint = checkpoint == Some(delay);
+        if !delay.is_zero() {
+            self.awaits_checkpoint = is_checkpoint;
+            return Schedule::After(delay);
+        }
+        if is_checkpoint {
+            self.checkpoint();
+        } else {
+            let delay = self.scrubber.step(&self.context, &self.partitions);
+            self.next_scrub_at = self.context.clock.monotonic().checked_add(delay);
         }
         Schedule::Now
+    }
+
+    fn checkpoint(&mut self) {
+        let served = self.shared.begin(self.context.clock.monotonic());
+        let result = checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Split);
+        if let Err(failure) = &result {
+            tracing::error!(error = %failure, "a checkpoint failed");
+        }
+        served.into_iter().for_each(|done| done(result.clone()));
     }
 }
 
@@ -64,6 +106,8 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
         scrubber: Scrubber::default(),
         cached: CachedRanges::default(),
         next_scrub_at: Some(context.clock.monotonic()),
+        shared: SharedCheckpoints::default(),
+        awaits_checkpoint: false,
     };
     let worker =
         context
@@ -95,24 +139,5 @@ impl CachedRanges {
             }
             self.bytes -= len;
         }
-    }
-}
-
-fn run_task(task: Task, context: &Arc<Context>, partitions: &Partitions) {
-    match task {
-        Task::Checkpoint => {
-            context.checkpoint_requested.store(false, Ordering::Release);
-            if let Err(failure) = checkpoint::run(context, partitions, checkpoint::Layout::Split) {
-                tracing::error!(error = %failure, "a checkpoint failed");
-            }
-        }
-        Task::EmptyDir(removed) => removed.empty(&*context.disk),
-        Task::MarkDamaged(key) => {
-            let log = partitions.read().get(&key).cloned();
-            if let Some(log) = log {
-                log.write_damage_marker();
-            }
-        }
-        Task::Cached(_) | Task::Stop => {}
     }
 }

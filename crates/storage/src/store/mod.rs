@@ -13,6 +13,7 @@ mod open;
 mod peers;
 mod revisions;
 mod scrub;
+mod shared_checkpoints;
 mod stores;
 
 use std::{collections::HashMap, sync::Arc};
@@ -22,7 +23,7 @@ use prometheus_client::registry::Registry;
 use quipu_model::{NodeId, PartitionKey};
 
 use crate::{
-    LatencyCounts, PartitionLog,
+    Completion, LatencyCounts, PartitionLog,
     context::Context,
     error::{OpenError, StorageFailure},
 };
@@ -142,6 +143,12 @@ impl Store {
     /// Returns an error if the store has failed.
     pub fn checkpoint(&self) -> Result<(), StorageFailure> {
         checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Split)
+    }
+
+    /// Calls `done` after a checkpoint that begins after this call. All callers share these
+    /// checkpoints, at most one a second. If the store stops first, `done` is dropped.
+    pub fn share_checkpoint(&self, done: Completion) {
+        self.context.share_checkpoint(done);
     }
 
     /// Runs a checkpoint, stops the threads, and unlocks the data directory. The store accepts no

@@ -1,6 +1,6 @@
 //! Checkpoints of many partitions, with and without a sync of the whole file system.
 
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use quipu_storage::{
     RecoveryReport, Store, StoreConfig, UnrecoveredStore,
@@ -67,6 +67,35 @@ fn checkpointed_records_survive_a_crash_without_replay() {
             assert_whole(&recovered);
         }
     }
+}
+
+#[test]
+fn requests_that_arrive_during_a_checkpoint_share_the_next_one() {
+    let disk = FaultyDisk::new(1);
+    let store = open(&disk);
+    let mut registry = prometheus_client::registry::Registry::default();
+    store.register_metrics(&mut registry);
+    let (sender, results) = mpsc::channel();
+    let (resume, resumed) = mpsc::channel();
+    let first = sender.clone();
+    store.share_checkpoint(Box::new(move |result| {
+        first.send(result).unwrap();
+        resumed.recv().unwrap()
+    }));
+    results.recv().unwrap().unwrap();
+    fill(&store);
+    for sender in std::iter::repeat_n(sender, 20) {
+        store.share_checkpoint(Box::new(move |result| sender.send(result).unwrap()));
+    }
+    resume.send(()).unwrap();
+    assert_eq!(results.iter().filter(Result::is_ok).count(), 20);
+
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    assert!(text.contains("checkpoints_total 2\n"), "{text}");
+    let (recovered, report) = try_open(&crashed(&disk, 1)).unwrap();
+    assert_no_batch_replayed(&report);
+    assert_whole(&recovered);
 }
 
 const CHANGES: &str = "raft-state.changes";

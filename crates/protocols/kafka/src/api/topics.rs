@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::{StreamExt, stream};
+use futures::{
+    StreamExt,
+    stream::{self, FuturesOrdered},
+};
 use quipu_broker::{
     BrokerError, Reason,
     api::{NewTopic, Resource, Topic},
@@ -391,23 +394,33 @@ async fn add_partitions(
 
 /// Deletes all records up to the high watermark.
 const ALL_RECORDS: i64 = -1;
+/// The number of partitions of a request that are trimmed together, and so can share a checkpoint.
+const MAX_CONCURRENT_TRIMS: usize = 1024;
 
 pub(crate) async fn delete_records(
     client: &Arc<Client>,
     request: DeleteRecordsRequest,
     _version: i16,
 ) -> DeleteRecordsResponse {
+    let (mut trims, mut results) = (FuturesOrdered::new(), Vec::new());
+    for topic in &request.topics {
+        for requested in &topic.partitions {
+            let (index, offset) = (requested.partition_index, requested.offset);
+            trims.push_back(delete_before(client, &topic.name, index, offset));
+            if trims.len() == MAX_CONCURRENT_TRIMS {
+                results.extend(trims.next().await);
+            }
+        }
+    }
+    while let Some(deleted) = trims.next().await {
+        results.push(deleted);
+    }
+    drop(trims);
+    let mut results = results.into_iter();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for requested in topic.partitions {
-            let deleted = delete_before(
-                client,
-                &topic.name,
-                requested.partition_index,
-                requested.offset,
-            )
-            .await;
+        for (requested, deleted) in topic.partitions.iter().zip(&mut results) {
             partitions.push(DeleteRecordsPartitionResult {
                 partition_index: requested.partition_index,
                 low_watermark: deleted.map_or(-1, |start| start.get() as i64),

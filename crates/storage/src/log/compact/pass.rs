@@ -154,14 +154,15 @@ impl CompactionPass {
         stepped
     }
 
-    /// Requests a checkpoint if the pass has replaced enough data, or if it is over. Checkpoints
-    /// are expensive, because each one syncs the data of all partitions.
+    /// Requests a checkpoint if the pass has replaced enough data. The rest waits for the end of
+    /// the pass, and shares its checkpoint with other passes.
     fn request_checkpoint_if_due(&mut self, is_over: bool) {
         let context = &self.log.context;
-        let is_due = context.reaches_checkpoint_threshold(self.replaced_bytes);
-        if is_due || is_over && self.replaced_bytes > 0 {
+        if context.reaches_checkpoint_threshold(self.replaced_bytes) {
             self.replaced_bytes = 0;
             context.request_checkpoint();
+        } else if is_over && self.replaced_bytes > 0 {
+            context.share_checkpoint(Box::new(drop));
         }
     }
 
