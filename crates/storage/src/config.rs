@@ -18,8 +18,11 @@ pub struct StoreConfig {
     /// that saves this many bytes in total and a quarter of them for each segment. The write-ahead
     /// log refers to the batches, and counts them as its own bytes.
     pub min_referenced_bytes: u64,
-    /// The number of recently written bytes that stay in the page cache for readers that follow the
-    /// end of the log. Older data is read from the disk. The limit makes writes cheaper, because
+    /// The memory for the newest written batches of all partitions, in bytes. Followers and current
+    /// readers get them without a call to the disk.
+    pub tail_bytes: u64,
+    /// The number of recently written bytes that stay in the page cache for readers that are a
+    /// little behind. Older data is read from the disk. The limit makes writes cheaper, because
     /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
     /// operating system manages the rest.
     pub cached_bytes: u64,
@@ -42,6 +45,7 @@ impl Default for StoreConfig {
             min_split_state_bytes: 256 << 10,
             wal_max_bytes: 1 << 30,
             min_referenced_bytes: 512 << 10,
+            tail_bytes: 64 << 20,
             cached_bytes: 512 << 20,
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             scrub_bytes_per_second: 8 << 20,

@@ -3,10 +3,13 @@
 //!
 //! Start at [`Store`]. [`UnrecoveredStore::open`] opens a data directory,
 //! [`recover`](UnrecoveredStore::recover) returns the store, and the store provides a
-//! [`PartitionLog`] for each partition. An append writes the batch to the active segment through
-//! the page cache and queues it for the write-ahead log, which makes the records of all partitions
-//! durable together. A checkpoint later allows the write-ahead log to discard older entries. Reads
-//! return slices of memory-mapped segments.
+//! [`PartitionLog`] for each partition. An append adds the batch to the tail of the active segment,
+//! in memory, and queues it for the write-ahead log. Its thread writes the segments, and makes the
+//! records of all partitions durable together. A checkpoint later allows the write-ahead log to
+//! discard older entries. Reads return batches from the tail, or slices of memory-mapped segments.
+//!
+//! A method that can wait for the disk says "Blocks". Those of the record path have a variant
+//! `try_…`, which declines instead.
 
 mod config;
 mod context;
@@ -26,8 +29,8 @@ pub use log::{
     EntryInfo, EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
     LogTransferError, MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload,
     ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
-    RetentionPolicy, SegmentRepair, TermEnd, Tiers, TimestampedOffset, UploadStart,
-    check_copied_batches,
+    RetentionPolicy, SegmentRepair, TermEnd, Tiers, TimestampedOffset, UnfinishedAppend,
+    UploadStart, check_copied_batches,
 };
 pub use quipu_io as io;
 pub use quipu_remote::batch_places;

@@ -6,6 +6,7 @@ mod workers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     path::{Path, PathBuf},
     sync::{
         Arc, OnceLock,
@@ -15,13 +16,13 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quipu_model::{PartitionKey, Position};
+use quipu_model::PartitionKey;
 
 use crate::{
     config::StoreConfig,
     error::StorageFailure,
     io::{Clock, Disk, DiskFile, WorkerHandle, Workers},
-    wal::{Completion, Lsn, Wal, stopped_failure},
+    wal::{Completion, Lsn, Wal, completed_units, stopped_failure},
 };
 
 pub(crate) use self::{
@@ -103,15 +104,10 @@ impl Context {
         }
     }
 
-    /// Queues a written range for writeback, and later for its release from the page cache.
-    pub(crate) fn queue_writeback(&self, file: &Arc<dyn DiskFile>, position: Position, len: u64) {
-        self.wal
-            .queue_writeback((Arc::downgrade(file), position, len));
-        let [from, to] =
-            [position.get(), position.get() + len].map(|at| at - at % CACHED_RANGE_BYTES);
-        if from < to {
-            let range = (Arc::downgrade(file), Position::new(from), to - from);
-            self.enqueue(Task::Cached(range));
+    /// Queues an appended range for its later release from the page cache.
+    pub(crate) fn queue_release(&self, file: &Arc<dyn DiskFile>, appended: &Range<u64>) {
+        if let Some((position, len)) = completed_units(appended, CACHED_RANGE_BYTES) {
+            self.enqueue(Task::Cached((Arc::downgrade(file), position, len)));
         }
     }
 

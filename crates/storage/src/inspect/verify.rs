@@ -142,6 +142,7 @@ fn check_wal(
         file_bytes: 0,
         max_bytes: 0,
         min_referenced_bytes: 0,
+        tail_bytes: 0,
     };
     let wal = UnrecoveredWal::open(Arc::clone(disk), clock, config, OpenMode::Read)?;
     let report = wal.verify(after, &mut |record| {

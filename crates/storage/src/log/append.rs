@@ -1,30 +1,49 @@
 //! Appending entries to a partition's log.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, fmt, sync::Arc};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use parking_lot::MutexGuard;
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, RecordBatch, Term, TimestampMs, Vote};
 
 use super::{
     AppendError, Inner, PartitionLog,
-    active::ActiveSegment,
-    core::CoreError,
+    core::LogCore,
     reference::RemovedEntries,
+    space::FilesGuard,
     types::{Control, EntryInfo, EntryKind, LogEntry, Payload},
 };
 use crate::{
-    error::{ReserveError, StorageFailure},
-    io::is_disk_full,
-    wal::{Completion, RecordKind, WalRecord, WalReservation},
+    error::StorageFailure,
+    wal::{Completion, RecordKind, WalRecord},
 };
 
-/// Disk space for a batch, reserved before the batch is proposed, so that its append cannot fail
-/// because of a full disk. Drop it once the batch has been appended or rejected.
-#[derive(Debug)]
-pub struct Reservation {
-    log: Arc<PartitionLog>,
-    bytes: u64,
-    _wal: WalReservation,
+/// What [`PartitionLog::try_append`] has left for [`PartitionLog::append`].
+#[must_use]
+pub struct UnfinishedAppend {
+    /// The entries that are not appended. The first one needs space in a file.
+    pub entries: Vec<LogEntry>,
+    /// The callback of the whole append.
+    pub done: Completion,
+}
+
+impl fmt::Debug for UnfinishedAppend {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("UnfinishedAppend")
+            .field(&self.entries)
+            .finish()
+    }
+}
+
+/// What the caller of [`PartitionLog::append_while_space`] has prepared.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Prepared {
+    Nothing,
+    /// It holds the lock `files`.
+    Files,
+    /// It holds that lock, and the disk has no space for the next segment. The active one takes all
+    /// that it has space for.
+    FullDisk,
 }
 
 impl Inner {
@@ -33,115 +52,127 @@ impl Inner {
     }
 }
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.log.inner.lock().core.reserved_bytes -= self.bytes;
-    }
-}
-
 impl PartitionLog {
-    /// Reserves space for a batch of `bytes` bytes.
-    ///
-    /// # Errors
-    /// Returns an error if the space is not available. After an error, nothing is reserved. All
-    /// errors except damage and failures are temporary.
-    pub fn reserve(self: &Arc<Self>, bytes: u64) -> Result<Reservation, ReserveError> {
-        self.check_undamaged()?;
-        let wal = self.context.wal.reserve(bytes).inspect_err(|error| {
-            let gives_files_back = || self.context.wal.can_recycle();
-            match error {
-                ReserveError::Busy => self.context.checkpoint_if_due(),
-                ReserveError::DiskFull { .. } if gives_files_back() => {
-                    self.context.request_checkpoint();
-                }
-                _ => {}
-            }
-        })?;
-        let mut inner = self.inner.lock();
-        inner.check_writable()?;
-        let core = &mut inner.core;
-        let total_bytes = core.reserved_bytes.saturating_add(bytes);
-        let fits = |active: &ActiveSegment| {
-            active.len() > 0 && active.len().saturating_add(total_bytes) <= active.max_bytes()
-        };
-        let room = if core.active.as_ref().is_some_and(fits) {
-            core.active
-                .as_mut()
-                .map_or(Ok(()), |active| active.reserve(total_bytes))
-        } else if total_bytes == bytes || total_bytes <= core.config.segment_bytes {
-            // Pending batches may go partly to the active segment and partly to the next one, so
-            // both need space for all of them.
-            core.ensure_spare(total_bytes).and_then(|()| {
-                core.active
-                    .as_mut()
-                    .map_or(Ok(()), |active| active.reserve(total_bytes))
-            })
-        } else {
-            return Err(ReserveError::Busy);
-        };
-        match room {
-            Ok(()) => {
-                core.reserved_bytes = total_bytes;
-                drop(inner);
-                Ok(Reservation {
-                    log: Arc::clone(self),
-                    bytes,
-                    _wal: wal,
-                })
-            }
-            Err(error) if is_disk_full(&error) => Err(ReserveError::DiskFull {
-                path: core.dir.clone(),
-                bytes,
-                detail: error.to_string(),
-            }),
-            Err(error) => {
-                let path = core.dir.clone();
-                Err(self.fail("allocate", path, error).into())
-            }
-        }
-    }
-
     /// Appends entries that continue the log. They can be read immediately. `done` is called once
     /// they are durable, or with an error if the store fails before that. If this function returns
     /// an error, `done` may never be called. If the space was not reserved, a full disk causes the
-    /// store to fail.
+    /// store to fail. Blocks if a file must be created or grown.
     ///
     /// # Errors
     /// Returns an error if an entry does not continue the log, or if the partition or the store has
     /// failed.
     pub fn append(&self, entries: Vec<LogEntry>, done: Completion) -> Result<(), AppendError> {
+        let mut rest = self.try_append(entries, done)?;
+        while let Some(UnfinishedAppend { entries, done }) = rest {
+            let files = self.lock_files()?;
+            let (mut inner, prepared) = match entries.first().and_then(batch_of) {
+                Some(batch) => self.lock_with_space_for(&files, batch)?,
+                None => (self.inner.lock(), Prepared::Files),
+            };
+            rest = self.append_while_space(&mut inner, prepared, entries, done)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::append`], but returns the rest of the entries instead of blocking. This is rare
+    /// if their space is reserved: they must span more than two segments, or meet another change of
+    /// the files.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::append`].
+    pub fn try_append(
+        &self,
+        entries: Vec<LogEntry>,
+        done: Completion,
+    ) -> Result<Option<UnfinishedAppend>, AppendError> {
+        self.append_while_space(&mut self.inner.lock(), Prepared::Nothing, entries, done)
+    }
+
+    /// Returns the lock once a batch has space. Blocks.
+    fn lock_with_space_for(
+        &self,
+        files: &FilesGuard<'_>,
+        batch: &RecordBatch,
+    ) -> Result<(MutexGuard<'_, Inner>, Prepared), StorageFailure> {
+        let bytes = batch.bytes().len() as u64;
+        let mut prepared = Prepared::Files;
+        if self.inner.lock().core.needs_next_segment(batch) {
+            if let Some(inner) = self.lock_with_next_space(files, bytes)? {
+                return Ok((inner, prepared));
+            }
+            prepared = Prepared::FullDisk;
+        }
+        let lacks = |core: &LogCore| match core.active {
+            Some(_) => core.growth_of_active(bytes),
+            None => core.growth_of_spare(bytes),
+        };
+        let inner = self.lock_with_space(files, lacks);
+        Ok((
+            inner.map_err(|error| self.fail_to_allocate(error))?,
+            prepared,
+        ))
+    }
+
+    /// Appends entries up to the first one that needs a call to the disk.
+    fn append_while_space(
+        &self,
+        inner: &mut Inner,
+        prepared: Prepared,
+        mut entries: Vec<LogEntry>,
+        done: Completion,
+    ) -> Result<Option<UnfinishedAppend>, AppendError> {
         self.check_undamaged()?;
-        let now = self.context.clock.now();
-        let mut inner = self.inner.lock();
         inner.check_writable()?;
         if let Some(failure) = self.context.wal.failure() {
             return Err(failure.into());
         }
-        self.check_contiguous(&inner, &entries)?;
+        self.check_contiguous(inner, &entries)?;
+        let now = self.context.clock.now();
         let with_references = inner.removed_entries == RemovedEntries::Checkpointed
             && self.context.wal.may_refer_to(batch_bytes(&entries));
         let mut records = Vec::with_capacity(entries.len());
-        for entry in entries {
-            records.push(
-                self.push(&mut inner, entry, with_references, now)
-                    .map_err(|error| self.append_error(error))?,
-            );
+        for LogEntry { id, payload } in &entries {
+            records.push(match payload {
+                Payload::Control(control) => self.push_control(inner, *id, control.clone()),
+                Payload::Batch(batch) | Payload::Stamped(batch) => {
+                    if !self.select_segment(&mut inner.core, prepared, (*id, batch), now) {
+                        break;
+                    }
+                    self.push_batch(inner, *id, batch, with_references, now)
+                }
+            });
         }
-        let write = |inner: &mut Inner| {
-            let written = inner.core.write_pending();
-            written.map_err(|error| self.append_error(error))
-        };
-        if with_references {
-            write(&mut inner)?;
-            self.submit(&mut inner, records, done)?;
-        } else {
-            // The WAL write and the segment write run concurrently. Readers need the lock to find
-            // the segment, so they see the entries only after both steps.
-            self.submit(&mut inner, records, done)?;
-            write(&mut inner)?;
+        if records.len() == entries.len() {
+            return self.submit(inner, records, done).map(|()| None);
         }
-        self.queue_writeback(&mut inner);
-        Ok(())
+        if !records.is_empty() {
+            entries.drain(..records.len());
+            self.submit(inner, records, Box::new(drop))?;
+        }
+        Ok(Some(UnfinishedAppend { entries, done }))
+    }
+
+    /// Starts the next segment if a batch belongs there. Returns whether the active segment can
+    /// then take the batch.
+    fn select_segment(
+        &self,
+        core: &mut LogCore,
+        prepared: Prepared,
+        (id, batch): (LogId, &RecordBatch),
+        now: TimestampMs,
+    ) -> bool {
+        let bytes = batch.bytes().len() as u64;
+        let stays_open = prepared == Prepared::FullDisk && core.active.is_some();
+        if stays_open || !core.needs_next_segment(batch) {
+            return core.growth_of_active(bytes).is_none();
+        }
+        // A thread that takes `files` from now on finds the new segment.
+        let is_contended = prepared == Prepared::Nothing && self.files.is_locked();
+        let is_ready = !is_contended && core.growth_of_spare(bytes).is_none();
+        if let Some(spare) = core.spare.take_if(|_| is_ready) {
+            core.continue_in(spare, id, now);
+        }
+        is_ready
     }
 
     /// Stores a vote. `done` is called once the vote and all earlier records are durable.
@@ -244,6 +275,7 @@ impl PartitionLog {
             base_offset,
             payload,
             reference: None,
+            tail: None,
         }
     }
 
@@ -298,21 +330,6 @@ impl PartitionLog {
         Ok(())
     }
 
-    fn push(
-        &self,
-        inner: &mut Inner,
-        entry: LogEntry,
-        with_references: bool,
-        now: TimestampMs,
-    ) -> Result<WalRecord, CoreError> {
-        match entry.payload {
-            Payload::Batch(batch) | Payload::Stamped(batch) => {
-                self.push_batch(inner, entry.id, &batch, with_references, now)
-            }
-            Payload::Control(control) => Ok(self.push_control(inner, entry.id, control)),
-        }
-    }
-
     fn push_batch(
         &self,
         inner: &mut Inner,
@@ -320,25 +337,26 @@ impl PartitionLog {
         batch: &RecordBatch,
         with_references: bool,
         now: TimestampMs,
-    ) -> Result<WalRecord, CoreError> {
-        let stamped = inner.core.push_batch(id, batch, now)?;
-        let kind = EntryKind::Batch {
-            base: stamped.base_offset,
-            next: stamped.next_offset(),
-        };
+    ) -> WalRecord {
+        let batch = inner.core.stamp(id, batch);
+        let (base, next) = (batch.header().base_offset, batch.header().next_offset());
+        let kind = EntryKind::Batch { base, next };
         push_recent_entry(&mut inner.recent_entries, EntryInfo { id, kind });
-        let reference = match &mut inner.core.active {
-            // A replay needs the content of a marker.
-            Some(active) if with_references && stamped.marker.is_none() => {
-                Some(active.refer_to(&stamped))
-            }
-            _ => None,
-        };
-        let payload = [stamped.prefix, stamped.body];
-        Ok(WalRecord {
-            reference,
-            ..self.record(RecordKind::Batch, id, stamped.base_offset, payload)
-        })
+        let active = inner.core.push_batch(id, &batch, now);
+        let appended = active.len() - batch.bytes().len() as u64..active.len();
+        self.context.queue_release(&active.segment.file, &appended);
+        // A replay needs the content of a marker.
+        let is_referable = with_references && !batch.header().is_control();
+        WalRecord {
+            reference: is_referable.then(|| active.refer_to(&batch)),
+            tail: Some(Arc::clone(&active.segment) as _),
+            ..self.record(
+                RecordKind::Batch,
+                id,
+                base,
+                [batch.into_bytes(), Bytes::new()],
+            )
+        }
     }
 
     fn push_control(&self, inner: &mut Inner, id: LogId, control: Control) -> WalRecord {
@@ -359,23 +377,18 @@ impl PartitionLog {
         );
         record
     }
+}
 
-    fn queue_writeback(&self, inner: &mut Inner) {
-        if let Some(active) = &mut inner.core.active
-            && let Some((position, len)) = active.take_writeback()
-        {
-            self.context
-                .queue_writeback(&active.segment.file, position, len);
-        }
+fn batch_of(entry: &LogEntry) -> Option<&RecordBatch> {
+    match &entry.payload {
+        Payload::Batch(batch) | Payload::Stamped(batch) => Some(batch),
+        Payload::Control(_) => None,
     }
 }
 
 fn batch_bytes(entries: &[LogEntry]) -> u64 {
-    let bytes = |entry: &LogEntry| match &entry.payload {
-        Payload::Batch(batch) | Payload::Stamped(batch) => batch.bytes().len() as u64,
-        Payload::Control(_) => 0,
-    };
-    entries.iter().map(bytes).sum()
+    let batches = entries.iter().filter_map(batch_of);
+    batches.map(|batch| batch.bytes().len() as u64).sum()
 }
 
 /// The maximum number of entries kept in memory until they are applied. If a stalled follower has

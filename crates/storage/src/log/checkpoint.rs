@@ -138,18 +138,19 @@ impl PartitionLog {
         // Appends start no segment below the log start offset. The names of copied and compacted
         // segments have a new generation.
         let is_trimmed = base_of(path).is_some_and(|base| base < log_start);
-        let inner = self.inner.lock();
-        if inner.uses(path) {
+        // No segment starts while this lock is held.
+        let files = self.files.lock();
+        if self.inner.lock().uses(path) {
             return;
         }
         if is_trimmed {
-            drop(inner);
+            drop(files);
             return self.context.remove_files_now(std::slice::from_ref(path));
         }
         // Only the rename needs the lock. The removal can take a while.
         let aside = path.with_added_extension("gone");
         let renamed = self.context.disk.rename(path, &aside);
-        drop(inner);
+        drop(files);
         if renamed.is_ok() {
             self.context.remove_files_now(&[aside]);
         }

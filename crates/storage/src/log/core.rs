@@ -3,38 +3,46 @@
 use std::{
     collections::HashSet,
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, LazyLock},
 };
 
 use bytes::Bytes;
 use quipu_model::{
     LogId, Offset, PartitionKey, Position, RaftIndex, RecordBatch, TimestampMs, TopicConfig, Vote,
-    batch::{BatchHeader, Marker},
+    batch::Marker,
 };
 
 use quipu_remote::RemoteLog;
 
 pub(super) use super::closed_segments::ClosedSegment;
 use super::{
-    active::{ActiveSegment, FS_BLOCK_BYTES, StampedBatch, grow},
+    active::{ActiveSegment, FS_BLOCK_BYTES},
     closed_segments::ClosedSegments,
     manifest::Manifest,
     marker_index::MAX_INDEXED_MARKERS,
     producers::ProducerTable,
     raft_metadata::RaftMetadata,
-    scan::BatchScanner,
     segment::{Segment, SegmentError, segment_path},
     types::{Control, ControlKind},
 };
-use crate::io::{Disk, DiskFile, OpenMode, is_disk_full};
+use crate::io::{Disk, DiskFile, OpenMode};
 
 /// A preallocated file that becomes the next segment, so that closing a segment cannot fail because
 /// of a full disk.
 #[derive(Debug)]
 pub(super) struct SpareFile {
-    file: Arc<dyn DiskFile>,
+    pub(super) file: Arc<dyn DiskFile>,
     pub(super) allocated: u64,
+}
+
+/// Creates an empty spare file in a partition's directory. Blocks.
+pub(super) fn create_spare(disk: &dyn Disk, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    let path = dir.join(SPARE_FILE);
+    if disk.exists(&path) {
+        disk.remove_file(&path)?;
+    }
+    disk.open(&path, OpenMode::CreateNew)
 }
 
 /// The allocated size that a replay assumes for segment files. The replay therefore never allocates
@@ -58,7 +66,7 @@ pub(super) struct LogCore {
     pub(super) spare: Option<SpareFile>,
     /// The size of pending batches with reserved space. The file of the active segment has this
     /// space. When the segment is closed, the next file must have it: see
-    /// [`Self::has_space_in_next`].
+    /// [`space`](super::space).
     pub(super) reserved_bytes: u64,
     pub(super) start_offset: Offset,
     pub(super) end_offset: Offset,
@@ -200,54 +208,67 @@ impl LogCore {
             .map_or(RaftIndex::default(), |last| last.index.next())
     }
 
-    /// Appends a batch as entry `id`. Closes the active segment first if it would become too large.
+    /// Copies a batch, and gives it the next offset and the epoch of entry `id`. The copy does not
+    /// keep the buffer of a request alive, so the memory of a tail is known.
+    pub(super) fn stamp(&self, id: LogId, batch: &RecordBatch) -> RecordBatch {
+        batch.stamped(self.end_offset, id.term.leader_epoch())
+    }
+
+    /// Returns whether a batch belongs into a new segment.
+    pub(super) fn needs_next_segment(&self, batch: &RecordBatch) -> bool {
+        self.active.as_ref().is_none_or(|active| {
+            active.is_too_full_for(batch.bytes().len() as u64)
+                || (Marker::parse(batch.header(), batch.bytes()).is_some()
+                    && active.segment.indexed_markers() >= MAX_INDEXED_MARKERS)
+        })
+    }
+
+    /// Adds a result of [`Self::stamp`] to the tail of the active segment, which it returns.
     pub(super) fn push_batch(
         &mut self,
         id: LogId,
         batch: &RecordBatch,
         now: TimestampMs,
-    ) -> Result<StampedBatch, CoreError> {
-        let stamped = StampedBatch {
-            header: *batch.header(),
-            marker: Marker::parse(batch.header(), batch.bytes()),
-            prefix: Bytes::copy_from_slice(
-                &batch.stamped_prefix(self.end_offset, id.term.leader_epoch()),
-            ),
-            body: batch.bytes().slice(BatchHeader::STAMPED_LEN..),
-            base_offset: self.end_offset,
-            raft_index: id.index,
-        };
-        // `segment.bytes` may have changed since the crash. During a replay, a batch therefore
-        // stays in the file that already contains it.
-        let is_full = self.active.as_ref().is_some_and(|active| {
-            active.len() > 0
-                && active.len() + stamped.len() > active.max_bytes()
-                && !(self.is_replaying && active.contains_next(&stamped))
-        });
-        let is_index_full =
-            |active: &ActiveSegment| active.segment.indexed_markers() >= MAX_INDEXED_MARKERS;
-        let has_too_many_markers = stamped.marker.is_some()
-            && !self.is_replaying
-            && self.active.as_ref().is_some_and(is_index_full);
-        if (is_full || has_too_many_markers)
-            && self
-                .has_space_in_next(stamped.len())
-                .map_err(|error| CoreError::Io("allocate", self.dir.clone(), error))?
-        {
-            self.close_active()?;
-        }
-        let interval = u64::from(self.config.index_interval_bytes);
-        let active = self.open_active(id, stamped.len(), now)?;
-        active
-            .allocate(stamped.len())
-            .map_err(|error| CoreError::Io("allocate", active.segment.path.clone(), error))?;
-        active.push(stamped.clone(), interval);
+    ) -> &mut ActiveSegment {
+        let header = batch.header();
+        let marker = Marker::parse(header, batch.bytes());
         self.producers
-            .record_batch(&stamped.header, stamped.marker, stamped.base_offset, now);
-        self.end_offset = stamped.next_offset();
+            .record_batch(header, marker, header.base_offset, now);
+        self.end_offset = header.next_offset();
         self.record_entry(id);
         self.assert_positions();
-        Ok(stamped)
+        let Some(active) = &mut self.active else {
+            unreachable!("{} has no segment for entry {id}", self.key);
+        };
+        let end = active.len() + batch.bytes().len() as u64;
+        assert!(
+            end <= active.allocated,
+            "{} has no space for entry {id}",
+            self.key
+        );
+        active.push(batch, id.index, self.config.index_interval_bytes);
+        active
+    }
+
+    /// Writes a batch of the write-ahead log to its segment, as entry `id`. Blocks.
+    pub(super) fn replay_batch(
+        &mut self,
+        id: LogId,
+        batch: &RecordBatch,
+        now: TimestampMs,
+    ) -> Result<(), CoreError> {
+        let batch = self.stamp(id, batch);
+        // `segment.bytes` may have changed since the crash. A batch therefore stays in the file
+        // that already contains it.
+        if self.active.as_ref().is_some_and(|active| {
+            active.is_too_full_for(batch.bytes().len() as u64) && !active.contains_next(&batch)
+        }) {
+            self.close_active();
+        }
+        self.open_active(id, now)?;
+        let segment = &self.push_batch(id, &batch, now).segment;
+        let written = segment.write_and_release().map(drop);
+        written.map_err(|error| CoreError::Io("write", segment.path.clone(), error))
     }
 
     pub(super) fn push_control(&mut self, id: LogId, control: Control) {
@@ -260,47 +281,43 @@ impl LogCore {
         self.last = Some(id);
     }
 
-    pub(super) fn write_pending(&mut self) -> Result<(), CoreError> {
-        let Some(active) = &mut self.active else {
+    /// During a replay, creates a segment unless one is active. Blocks.
+    pub(super) fn open_active(&mut self, first: LogId, now: TimestampMs) -> Result<(), CoreError> {
+        if self.active.is_some() {
             return Ok(());
-        };
-        active
-            .write_pending()
-            .map_err(|error| CoreError::Io("write", active.segment.path.clone(), error))
+        }
+        let path = segment_path(&self.dir, self.end_offset, first.term, "log");
+        let file = create_spare(&*self.disk, &self.dir)
+            .map_err(|error| CoreError::Io("create", path.clone(), error))?;
+        self.disk
+            .rename(&self.dir.join(SPARE_FILE), &path)
+            .map_err(|error| CoreError::Io("rename", path.clone(), error))?;
+        let allocated = ASSUME_ALLOCATED;
+        self.begin_segment(first, path, SpareFile { file, allocated }, now);
+        Ok(())
     }
 
-    pub(super) fn open_active(
+    /// Closes the active segment, and continues in the spare file, which is renamed later.
+    pub(super) fn continue_in(&mut self, spare: SpareFile, first: LogId, now: TimestampMs) {
+        self.close_active();
+        let path = segment_path(&self.dir, self.end_offset, first.term, "log");
+        *self
+            .begin_segment(first, path, spare, now)
+            .has_spare_name
+            .lock() = true;
+    }
+
+    fn begin_segment(
         &mut self,
         first: LogId,
-        bytes: u64,
+        path: PathBuf,
+        file: SpareFile,
         now: TimestampMs,
-    ) -> Result<&mut ActiveSegment, CoreError> {
-        if self.active.is_none() {
-            let path = segment_path(&self.dir, self.end_offset, first.term, "log");
-            let spare = match self.spare.take() {
-                Some(spare) => spare,
-                None => self
-                    .make_spare(bytes)
-                    .map_err(|error| CoreError::Io("create", path.clone(), error))?,
-            };
-            self.disk
-                .rename(&self.dir.join(SPARE_FILE), &path)
-                .map_err(|error| CoreError::Io("rename", path.clone(), error))?;
-            self.begin_segment(first, path, spare, now);
-        }
-        // `begin_segment` has just set `active` if it was empty.
-        self.active
-            .as_mut()
-            .ok_or_else(|| CoreError::Io("open", self.dir.clone(), io::ErrorKind::NotFound.into()))
-    }
-
-    fn begin_segment(&mut self, first: LogId, path: PathBuf, file: SpareFile, now: TimestampMs) {
+    ) -> &Segment {
         let segment = Segment::new((self.end_offset, first), (path, file.file), now);
-        self.active = Some(ActiveSegment::new(
-            Arc::new(segment),
-            file.allocated,
-            self.config.segment_bytes,
-        ));
+        let (segment, max_bytes) = (Arc::new(segment), self.config.segment_bytes);
+        let active = ActiveSegment::new(segment, file.allocated, max_bytes);
+        &self.active.insert(active).segment
     }
 
     /// During a replay, starts the next segment at the same point as before the crash. Its file has
@@ -314,7 +331,7 @@ impl LogCore {
         if !self.disk.exists(&path) {
             return Ok(());
         }
-        self.close_active()?;
+        self.close_active();
         let file = self.disk.open(&path, OpenMode::Write);
         let file = file.map_err(|error| CoreError::Io("open", path.clone(), error))?;
         let allocated = ASSUME_ALLOCATED;
@@ -322,67 +339,8 @@ impl LogCore {
         Ok(())
     }
 
-    /// Creates the file for the next segment with space for `bytes` bytes.
-    pub(super) fn make_spare(&self, bytes: u64) -> io::Result<SpareFile> {
-        let path = self.dir.join(SPARE_FILE);
-        if self.disk.exists(&path) {
-            self.disk.remove_file(&path)?;
-        }
-        let file = self.disk.open(&path, OpenMode::CreateNew)?;
-        let allocated = match self.is_replaying {
-            true => ASSUME_ALLOCATED,
-            false => grow(&*file, 0, bytes)?,
-        };
-        Ok(SpareFile { file, allocated })
-    }
-
-    /// Ensures that the file for the next segment has space for `bytes` bytes. Creates it if
-    /// needed.
-    pub(super) fn ensure_spare(&mut self, bytes: u64) -> io::Result<()> {
-        match &mut self.spare {
-            Some(spare) if spare.allocated >= bytes => {}
-            Some(spare) => {
-                spare.allocated = grow(&*spare.file, spare.allocated, bytes)?;
-            }
-            None => self.spare = Some(self.make_spare(bytes)?),
-        }
-        Ok(())
-    }
-
-    /// Returns whether the next segment has space for all reserved bytes, and for at least `bytes`
-    /// bytes. If not, the disk is full, and the active segment must stay open, even beyond its size
-    /// limit.
-    pub(super) fn has_space_in_next(&mut self, bytes: u64) -> io::Result<bool> {
-        let needed = self.reserved_bytes.max(bytes);
-        // A replay uses the existing files.
-        if self.is_replaying || needed == 0 {
-            return Ok(true);
-        }
-        match self.ensure_spare(needed) {
-            Err(error) if is_disk_full(&error) => Ok(false),
-            outcome => outcome.map(|()| true),
-        }
-    }
-
-    /// Moves the reserved space to the next segment, because the active one is about to be dropped.
-    fn move_reserved_space(&mut self) -> Result<(), CoreError> {
-        let Some(active) = &self.active else {
-            return Ok(());
-        };
-        if self.is_replaying || self.reserved_bytes == 0 {
-            return Ok(());
-        }
-        let end = active.len().next_multiple_of(FS_BLOCK_BYTES);
-        active.segment.file.deallocate_from(Position::new(end));
-        // If another partition takes the space first, the next append fails.
-        self.has_space_in_next(0)
-            .map(drop)
-            .map_err(|error| CoreError::Io("allocate", self.dir.clone(), error))
-    }
-
     /// Closes the active segment. The next batch starts a new one.
-    pub(super) fn close_active(&mut self) -> Result<(), CoreError> {
-        self.write_pending()?;
+    pub(super) fn close_active(&mut self) {
         if let Some(active) = self.active.take() {
             self.producers.expire();
             let producers = Some(Bytes::from(self.producers.encode()));
@@ -398,54 +356,19 @@ impl LogCore {
                 block_crcs,
             });
         }
-        Ok(())
-    }
-
-    /// Returns the end offset that the log would have if `last` were its last entry.
-    pub(super) fn end_offset_after(&self, last: Option<LogId>) -> Result<Offset, CoreError> {
-        let index = self.raft.batch_index_from(next_index_after(last));
-        let holding = self
-            .segments()
-            .rev()
-            .find(|segment| segment.first_index <= index);
-        let Some(segment) = holding.or_else(|| self.segments().next()) else {
-            return Ok(self.end_offset);
-        };
-        let error = |error| CoreError::Segment(segment.path.clone(), error);
-        let from = segment.search_from_raft(index).map_err(error)?;
-        let mut raft_index = from.raft_index;
-        let mut scan = BatchScanner::new(segment, from.position);
-        while let Some((header, _)) = scan.next_header().map_err(error)? {
-            if raft_index >= index {
-                return Ok(header.base_offset);
-            }
-            raft_index = self.raft.batch_index_from(raft_index.next());
-        }
-        Ok(self.end_offset)
     }
 
     /// Removes all entries after `last` and all records from `end` on, and returns the segments
-    /// that were removed completely. The caller must rebuild the producer state. Reads nothing from
-    /// `end` on, because a replay may find other bytes there.
+    /// that were removed completely. `shorter` is the result of [`cut_segment`]. The caller must
+    /// rebuild the producer state.
     pub(super) fn truncate_to(
         &mut self,
         last: Option<LogId>,
         end: Offset,
-    ) -> Result<Vec<Arc<Segment>>, CoreError> {
-        self.write_pending()?;
-        let split = self
-            .segments()
-            .find(|segment| segment.base < end && end < segment.next_offset());
-        let shorter = split
-            .map(|segment| {
-                segment
-                    .truncated_at(end)
-                    .map_err(|error| CoreError::Segment(segment.path.clone(), error))
-            })
-            .transpose()?;
+        shorter: Option<Arc<Segment>>,
+    ) -> Vec<Arc<Segment>> {
         let mut removed = Vec::new();
         if end < self.end_offset {
-            self.move_reserved_space()?;
             let mut all = std::mem::take(&mut *self.closed);
             all.extend(self.active.take().map(|active| ClosedSegment {
                 segment: active.segment,
@@ -460,7 +383,7 @@ impl LogCore {
                 }
             }
             self.closed.extend(shorter.map(|segment| ClosedSegment {
-                segment: Arc::new(segment),
+                segment,
                 producers: None,
                 block_crcs: None,
             }));
@@ -469,7 +392,11 @@ impl LogCore {
         Arc::make_mut(&mut self.raft).truncate_from(next_index_after(last));
         self.last = last.or(self.last_purged);
         self.assert_positions();
-        Ok(removed)
+        removed
+    }
+
+    pub(super) fn ends_before(&self, entry: LogId) -> bool {
+        self.last.is_none_or(|last| last.index < entry.index)
     }
 
     /// Purges the Raft entries up to `up_to`, and returns the segments that were removed. If
@@ -479,11 +406,9 @@ impl LogCore {
         up_to: LogId,
         next_offset: Offset,
         membership: Option<&(LogId, Bytes)>,
-    ) -> Result<Vec<Arc<Segment>>, CoreError> {
-        self.write_pending()?;
+    ) -> Vec<Arc<Segment>> {
         let mut removed = Vec::new();
-        if self.last.is_none_or(|last| last.index < up_to.index) {
-            self.move_reserved_space()?;
+        if self.ends_before(up_to) {
             removed.extend(self.segments().cloned());
             self.closed.clear();
             self.active = None;
@@ -510,7 +435,7 @@ impl LogCore {
         }
         self.prune_raft_metadata();
         self.assert_positions();
-        Ok(removed)
+        removed
     }
 
     /// Replaces this log with another replica's log, and returns the segments that were removed.
@@ -521,9 +446,7 @@ impl LogCore {
         manifest: &Manifest,
         segments: Vec<Arc<Segment>>,
         membership: Option<&(LogId, Bytes)>,
-    ) -> Result<Vec<Arc<Segment>>, CoreError> {
-        self.write_pending()?;
-        self.move_reserved_space()?;
+    ) -> Vec<Arc<Segment>> {
         let kept: HashSet<_> = segments.iter().map(Arc::as_ptr).collect();
         let is_replaced = |old: &&Arc<Segment>| !kept.contains(&Arc::as_ptr(old));
         let removed = self.segments().filter(is_replaced).cloned().collect();
@@ -557,7 +480,7 @@ impl LogCore {
         self.producers = ProducerTable::decode(&manifest.producers).unwrap_or_default();
         self.base_producer_snapshot = manifest.base_producer_snapshot.clone();
         self.assert_positions();
-        Ok(removed)
+        removed
     }
 
     /// Removes terms and control entries that neither Raft nor a scan of a segment can need any
@@ -570,6 +493,19 @@ impl LogCore {
     }
 }
 
-fn next_index_after(last: Option<LogId>) -> RaftIndex {
+/// Returns what remains of the segment that a truncation at `end` splits, if there is one. Reads
+/// nothing from `end` on, because a replay may find other bytes there. Blocks.
+pub(super) fn cut_segment<'a>(
+    mut segments: impl Iterator<Item = &'a Arc<Segment>>,
+    end: Offset,
+) -> Result<Option<Arc<Segment>>, CoreError> {
+    let Some(split) = segments.find(|it| it.base < end && end < it.next_offset()) else {
+        return Ok(None);
+    };
+    let shorter = split.truncated_at(end).map(|it| Some(Arc::new(it)));
+    shorter.map_err(|error| CoreError::Segment(split.path.clone(), error))
+}
+
+pub(super) fn next_index_after(last: Option<LogId>) -> RaftIndex {
     last.map_or(RaftIndex::default(), |last| last.index.next())
 }

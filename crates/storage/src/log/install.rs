@@ -49,8 +49,9 @@ impl PartitionLog {
         let segments = self
             .move_files(transfer)
             .map_err(|(path, error)| self.move_error(path, error))?;
+        let files = self.lock_files()?;
+        self.move_reserved_space(&files)?;
         let mut inner = self.inner.lock();
-        inner.check_writable()?;
         if let Err(error) = self.check_complete(&inner, transfer) {
             let is_local = |segment: &&Arc<Segment>| inner.core.holds(segment);
             let moved = segments.iter().filter(|segment| !is_local(segment));
@@ -58,10 +59,7 @@ impl PartitionLog {
             inner.obsolete.extend(files_of(&moved));
             return Err(error);
         }
-        let removed = inner
-            .core
-            .install(manifest, segments, membership.as_ref())
-            .map_err(|error| self.append_error(error))?;
+        let removed = inner.core.install(manifest, segments, membership.as_ref());
         inner.removed_entries = RemovedEntries::MayBeReplayed;
         inner.recent_entries.clear();
         inner.unopened_segments.clear();
@@ -75,7 +73,7 @@ impl PartitionLog {
         inner.obsolete.extend(files_of(&removed));
         self.submit(&mut inner, vec![record], done)?;
         let dir = inner.core.dir.join(INCOMING_DIR);
-        drop(inner);
+        drop((inner, files));
         if let Err(error) = self.context.disk.remove_dir_all(&dir) {
             tracing::warn!(path = %dir.display(), %error, "could not remove a directory that is no longer needed");
         }

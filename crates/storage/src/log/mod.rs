@@ -26,6 +26,7 @@ mod producers;
 mod purge_points;
 mod raft_metadata;
 mod read;
+mod read_tail;
 mod recover;
 mod reference;
 mod remote;
@@ -33,6 +34,7 @@ mod removal;
 mod repair;
 mod replace_segments;
 mod replay_reference;
+mod reservation;
 mod retention;
 mod scan;
 mod scrub;
@@ -41,7 +43,10 @@ mod sealing;
 mod segment;
 mod segment_age;
 mod segment_repair;
+mod segment_writes;
+mod space;
 mod state;
+mod tail;
 mod transactions;
 mod transfer;
 mod truncation;
@@ -70,7 +75,7 @@ use self::{
 use crate::{PartitionDamage, context::Context, error::StorageFailure, wal::Lsn};
 
 pub use self::{
-    append::Reservation,
+    append::UnfinishedAppend,
     copied_batches::{InvalidCopy, check_copied_batches},
     epochs::TermEnd,
     error::{AppendError, ReadError, RepairError},
@@ -79,6 +84,7 @@ pub use self::{
     producers::MAX_PRODUCER_BATCHES,
     remote::Tiers,
     repair::DamagedLog,
+    reservation::Reservation,
     segment_repair::SegmentRepair,
     transfer::{LogTransfer, LogTransferError},
     types::{
@@ -108,7 +114,11 @@ pub(crate) use self::{
 pub struct PartitionLog {
     key: PartitionKey,
     context: Arc<Context>,
+    /// Async tasks take this lock, so it is never held during a call to the disk.
     inner: Mutex<Inner>,
+    /// Held while files are created, grown or renamed, and to replace the active segment or the
+    /// spare file. It precedes `inner`. See [`space`].
+    files: Mutex<()>,
     damage: DamageLatch,
     /// The first offset of the oldest transaction whose marker is not known to be committed, or
     /// `u64::MAX`. It is written under the lock and read without it.
@@ -223,7 +233,9 @@ impl PartitionLog {
     pub fn shrink(&self) {
         let inner = &mut *self.inner.lock();
         inner.recent_entries.shrink_to_fit();
-        inner.core.active.iter_mut().for_each(|it| it.shrink());
+        if let Some(active) = &inner.core.active {
+            active.segment.tail.release(u64::MAX);
+        }
         if let Some(raft) = Arc::get_mut(&mut inner.core.raft) {
             raft.shrink();
         }

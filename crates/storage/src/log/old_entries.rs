@@ -4,9 +4,12 @@ use quipu_model::RaftIndex;
 
 use super::{
     PartitionLog, ReadError,
-    read::{CACHED_TAIL_BYTES, LogView, READ_AHEAD_BYTES},
+    read::{LogView, READ_AHEAD_BYTES},
     types::LogEntry,
 };
+
+/// The part at the end of the active segment that the page cache is likely to have.
+const CACHED_BYTES: u64 = 4 << 20;
 
 impl PartitionLog {
     /// Returns whether an entry is too far from the end of the log to expect it in the page cache.
@@ -24,7 +27,7 @@ impl PartitionLog {
         // An estimate, because a search could have to read the index from the disk.
         let later_share =
             end.saturating_sub(index.get()) as f64 / end.saturating_sub(first).max(1) as f64;
-        active.len() as f64 * later_share > CACHED_TAIL_BYTES as f64
+        active.len() as f64 * later_share > CACHED_BYTES as f64
     }
 
     /// Like [`Self::entries`], but first loads the batches as [`Self::populate`] does. Blocks.

@@ -29,7 +29,48 @@ pub(super) struct ProducerSnapshots {
     active: Option<Arc<Segment>>,
 }
 
+/// The producer state at the end of a log, and its new snapshots of closed segments.
+pub(super) struct RebuiltProducers {
+    table: ProducerTable,
+    snapshots: Vec<(Arc<Segment>, Bytes)>,
+}
+
 impl ProducerSnapshots {
+    /// Returns all segments, oldest first.
+    pub(super) fn segments(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
+        let closed = self.closed.iter().map(|closed| &closed.segment);
+        closed.chain(&self.active)
+    }
+
+    /// Changes the copy as [`LogCore::truncate_to`] changes a log that loses records.
+    pub(super) fn truncate_to(&mut self, end: Offset, shorter: Option<Arc<Segment>>) {
+        self.active = None;
+        self.closed.retain(|it| it.segment.next_offset() <= end);
+        self.closed.extend(shorter.map(|segment| ClosedSegment {
+            segment,
+            producers: None,
+            block_crcs: None,
+        }));
+    }
+
+    /// Rebuilds the producer state from the newest usable snapshot and the batches after it.
+    /// Blocks.
+    pub(super) fn rebuild(&self, now: TimestampMs) -> Result<RebuiltProducers, CoreError> {
+        let (from, mut table) = self.newest(self.closed.len());
+        let mut snapshots = Vec::new();
+        for (at, segment) in self.segments().enumerate().skip(from) {
+            apply_batches(&mut table, segment, segment.next_offset(), now)
+                .map_err(|error| CoreError::Segment(segment.path.clone(), error))?;
+            if at < self.closed.len() {
+                table.expire();
+                if !segment.is_sealed() {
+                    snapshots.push((Arc::clone(segment), table.encode().into()));
+                }
+            }
+        }
+        Ok(RebuiltProducers { table, snapshots })
+    }
+
     /// Returns the producer state at `end`, which must be the end of a committed batch. Reads a
     /// file and the headers of the batches after it. Blocks.
     pub(super) fn at(
@@ -41,8 +82,7 @@ impl ProducerSnapshots {
             .closed
             .partition_point(|closed| closed.segment.next_offset() <= end);
         let (from, mut table) = self.newest(before);
-        let closed = self.closed.iter().map(|closed| &closed.segment);
-        let since = closed.chain(&self.active).skip(from);
+        let since = self.segments().skip(from);
         for segment in since.take_while(|segment| segment.base < end) {
             apply_batches(&mut table, segment, end, now).map_err(|e| (Arc::clone(segment), e))?;
         }
@@ -143,20 +183,13 @@ impl LogCore {
         self.closed.drain(..gone).map(|c| c.segment).collect()
     }
 
-    /// Rebuilds the producer state from the newest usable snapshot and the batches after it.
-    pub(super) fn rebuild_producers(&mut self, now: TimestampMs) -> Result<(), CoreError> {
-        let (from, mut table) = self.producer_snapshots().newest(self.closed.len());
-        let segments: Vec<_> = self.segments().skip(from).cloned().collect();
-        for (at, segment) in segments.iter().enumerate() {
-            apply_batches(&mut table, segment, segment.next_offset(), now)
-                .map_err(|error| CoreError::Segment(segment.path.clone(), error))?;
-            if let Some(closed) = self.closed.get_mut(from + at) {
-                table.expire();
-                closed.producers = (!segment.is_sealed()).then(|| Bytes::from(table.encode()));
+    pub(super) fn set_producers(&mut self, rebuilt: RebuiltProducers) {
+        for (segment, snapshot) in rebuilt.snapshots {
+            if let Some(at) = self.closed.position(&segment) {
+                self.closed[at].producers = (!segment.is_sealed()).then_some(snapshot);
             }
         }
-        self.producers = table;
-        Ok(())
+        self.producers = rebuilt.table;
     }
 }
 

@@ -18,13 +18,11 @@ use super::{
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
 pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
-/// The part at the end of an unsealed segment that is assumed to be in the page cache.
-pub(super) const CACHED_TAIL_BYTES: u64 = 4 << 20;
 
 impl PartitionLog {
     /// Returns complete batches, starting with the one that contains `from`. All of them are below
     /// `up_to`. Returns at most `max_bytes`, but at least one batch. The result is empty if `from`
-    /// equals `up_to`.
+    /// equals `up_to`. Blocks.
     ///
     /// # Errors
     /// Returns an error if the log does not contain the offset, is damaged, or cannot be read.
@@ -99,26 +97,6 @@ impl PartitionLog {
         })
     }
 
-    /// Returns whether `from` is near the end of the log, where a read normally finds its records
-    /// in the page cache. A segment that is still written can be a gigabyte of cold data.
-    pub fn is_cached(&self, from: Offset) -> bool {
-        let inner = self.inner.lock();
-        if inner.core.is_evicted(from) {
-            return false;
-        }
-        let segment = inner
-            .core
-            .segment_at(from)
-            .or_else(|| inner.core.segments().next());
-        segment.is_none_or(|segment| {
-            let (base, next) = (segment.base.get(), segment.next_offset().get());
-            // An estimate, because a search could have to read the index from the disk.
-            let unread_share = next.saturating_sub(from.get()) as f64 / (next - base).max(1) as f64;
-            let unread_bytes = (segment.len() as f64 * unread_share) as u64;
-            next <= from.get() || (!segment.is_sealed() && unread_bytes <= CACHED_TAIL_BYTES)
-        })
-    }
-
     /// Returns the first record below `up_to` whose timestamp is `timestamp` or later.
     ///
     /// # Errors
@@ -178,7 +156,7 @@ impl PartitionLog {
     }
 
     /// Returns the entries from `first` up to, but not including, `end`. Returns batches of about
-    /// `max_bytes` at most, but at least one entry if there is one.
+    /// `max_bytes` at most, but at least one entry if there is one. Blocks.
     ///
     /// # Errors
     /// Returns an error if the log is damaged or cannot be read.
@@ -214,7 +192,7 @@ impl PartitionLog {
     }
 
     /// Like [`Self::entries`], but without the bytes of the batches. Entries that are not applied
-    /// yet usually come from memory.
+    /// yet usually come from memory. Blocks otherwise.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::entries`].
@@ -223,21 +201,8 @@ impl PartitionLog {
         first: RaftIndex,
         end: RaftIndex,
     ) -> Result<Vec<EntryInfo>, ReadError> {
-        {
-            let inner = self.inner.lock();
-            if let Some(front) = inner.recent_entries.front()
-                && front.id.index <= first
-            {
-                let skip = (first.get() - front.id.index.get()) as usize;
-                let take = end.get().saturating_sub(first.get()) as usize;
-                return Ok(inner
-                    .recent_entries
-                    .iter()
-                    .skip(skip)
-                    .take(take)
-                    .cloned()
-                    .collect());
-            }
+        if let Some(infos) = self.try_entry_infos(first, end)? {
+            return Ok(infos);
         }
         self.walk(first, end, |id, found| {
             let kind = match found {
@@ -270,10 +235,7 @@ impl PartitionLog {
             )
         };
         let mut out = Vec::new();
-        let mut index = first.max(
-            view.last_purged
-                .map_or(RaftIndex::default(), |purged| purged.index.next()),
-        );
+        let mut index = first.max(view.first_index());
         let mut walk: Option<(&Arc<Segment>, BatchScanner<'_>)> = None;
         while index < end
             && let Some(term) = view.term_of(index)
@@ -373,7 +335,13 @@ impl LogView {
         }
     }
 
-    fn term_of(&self, index: RaftIndex) -> Option<Term> {
+    /// Returns the first entry that is not purged.
+    pub(super) fn first_index(&self) -> RaftIndex {
+        let purged = self.last_purged;
+        purged.map_or(RaftIndex::default(), |purged| purged.index.next())
+    }
+
+    pub(super) fn term_of(&self, index: RaftIndex) -> Option<Term> {
         let purged = self.last_purged.filter(|purged| purged.index == index);
         purged
             .map(|purged| purged.term)
@@ -432,7 +400,9 @@ pub(super) fn read_batches(
                 next_offset,
                 has_transactions,
             } => {
-                let bytes = segment.window(position.plus(start as u64), end - start)?;
+                let position = position.plus(start as u64);
+                segment.populate(position, end - start)?;
+                let bytes = segment.window(position, end - start)?;
                 return Ok(ReadBatches {
                     bytes,
                     next_offset,

@@ -26,8 +26,11 @@ use super::{
     active::ActiveSegment,
     append::decode_vote,
     check::check_unsealed,
-    contiguous::check_contiguous,
-    core::{ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, first_known_index},
+    contiguous::{check_contiguous, discontinuity},
+    core::{
+        ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, cut_segment,
+        first_known_index,
+    },
     damage::{DAMAGE_MARKER_FILE, DamageLatch, read_damage_marker},
     raft_metadata::RaftMetadata,
     reference::{BatchReference, RemovedEntries},
@@ -263,7 +266,7 @@ impl RecoveringLog {
             self.mark_missing();
             return Ok(());
         }
-        if let Some(detail) = self.discontinuity(&record) {
+        if let Some(detail) = discontinuity(&self.core, &record) {
             self.record_damage(self.core.dir.clone(), 0, detail);
             return Ok(());
         }
@@ -298,19 +301,20 @@ impl RecoveringLog {
                     == 1;
                 let end = record.base_offset;
                 self.unloadable.retain(|(segment, ..)| segment.base < end);
-                self.core.truncate_to(present.then_some(id), end).map(drop)
+                cut_segment(self.core.segments(), end)
+                    .map(|shorter| drop(self.core.truncate_to(present.then_some(id), end, shorter)))
             }
             RecordKind::Purge => {
-                if self.core.last.is_none_or(|last| last.index < id.index) {
+                if self.core.ends_before(id) {
                     self.unloadable.clear();
                 }
                 let membership =
                     purged_membership(&mut payload).map_err(|_| bad("a purge record cut short"))?;
-                let purged = self.core.purge(id, record.base_offset, membership.as_ref());
+                self.core.purge(id, record.base_offset, membership.as_ref());
                 if membership.is_some() {
                     self.applied = (Some(id), membership);
                 }
-                purged.map(drop)
+                Ok(())
             }
             RecordKind::Trim => {
                 let start = record.base_offset;
@@ -351,8 +355,8 @@ impl RecoveringLog {
         };
         let pushed = if let Some(segment) = self.referenced_segments.segment_of(self.lsn, offset) {
             let batch = match BatchReference::decode(&payload) {
-                Some(reference) => (reference.header, reference.header_bytes),
-                None => (*parse()?.header(), payload),
+                Some(reference) => (reference.header, None),
+                None => parse().map(|batch| (*batch.header(), Some(batch)))?,
             };
             let path = segment.path(&self.core.dir);
             let unopened = self.unloadable.iter_mut().find(|found| found.1 == path);
@@ -364,9 +368,7 @@ impl RecoveringLog {
                 true => self.core.reopen_segment(id, self.now),
                 false => Ok(()),
             };
-            ready
-                .and_then(|()| self.core.push_batch(id, &batch, self.now))
-                .and_then(|_| self.core.write_pending())
+            ready.and_then(|()| self.core.replay_batch(id, &batch, self.now))
         };
         let active = self.core.active.as_ref().map(|active| &active.segment);
         if let Some(segment) = active.filter(|segment| segment.base == offset) {
@@ -401,7 +403,7 @@ impl RecoveringLog {
     /// the crash.
     fn trim(&mut self, start: Offset, is_active_kept: bool) -> Result<(), CoreError> {
         if !is_active_kept && self.core.active_begins_below(start) {
-            self.core.close_active()?;
+            self.core.close_active();
         }
         self.core.clear_producer_snapshots();
         let base = self.core.base_after_trim(start);
@@ -439,21 +441,6 @@ impl RecoveringLog {
             missing: self.missing,
             ..Self::new(disk, dir, core.key, config, self.now)
         };
-    }
-
-    /// Returns a description of the problem if a record does not continue the log, because earlier
-    /// records are missing.
-    fn discontinuity(&self, record: &ReplayedRecord) -> Option<String> {
-        let (index, end) = (self.core.next_index(), self.core.end_offset);
-        let entry = matches!(record.kind, RecordKind::Batch | RecordKind::Control);
-        let fits = !entry || (record.log_id.index, record.base_offset) == (index, end);
-        (!fits).then(|| {
-            format!(
-                "entry {} at offset {} of the write-ahead log does not continue the log, which expects index {index} at \
-                 offset {end}",
-                record.log_id, record.base_offset
-            )
-        })
     }
 
     /// Returns whether some records could not be replayed. The write-ahead log must then be kept.
@@ -510,6 +497,7 @@ impl RecoveringLog {
             has_unreplayed_records,
             on_sealed: OnceLock::new(),
             compacting: Mutex::default(),
+            files: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),
         }))
@@ -580,8 +568,9 @@ impl RecoveringLog {
                     .map_err(|error| (segment.path.clone(), error))?;
                 self.core.active = Some(self.open_active(segment));
             }
-            self.core
-                .rebuild_producers(self.now)
+            let rebuilt = self.core.producer_snapshots().rebuild(self.now);
+            rebuilt
+                .map(|rebuilt| self.core.set_producers(rebuilt))
                 .map_err(|error| match error {
                     CoreError::Segment(path, error) => (path, error),
                     CoreError::Io(_, path, error) => (path, error.into()),

@@ -46,19 +46,14 @@ pub(crate) struct BatchReference {
 }
 
 impl BatchReference {
-    /// Encodes the reference to a batch that consists of two parts.
-    pub(super) fn encode(
-        segment: SegmentName,
-        position: Position,
-        [prefix, body]: [&[u8]; 2],
-    ) -> Bytes {
+    /// Encodes the reference to a batch.
+    pub(super) fn encode(segment: SegmentName, position: Position, batch: &[u8]) -> Bytes {
         let mut out = BytesMut::with_capacity(LEN);
         out.put_u8(TAG);
         out.put_u64_le(segment.base.get());
         out.put_u64_le(segment.term.get());
         out.put_u64_le(position.get());
-        out.put_slice(prefix);
-        out.put_slice(&body[..BatchHeader::LEN - prefix.len()]);
+        out.put_slice(&batch[..BatchHeader::LEN]);
         out.freeze()
     }
 

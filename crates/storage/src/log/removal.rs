@@ -12,10 +12,11 @@ use crate::{
 
 impl PartitionLog {
     /// Removes the partition from this node. Later writes fail, and no checkpoint includes it.
-    /// `done` is called once the removal is durable. Waits for a running step of a compaction, so
-    /// that none writes to the directory of a later replica.
+    /// `done` is called once the removal is durable. Waits for a running step of a compaction and
+    /// for a file that grows, so that neither writes to the directory of a later replica.
     pub(crate) fn remove(&self, done: Completion) -> Result<(), StorageFailure> {
         let _between_steps = self.compacting.lock();
+        let _files = self.files.lock();
         let mut inner = self.inner.lock();
         let record = self.record(
             RecordKind::Removed,
@@ -36,6 +37,7 @@ impl PartitionLog {
 
     /// Called when the store closes. Writes through remaining handles fail from now on.
     pub(crate) fn stop(&self) {
+        let _files = self.files.lock();
         self.inner
             .lock()
             .stop_reason

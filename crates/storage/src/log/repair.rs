@@ -92,6 +92,8 @@ impl DamagedLog {
             let raft = Arc::clone(&inner.core.raft);
             (inner.core.dir.clone(), inner.partition_state(log.key), raft)
         };
+        // The files must have all batches that the state includes.
+        log.context.flush()?;
         let path_of = |segment: &SegmentState| segment.path(&dir, "log");
         let is_named = |segment: &&SegmentState| {
             path_of(segment).with_extension("") == self.damage.path.with_extension("")
@@ -196,15 +198,16 @@ impl DamagedLog {
             context.disk.remove_file(&marker).map_err(failed)?;
             context.disk.sync_dir(&dir).map_err(failed)?;
         }
+        let _files = log.lock_files()?;
         let mut inner = log.inner.lock();
-        inner.check_writable()?;
         let mut sound = recovered.inner;
         // The fields below may have changed while the segments were checked without the lock.
         sound.core.config = inner.core.config.clone();
         sound.core.reserved_bytes = inner.core.reserved_bytes;
         // A compaction that is running must not replace segments of the reopened log.
         sound.core.install_count = inner.core.install_count + 1;
-        *inner = sound;
+        // Dropping the old state closes files.
+        let _damaged = std::mem::replace(&mut *inner, sound);
         log.publish_first_unstable(&inner);
         // Clear the damage under the lock, so that the new state and the cleared damage become
         // visible together.

@@ -6,14 +6,12 @@
 
 use std::{collections::VecDeque, path::PathBuf};
 
-use bytes::Bytes;
 use quipu_model::{
-    LogId, Offset, Position, TimestampMs,
+    LogId, Offset, Position, RaftIndex, RecordBatch, TimestampMs,
     batch::{BatchHeader, Marker},
 };
 
 use super::{
-    active::StampedBatch,
     core::{CoreError, LogCore},
     reference::{BatchReference, SegmentName},
     segment::SegmentError,
@@ -42,7 +40,7 @@ impl ReferencedSegments {
 }
 
 impl LogCore {
-    /// Adds a batch to the named segment as entry `id`. `bytes` are the batch, or only its header.
+    /// Adds a batch to the named segment as entry `id`. `batch` is `None` for a reference.
     /// `unopened` is the state of the segment if its file could not be opened. That state then
     /// grows, so the file is used if it returns.
     pub(super) fn replay_into(
@@ -50,38 +48,39 @@ impl LogCore {
         segment: SegmentName,
         unopened: Option<&mut SegmentState>,
         id: LogId,
-        (header, bytes): (BatchHeader, Bytes),
+        (mut header, batch): (BatchHeader, Option<RecordBatch>),
         now: TimestampMs,
     ) -> Result<(), CoreError> {
-        let (marker, base_offset) = (Marker::parse(&header, &bytes), self.end_offset);
-        let batch = StampedBatch {
-            header,
-            marker,
-            prefix: bytes.slice(..BatchHeader::STAMPED_LEN),
-            body: bytes.slice(BatchHeader::STAMPED_LEN..),
-            base_offset,
-            raft_index: id.index,
-        };
-        let next_offset = batch.next_offset();
+        let batch = batch.map(|batch| self.stamp(id, &batch));
+        let marker = batch
+            .as_ref()
+            .and_then(|it| Marker::parse(&header, it.bytes()));
+        header.base_offset = self.end_offset;
         if let Some(state) = unopened {
-            state.bytes += batch.len();
-            state.next_offset = next_offset;
+            state.bytes += header.total_len() as u64;
+            state.next_offset = header.next_offset();
         } else {
-            if segment.base == base_offset {
-                self.close_active()?;
+            if segment.base == header.base_offset {
+                self.close_active();
                 self.reopen_segment(id, now)?;
-                self.open_active(id, 0, now)?;
+                self.open_active(id, now)?;
             }
-            self.write_or_adopt(segment.path(&self.dir), batch)?;
+            self.write_or_adopt(segment.path(&self.dir), id.index, &header, batch)?;
         }
         self.producers
-            .record_batch(&header, marker, base_offset, now);
-        self.end_offset = next_offset;
+            .record_batch(&header, marker, header.base_offset, now);
+        self.end_offset = header.next_offset();
         self.record_entry(id);
         Ok(())
     }
 
-    fn write_or_adopt(&mut self, path: PathBuf, batch: StampedBatch) -> Result<(), CoreError> {
+    fn write_or_adopt(
+        &mut self,
+        path: PathBuf,
+        index: RaftIndex,
+        header: &BatchHeader,
+        batch: Option<RecordBatch>,
+    ) -> Result<(), CoreError> {
         let Some(active) = self.active.as_mut().filter(|at| at.segment.path == path) else {
             let missing = SegmentError::Corrupt {
                 position: Position::default(),
@@ -90,11 +89,12 @@ impl LogCore {
             };
             return Err(CoreError::Segment(path, missing));
         };
-        if (batch.prefix.len() + batch.body.len()) as u64 == batch.len() {
-            active.push(batch, self.config.index_interval_bytes.into());
-            return self.write_pending();
-        }
-        let adopted = active.adopt(batch);
-        adopted.map_err(|error| CoreError::Io("extend", path, error))
+        let Some(batch) = batch else {
+            let adopted = active.adopt(header, index);
+            return adopted.map_err(|error| CoreError::Io("extend", path, error));
+        };
+        active.push(&batch, index, self.config.index_interval_bytes);
+        let written = active.segment.write_and_release().map(drop);
+        written.map_err(|error| CoreError::Io("write", path, error))
     }
 }

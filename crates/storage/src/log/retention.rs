@@ -24,34 +24,37 @@ impl PartitionLog {
 
     /// Closes the active segment if it is old enough (`segment.ms`, `retention.ms`,
     /// `max.compaction.lag.ms`) or if it reaches a retention limit by itself. Retention and
-    /// compaction can then process its records, even if no new records arrive.
+    /// compaction can then process its records, even if no new records arrive. Blocks.
     ///
     /// # Errors
     /// Returns an error if the partition or the store has failed.
     pub fn roll_if_due(&self, now: TimestampMs) -> Result<(), AppendError> {
         self.check_undamaged()?;
-        let mut inner = self.inner.lock();
-        inner.check_writable()?;
-        if inner.is_roll_due(now) {
-            self.close_active(&mut inner)?;
-        }
-        Ok(())
+        self.close_active_if(|inner| inner.is_roll_due(now))
     }
 
-    /// Closes the active segment. If the disk has no space for the reserved bytes in the next
-    /// segment, the active segment stays open.
-    pub(super) fn close_active(&self, inner: &mut Inner) -> Result<(), AppendError> {
-        match inner.core.has_space_in_next(0) {
-            Ok(true) => {}
-            Ok(false) => return Ok(()),
-            Err(error) => {
-                let path = inner.core.dir.clone();
-                return Err(self.fail("allocate", path, error).into());
-            }
+    /// Closes the active segment if `is_due` says so. If the disk has no space for the reserved
+    /// bytes in the next segment, the active segment stays open. Blocks.
+    pub(super) fn close_active_if(
+        &self,
+        is_due: impl Fn(&Inner) -> bool,
+    ) -> Result<(), AppendError> {
+        // The check comes first, because an append must wait for `files` to start a segment.
+        let inner = self.inner.lock();
+        inner.check_writable()?;
+        if !is_due(&inner) {
+            return Ok(());
         }
+        drop(inner);
+        let files = self.lock_files()?;
+        let Some(mut inner) = self
+            .lock_with_next_space(&files, 0)?
+            .filter(|it| is_due(it))
+        else {
+            return Ok(());
+        };
         let base = inner.core.active.as_ref().map(|active| active.segment.base);
-        let closed = inner.core.close_active();
-        closed.map_err(|error| self.append_error(error))?;
+        inner.core.close_active();
         inner.core.last_closed_at = base.map(|base| (base, self.context.clock.now()));
         inner.captured = None;
         Ok(())

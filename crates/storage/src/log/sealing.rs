@@ -2,11 +2,13 @@
 
 use std::{io, path::Path, sync::Arc};
 
+use quipu_model::Position;
+
 use super::{
     PartitionLog,
     check::check_unsealed,
     closed_segments::ClosedSegment,
-    seal::Seal,
+    seal::{BLOCK_BYTES, Seal},
     segment::{Segment, SegmentError},
 };
 use crate::io::{Disk, MAX_FILE_SYNCS, OpenMode, is_unsupported};
@@ -24,6 +26,21 @@ impl Segment {
     ) -> io::Result<()> {
         let seal = self.write_seal(disk, producers, block_crcs)?;
         commit_seals(disk, vec![(self, seal)])
+    }
+
+    /// Computes the checksums from the file. Blocks.
+    pub(super) fn block_crcs(&self) -> io::Result<Vec<u32>> {
+        let mut buffer = vec![0; BLOCK_BYTES as usize];
+        let mut crcs = Vec::new();
+        let mut position = 0;
+        while position < self.len() {
+            let len = BLOCK_BYTES.min(self.len() - position) as usize;
+            self.file
+                .read_into(Position::new(position), &mut buffer[..len])?;
+            crcs.push(crc32fast::hash(&buffer[..len]));
+            position += len as u64;
+        }
+        Ok(crcs)
     }
 }
 
@@ -72,6 +89,9 @@ impl PartitionLog {
             let unsealed: Vec<_> = inner.core.closed.iter().filter(to_seal).cloned().collect();
             (Arc::clone(&inner.core.raft), unsealed)
         };
+        if !unsealed.iter().all(|closed| closed.segment.is_written()) {
+            self.context.flush().map_err(io::Error::other)?;
+        }
         let disk = &*self.context.disk;
         for together in unsealed.chunks(MAX_SEALED_TOGETHER) {
             let mut written = Vec::new();

@@ -24,6 +24,7 @@ use super::{
     scan::BatchScanner,
     seal::{BLOCK_BYTES, Seal},
     state::{CompactionInfo, SegmentState},
+    tail::SegmentTail,
 };
 use crate::io::{Disk, DiskFile, OpenMode};
 
@@ -74,7 +75,8 @@ pub(super) fn parse_generation(name: &str) -> u32 {
         .unwrap_or_default()
 }
 
-/// A segment as readers see it. All bytes below `len` are written and never change.
+/// A segment as readers see it. All bytes below `len` are in the file or in the tail, and never
+/// change.
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(super) base: Offset,
@@ -84,6 +86,9 @@ pub(crate) struct Segment {
     pub(super) first_index: RaftIndex,
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
+    /// Whether the spare file has not been renamed to `path` yet. Held during the rename.
+    pub(super) has_spare_name: Mutex<bool>,
+    pub(super) tail: SegmentTail,
     pub(super) created: TimestampMs,
     compacted: Mutex<Option<CompactionInfo>>,
     len: AtomicU64,
@@ -113,6 +118,8 @@ impl Segment {
             first_index: first.index,
             path,
             file,
+            has_spare_name: Mutex::new(false),
+            tail: SegmentTail::default(),
             created,
             compacted: Mutex::new(None),
             len: AtomicU64::new(0),
@@ -240,6 +247,12 @@ impl Segment {
         self.len.load(Ordering::Acquire)
     }
 
+    /// Returns the number of bytes that the file has.
+    pub(super) fn written_len(&self) -> u64 {
+        let len = self.len();
+        self.tail.first_unwritten().unwrap_or(len)
+    }
+
     pub(super) fn next_offset(&self) -> Offset {
         Offset::new(self.next_offset.load(Ordering::Acquire))
     }
@@ -265,8 +278,8 @@ impl Segment {
         self.seal.get().is_some()
     }
 
-    /// Makes everything that was written up to `len` visible to readers. `len` is stored last, so a
-    /// reader that sees the new length also sees the other values.
+    /// Makes everything up to `len` visible to readers. `len` is stored last, so a reader that sees
+    /// the new length also sees the other values.
     pub(super) fn publish(&self, len: u64, next_offset: Offset, max_timestamp: TimestampMs) {
         self.max_timestamp
             .fetch_max(max_timestamp.get(), Ordering::AcqRel);
@@ -286,7 +299,7 @@ impl Segment {
     }
 
     /// Returns up to `len` bytes from a position, or fewer at the end of the segment. Checks them
-    /// against the seal if there is one.
+    /// against the seal if there is one. Blocks.
     pub(super) fn window(&self, position: Position, len: usize) -> Result<Bytes, SegmentError> {
         let here = self.len().saturating_sub(position.get());
         if here == 0 {
@@ -294,6 +307,10 @@ impl Segment {
         }
         let len = len.min(usize::try_from(here).unwrap_or(usize::MAX));
         let Some(seal) = self.seal.get() else {
+            let range = position.get()..position.get() + len as u64;
+            if let Some(completed) = self.tail.complete(&*self.file, range)? {
+                return Ok(completed);
+            }
             if self.copies_reads.load(Ordering::Relaxed) {
                 let mut copy = vec![0; len];
                 self.file.read_into(position, &mut copy)?;
@@ -322,7 +339,7 @@ impl Segment {
             .saturating_add(len as u64)
             .min(self.len())
             .next_multiple_of(BLOCK_BYTES)
-            .min(self.len());
+            .min(self.written_len());
         self.file
             .populate(Position::new(start), end.saturating_sub(start) as usize)
     }
@@ -445,6 +462,14 @@ impl Segment {
         self.markers.read().as_ref().map_or(0, MarkerIndex::len)
     }
 
+    /// Returns whether [`Self::next_marker`] needs no file.
+    pub(super) fn has_markers_in_memory(&self) -> bool {
+        // A rebuild holds the lock while it reads the segment.
+        let markers = self.markers.try_read();
+        markers
+            .is_some_and(|it| matches!(*it, Some(MarkerIndex::Unused | MarkerIndex::InMemory(_))))
+    }
+
     /// Loads the marker index from its file, unless it is loaded or there is no valid file.
     pub(super) fn load_markers(&self, disk: &dyn Disk) {
         if self.markers.read().is_none() {
@@ -560,25 +585,12 @@ impl Segment {
     /// Starts to use a seal whose file is durable.
     pub(super) fn set_sealed(&self, disk: &dyn Disk, seal: Seal) {
         let _ = self.seal.set(seal);
+        self.tail.release(u64::MAX);
         self.load_index(disk);
         if matches!(*self.markers.read(), Some(MarkerIndex::InMemory(_))) {
             self.map_markers(disk);
         }
         self.file
             .deallocate_from(Position::new(self.len().next_multiple_of(4096)));
-    }
-
-    fn block_crcs(&self) -> io::Result<Vec<u32>> {
-        let mut buffer = vec![0; BLOCK_BYTES as usize];
-        let mut crcs = Vec::new();
-        let mut position = 0;
-        while position < self.len() {
-            let len = BLOCK_BYTES.min(self.len() - position) as usize;
-            self.file
-                .read_into(Position::new(position), &mut buffer[..len])?;
-            crcs.push(crc32fast::hash(&buffer[..len]));
-            position += len as u64;
-        }
-        Ok(crcs)
     }
 }

@@ -77,7 +77,7 @@ impl PartitionLog {
 
     /// Like [`Self::read`] up to a [stable offset](Self::stable_offset). Also returns the aborted
     /// transactions that have records in the batches, ordered by their first offsets. The read ends
-    /// early if there are more than 10,000 of them.
+    /// early if there are more than 10,000 of them. Blocks.
     ///
     /// # Errors
     /// Returns the same errors as [`Self::read`].
@@ -88,6 +88,29 @@ impl PartitionLog {
         stable: Offset,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
         self.read_decided(from, max_bytes, stable, false)
+    }
+
+    /// Like [`Self::read_committed`], but returns `None` instead of blocking.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Self::try_read`].
+    pub fn try_read_committed(
+        &self,
+        from: Offset,
+        max_bytes: usize,
+        stable: Offset,
+    ) -> Result<Option<(ReadBatches, Vec<AbortedTransaction>)>, ReadError> {
+        let read = match self.try_read(from, max_bytes, stable)? {
+            Some(read) if read.has_transactions => read,
+            read => return Ok(read.map(|read| (read, Vec::new()))),
+        };
+        // Compaction may have replaced the segment since the read. The new one is sealed, so the
+        // lookup declines.
+        let segment = self.segment_of(from, stable)?;
+        let markers = segment.and_then(|segment| MarkerLookup::new(self, &segment));
+        let markers = markers.filter(MarkerLookup::is_in_memory);
+        let listed = markers.map(|mut markers| markers.list_aborted(read, from, None));
+        listed.transpose()
     }
 
     /// Like [`Self::read_committed`] up to a committed offset. With `aborts_open`, a transaction
@@ -149,6 +172,11 @@ impl<'a> MarkerLookup<'a> {
             segments,
             found: HashMap::new(),
         })
+    }
+
+    fn is_in_memory(&self) -> bool {
+        let mut segments = self.segments.iter();
+        segments.all(|it| !it.is_sealed() && it.has_markers_in_memory())
     }
 
     /// Returns the marker that decides a batch, or `None` if its transaction is open. Batches must

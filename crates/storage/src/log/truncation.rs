@@ -7,8 +7,11 @@ use quipu_model::{LogId, Offset};
 
 use super::{
     AppendError, Inner, PartitionLog,
-    core::CoreError,
+    core::{CoreError, cut_segment, next_index_after},
+    producer_snapshots::ProducerSnapshots,
+    raft_metadata::RaftMetadata,
     reference::RemovedEntries,
+    scan::BatchScanner,
     segment::{EXTENSIONS, Segment},
 };
 use crate::wal::{RecordKind, WalRecord};
@@ -18,7 +21,7 @@ use crate::wal::{RecordKind, WalRecord};
 pub(super) const TRIM_KEPT_ACTIVE: u8 = 1;
 
 impl PartitionLog {
-    /// Removes all entries after `last`.
+    /// Removes all entries after `last`. No append may run meanwhile. Blocks.
     ///
     /// Wait for a later write to become durable before you append a removed entry again, because
     /// its segment can replace the old file. Raft does: it first saves the vote of a new leader.
@@ -28,19 +31,41 @@ impl PartitionLog {
     /// failed.
     pub fn truncate_after(&self, last: Option<LogId>) -> Result<(), AppendError> {
         self.check_undamaged()?;
-        let mut inner = self.inner.lock();
-        inner.check_writable()?;
-        if inner.core.last == last {
-            return Ok(());
+        let is_written = self.inner.lock().core.segments().all(|it| it.is_written());
+        if !is_written {
+            // A shortened segment has no tail.
+            self.context.flush()?;
         }
-        self.check_contains(&inner, last)?;
-        let now = self.context.clock.now();
-        let end = inner.core.end_offset_after(last);
-        let removed = end
-            .and_then(|end| inner.core.truncate_to(last, end))
-            .map_err(|error| self.append_error(error))?;
+        let files = self.lock_files()?;
+        let (mut copy, raft, old_last, old_end) = {
+            let inner = self.inner.lock();
+            let core = &inner.core;
+            if core.last == last {
+                return Ok(());
+            }
+            self.check_contains(&inner, last)?;
+            let raft = Arc::clone(&core.raft);
+            (core.producer_snapshots(), raft, core.last, core.end_offset)
+        };
+        let end = first_offset_after(&copy, &raft, last);
+        let end = end.map_err(|error| self.append_error(error))?;
+        let end = end.unwrap_or(old_end);
+        let shorter = cut_segment(copy.segments(), end);
+        let shorter = shorter.map_err(|error| self.append_error(error))?;
+        if end < old_end {
+            copy.truncate_to(end, shorter.clone());
+            self.move_reserved_space(&files)?;
+        }
+        let rebuilt = copy.rebuild(self.context.clock.now());
+        let mut inner = self.inner.lock();
+        assert_eq!(
+            inner.core.last, old_last,
+            "{} changed during a truncation",
+            self.key
+        );
+        let removed = inner.core.truncate_to(last, end, shorter);
         inner.removed_entries = RemovedEntries::MayBeReplayed;
-        let rebuilt = inner.core.rebuild_producers(now);
+        let rebuilt = rebuilt.map(|rebuilt| inner.core.set_producers(rebuilt));
         let keep = last.map_or(0, |last| last.index.get() + 1);
         inner
             .recent_entries
@@ -87,21 +112,27 @@ impl PartitionLog {
     ///
     /// If `up_to` is beyond the end of the log, because a snapshot was installed, the log is
     /// emptied and continues at `next_offset`. The applied membership is then stored in the
-    /// write-ahead log, so that a restart finds it.
+    /// write-ahead log, so that a restart finds it. Only such a purge blocks.
     ///
     /// # Errors
     /// Returns an error if the partition or the store has failed.
     pub fn purge(&self, up_to: LogId, next_offset: Offset) -> Result<(), AppendError> {
         self.check_undamaged()?;
+        let mut files = None;
+        if self.inner.lock().core.ends_before(up_to) {
+            self.move_reserved_space(files.insert(self.lock_files()?))?;
+        }
         let mut inner = self.inner.lock();
         inner.check_writable()?;
-        let emptied = inner.core.last.is_none_or(|last| last.index < up_to.index);
+        let emptied = inner.core.ends_before(up_to);
+        assert!(
+            !emptied || files.is_some(),
+            "{} changed during a purge",
+            self.key
+        );
         let membership = inner.applied.1.clone();
         let membership = membership.filter(|(id, _)| emptied && id.index <= up_to.index);
-        let removed = inner
-            .core
-            .purge(up_to, next_offset, membership.as_ref())
-            .map_err(|error| self.append_error(error))?;
+        let removed = inner.core.purge(up_to, next_offset, membership.as_ref());
         if emptied {
             inner.removed_entries = RemovedEntries::MayBeReplayed;
         }
@@ -125,21 +156,22 @@ impl PartitionLog {
     /// Sets the log start offset to `before`, and deletes the segments that are completely below
     /// it. If the active segment starts below `before`, closes it, so that this or a later trim can
     /// delete it. A follower may have no other reason to close the segment. The files stay until
-    /// the next checkpoint.
+    /// the next checkpoint. Blocks.
     ///
     /// # Errors
     /// Returns an error if the partition or the store has failed.
     pub fn trim(&self, before: Offset) -> Result<(), AppendError> {
         self.check_undamaged()?;
-        let (base, producer_snapshots) = {
-            let mut inner = self.inner.lock();
+        {
+            let inner = self.inner.lock();
             inner.check_writable()?;
             if before <= inner.core.start_offset {
                 return Ok(());
             }
-            if inner.core.active_begins_below(before) {
-                self.close_active(&mut inner)?;
-            }
+        }
+        self.close_active_if(|inner| inner.core.active_begins_below(before))?;
+        let (base, producer_snapshots) = {
+            let inner = self.inner.lock();
             (
                 inner.core.base_after_trim(before),
                 inner.core.producer_snapshots(),
@@ -182,6 +214,30 @@ impl PartitionLog {
         inner.obsolete.extend(files_of(removed));
         self.submit(inner, vec![record], Box::new(|_| ()))
     }
+}
+
+/// Returns the base offset of the first batch after the entry `last`, if there is one. Blocks.
+fn first_offset_after(
+    log: &ProducerSnapshots,
+    raft: &RaftMetadata,
+    last: Option<LogId>,
+) -> Result<Option<Offset>, CoreError> {
+    let index = raft.batch_index_from(next_index_after(last));
+    let holding = log.segments().rfind(|segment| segment.first_index <= index);
+    let Some(segment) = holding.or_else(|| log.segments().next()) else {
+        return Ok(None);
+    };
+    let error = |error| CoreError::Segment(segment.path.clone(), error);
+    let from = segment.search_from_raft(index).map_err(error)?;
+    let mut raft_index = from.raft_index;
+    let mut scan = BatchScanner::new(segment, from.position);
+    while let Some((header, _)) = scan.next_header().map_err(error)? {
+        if raft_index >= index {
+            return Ok(Some(header.base_offset));
+        }
+        raft_index = raft.batch_index_from(raft_index.next());
+    }
+    Ok(None)
 }
 
 /// Returns the paths of all files of the segments.

@@ -111,9 +111,8 @@ fn write_states(
         .iter()
         .filter_map(|log| Some((log, log.capture()?)))
         .collect();
-    sync_segments(context, captured.iter().map(|(_, captured)| captured))?;
     // A stored state must not be ahead of the write-ahead log, because Raft would interpret the
-    // missing entries as purged.
+    // missing entries as purged. The flush also writes the captured batches to their segments.
     context.flush().map_err(|failure| {
         (
             failure.operation,
@@ -121,6 +120,7 @@ fn write_states(
             io::Error::other(failure.error),
         )
     })?;
+    sync_segments(context, captured.iter().map(|(_, captured)| captured))?;
     store(context, reflected, &captured, target)
         .map_err(|error| ("write", format::RAFT_STATE_FILE.into(), error))?;
     context.wal.recycle(reflected);

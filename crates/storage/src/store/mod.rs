@@ -5,6 +5,7 @@ mod cache;
 mod checkpoint;
 mod compactor;
 mod directories;
+mod file_jobs;
 mod format;
 mod housekeeper;
 mod lifecycle;
@@ -49,6 +50,7 @@ pub use self::{
 pub struct Store {
     context: Arc<Context>,
     partitions: Partitions,
+    file_jobs: file_jobs::FileJobs,
     /// Held while a partition is created or removed.
     lifecycle: Mutex<()>,
     peers: peers::Peers,
@@ -132,6 +134,13 @@ impl Store {
         self.context.workers.is_single_threaded()
     }
 
+    /// Runs `job` on a thread of this store's disk, after earlier jobs. It is meant for
+    /// [`PartitionLog::reserve`] and [`PartitionLog::append`], after their variants that do not
+    /// block have declined. If the store has stopped, `job` is dropped.
+    pub fn run_file_job(&self, job: Box<dyn FnOnce() + Send>) {
+        self.file_jobs.add(job);
+    }
+
     /// Returns the keys of all partitions, in no particular order.
     pub fn partitions(&self) -> Vec<PartitionKey> {
         self.partitions.read().keys().copied().collect()
@@ -157,6 +166,7 @@ impl Store {
     /// # Errors
     /// Returns an error if the store has failed.
     pub fn close(&self) -> Result<(), StorageFailure> {
+        self.file_jobs.stop();
         self.context.stop_workers();
         let checkpointed =
             checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Whole);
@@ -203,6 +213,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        self.file_jobs.stop();
         self.context.stop_workers();
         // Release the lock last, so that remaining handles cannot write into a directory that
         // another process has opened.

@@ -131,6 +131,7 @@ impl UnrecoveredStore {
             file_bytes: self.config.wal_file_bytes,
             max_bytes: self.config.wal_max_bytes,
             min_referenced_bytes: self.config.min_referenced_bytes,
+            tail_bytes: self.config.tail_bytes,
         };
         let mut wal = UnrecoveredWal::open(
             Arc::clone(&self.disk),
@@ -194,12 +195,14 @@ impl UnrecoveredStore {
         };
         super::ballast::reserve(&*context.disk);
         let partitions = Arc::new(RwLock::new(logs));
-        housekeeper::start(&context, &partitions)
+        let file_jobs = housekeeper::start(&context, &partitions)
             .and_then(|()| compactor::start(&context, &partitions))
+            .and_then(|()| super::file_jobs::FileJobs::start(&context))
             .map_err(|error| io_error("starting", "a thread", error))?;
         let store = Store {
             context,
             partitions,
+            file_jobs,
             lifecycle: Mutex::default(),
             peers: super::peers::Peers::default(),
             revisions: super::revisions::OwnRevisions::default(),

@@ -211,6 +211,7 @@ mod tests {
             base_offset: Offset::new(5),
             payload: [Bytes::from_static(b"ab"), Bytes::from_static(b"c")],
             reference: None,
+            tail: None,
         }
     }
 
@@ -281,38 +282,39 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn frames_read_back_as_written(
-            sequence: u64, lsn in 1u64.., topic: [u8; 16], partition: u32, term: u64, index: u64, offset: u64,
-            kind in 1u8..=8, first: Vec<u8>, second: Vec<u8>,
-        ) {
-            let record = WalRecord {
-                key: PartitionKey {
-                    topic: TopicId::from_bytes(topic),
-                    partition: PartitionId::new(partition),
-                },
-                kind: RecordKind::from_byte(kind).unwrap(),
-                log_id: LogId::new(term, index),
-                base_offset: Offset::new(offset),
-                payload: [first.clone().into(), second.clone().into()],
-                reference: None,
-            };
-            let bytes = encode_frame_header(sequence, Lsn(lsn), Lsn(lsn - 1), &record);
-            let header = FrameHeader::decode(&bytes).unwrap();
-            prop_assert!(header.matches(sequence, &bytes, &[first, second].concat()));
-            prop_assert_eq!(
-                (header.key, header.kind, header.log_id, header.base_offset, header.lsn),
-                (record.key, record.kind, record.log_id, record.base_offset, Lsn(lsn))
-            );
-        }
+            #[test]
+            fn frames_read_back_as_written(
+                sequence: u64, lsn in 1u64.., topic: [u8; 16], partition: u32, term: u64, index: u64, offset: u64,
+                kind in 1u8..=8, first: Vec<u8>, second: Vec<u8>,
+            ) {
+                let record = WalRecord {
+                    key: PartitionKey {
+                        topic: TopicId::from_bytes(topic),
+                        partition: PartitionId::new(partition),
+                    },
+                    kind: RecordKind::from_byte(kind).unwrap(),
+                    log_id: LogId::new(term, index),
+                    base_offset: Offset::new(offset),
+                    payload: [first.clone().into(), second.clone().into()],
+                    reference: None,
+    tail: None,
+                };
+                let bytes = encode_frame_header(sequence, Lsn(lsn), Lsn(lsn - 1), &record);
+                let header = FrameHeader::decode(&bytes).unwrap();
+                prop_assert!(header.matches(sequence, &bytes, &[first, second].concat()));
+                prop_assert_eq!(
+                    (header.key, header.kind, header.log_id, header.base_offset, header.lsn),
+                    (record.key, record.kind, record.log_id, record.base_offset, Lsn(lsn))
+                );
+            }
 
-        #[test]
-        fn decoders_accept_arbitrary_bytes(bytes: [[u8; 24]; 3]) {
-            let frame: [u8; FRAME_HEADER_LEN] = bytes.concat().try_into().unwrap();
-            let _ = FrameHeader::decode(&frame).map(|header| header.frame_len());
-            let mut file = [0; FILE_HEADER_LEN];
-            file.copy_from_slice(&frame[..FILE_HEADER_LEN]);
-            decode_file_header(&file);
+            #[test]
+            fn decoders_accept_arbitrary_bytes(bytes: [[u8; 24]; 3]) {
+                let frame: [u8; FRAME_HEADER_LEN] = bytes.concat().try_into().unwrap();
+                let _ = FrameHeader::decode(&frame).map(|header| header.frame_len());
+                let mut file = [0; FILE_HEADER_LEN];
+                file.copy_from_slice(&frame[..FILE_HEADER_LEN]);
+                decode_file_header(&file);
+            }
         }
-    }
 }

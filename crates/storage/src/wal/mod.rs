@@ -1,8 +1,9 @@
 //! The write-ahead log that all partitions of a data directory share.
 //!
-//! One worker takes all queued records, writes them with one call, syncs once, and reports
-//! completion. Another worker keeps the next file ready, so that switching files takes no time. To
-//! open the log, call [`UnrecoveredWal::open`] and then [`UnrecoveredWal::replay`].
+//! One worker takes all queued records, writes their batches to the segments, writes the records
+//! with one call, syncs once, and reports completion. Another worker keeps the next file ready, so
+//! that switching files takes no time. To open the log, call [`UnrecoveredWal::open`] and then
+//! [`UnrecoveredWal::replay`].
 
 mod bandwidth;
 mod dump;
@@ -14,6 +15,7 @@ mod reference;
 mod referenced;
 mod scan;
 mod shared;
+mod tails;
 mod writeback;
 mod writer;
 
@@ -22,7 +24,8 @@ pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
 pub(crate) use reference::{Reference, ReferencedFile};
 pub(crate) use shared::stopped_failure;
-pub(crate) use writeback::WrittenRange;
+pub(crate) use tails::{FileError, Tail, Written};
+pub(crate) use writeback::{WRITEBACK_BYTES, WrittenRange, completed_units};
 
 use std::{
     fmt,
@@ -127,11 +130,12 @@ pub(crate) struct WalRecord {
     pub(crate) kind: RecordKind,
     pub(crate) log_id: LogId,
     pub(crate) base_offset: Offset,
-    /// The two parts of the payload. The first part of a batch contains the assigned offset and
-    /// epoch, so the rest need not be copied.
+    /// The two parts of the payload, so that a prefix needs no copy of the rest.
     pub(crate) payload: [Bytes; 2],
     /// What the writer may store instead of the payload, if that is a batch.
     pub(crate) reference: Option<Reference>,
+    /// The tail that contains the batch. The writer writes it before the record.
+    pub(crate) tail: Option<Arc<dyn Tail>>,
 }
 
 impl WalRecord {
@@ -162,6 +166,8 @@ pub(crate) struct WalConfig {
     pub(crate) max_bytes: u64,
     /// See [`StoreConfig::min_referenced_bytes`](crate::StoreConfig::min_referenced_bytes).
     pub(crate) min_referenced_bytes: u64,
+    /// See [`StoreConfig::tail_bytes`](crate::StoreConfig::tail_bytes).
+    pub(crate) tail_bytes: u64,
 }
 
 /// An open write-ahead log. Dropping it without [`Wal::close`] has the same effect as a crash:
@@ -184,11 +190,6 @@ impl Wal {
         done: Completion,
     ) -> Result<Lsn, StorageFailure> {
         self.shared.submit(records, done)
-    }
-
-    /// Queues a range of a segment for writeback, which the following flushes start.
-    pub(crate) fn queue_writeback(&self, range: WrittenRange) {
-        self.shared.state.lock().writeback.add(range);
     }
 
     /// Returns the LSN of the last submitted record.

@@ -2,10 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use bytes::Bytes;
@@ -18,7 +15,6 @@ use crate::io::DiskFile;
 pub(crate) struct ReferencedFile {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
-    pub(super) written_bytes: AtomicU64,
     /// Only the writer sets it, because an append does not know whether its reference is chosen.
     pub(super) has_durable_name: AtomicBool,
 }
@@ -28,18 +24,12 @@ impl ReferencedFile {
         Self {
             file,
             path,
-            written_bytes: AtomicU64::new(0),
             has_durable_name: AtomicBool::new(false),
         }
     }
-
-    /// Notes that a sync from now on covers the first `bytes` bytes.
-    pub(crate) fn set_written(&self, bytes: u64) {
-        self.written_bytes.store(bytes, Ordering::Release);
-    }
 }
 
-/// The reference to a batch. The batch must be written to its segment before it is submitted.
+/// The reference to a batch.
 #[derive(Clone, Debug)]
 pub(crate) struct Reference {
     pub(super) payload: Bytes,

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{
-    Reference, ReferencedFile, WalConfig,
+    ReferencedFile, WalConfig, WalRecord,
     shared::{QueuedRecord, Shared},
 };
 use crate::error::StorageFailure;
@@ -74,11 +74,11 @@ pub(super) fn choose(
 /// Makes the batches of the chosen references durable, with one sync for each file.
 pub(super) fn sync<'a>(
     shared: &Shared,
-    references: impl Iterator<Item = &'a Reference>,
+    records: impl Iterator<Item = &'a WalRecord>,
 ) -> Result<(), StorageFailure> {
     let mut segments: Vec<&Arc<ReferencedFile>> = Vec::new();
-    for reference in references {
-        let written = reference.file.written_bytes.load(Ordering::Acquire);
+    for (record, reference) in records.filter_map(|it| Some((it, it.chosen_reference()?))) {
+        let written = record.tail.as_ref().map_or(0, |tail| tail.written_to());
         assert!(
             reference.position.get() + reference.bytes <= written,
             "{reference:?} is flushed before its batch is written"

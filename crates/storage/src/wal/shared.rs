@@ -13,7 +13,6 @@ use super::{
     Completion, DIRECTORY, Lsn, Reference, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
-    writeback::Writeback,
 };
 use crate::{
     ReserveError,
@@ -112,7 +111,6 @@ pub(super) struct State {
     /// The files with records, oldest first. The last one is the active file.
     pub(super) live: VecDeque<LiveFile>,
     pub(super) backlog: Backlog,
-    pub(super) writeback: Writeback,
     /// The number of bytes that still fit into the active file.
     pub(super) active_room: u64,
     /// Preallocated files, ordered by their sequence numbers.

@@ -13,6 +13,7 @@ const SMALL: WalConfig = WalConfig {
     file_bytes: 2048,
     max_bytes: 1 << 20,
     min_referenced_bytes: 1024,
+    tail_bytes: 0,
 };
 
 fn record(index: u64, payload: Vec<u8>) -> WalRecord {
@@ -28,6 +29,7 @@ fn record(index: u64, payload: Vec<u8>) -> WalRecord {
         base_offset: Offset::new(index * 10),
         payload: [payload.slice(..at), payload.slice(at..)],
         reference: None,
+        tail: None,
     }
 }
 

@@ -4,7 +4,7 @@
 //! ranges at the same moment, so writing each range at once would stall a flush for all of them.
 //! Instead, each flush starts the writeback of a little more than its own bytes.
 
-use std::{collections::VecDeque, sync::Weak};
+use std::{collections::VecDeque, ops::Range, sync::Weak};
 
 use quipu_model::Position;
 
@@ -12,6 +12,17 @@ use crate::io::DiskFile;
 
 /// A written range of a segment. It does not keep a deleted segment and its disk space.
 pub(crate) type WrittenRange = (Weak<dyn DiskFile>, Position, u64);
+
+/// Writeback starts early for each full range of this size, so that the sync of a checkpoint has
+/// little left to do. A flush can wait for one range, and smaller ones need more disk operations.
+pub(crate) const WRITEBACK_BYTES: u64 = 256 << 10;
+
+/// Divides a file into units of `unit_bytes`. Returns the start and the total size of those that a
+/// write has completed, if there are any.
+pub(crate) fn completed_units(written: &Range<u64>, unit_bytes: u64) -> Option<(Position, u64)> {
+    let [from, to] = [written.start, written.end].map(|at| at - at % unit_bytes);
+    (from < to).then(|| (Position::new(from), to - from))
+}
 
 #[derive(Default)]
 pub(super) struct Writeback {

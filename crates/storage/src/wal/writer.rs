@@ -11,6 +11,8 @@ use super::{
     format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
     referenced::{self, Thresholds},
     shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
+    tails::{self, KeptTails},
+    writeback::{WRITEBACK_BYTES, Writeback, completed_units},
 };
 use crate::{
     error::StorageFailure,
@@ -63,6 +65,8 @@ pub(super) struct Writer {
     /// Whether the next group has waited for reserved records.
     has_waited: bool,
     bandwidth: Bandwidth,
+    tails: KeptTails,
+    writeback: Writeback,
     scratch: Vec<u8>,
 }
 
@@ -77,6 +81,8 @@ impl Writer {
             sync_time: Duration::ZERO,
             has_waited: false,
             bandwidth: Bandwidth::new(),
+            tails: KeptTails::default(),
+            writeback: Writeback::default(),
             scratch: Vec::new(),
         }
     }
@@ -173,7 +179,8 @@ impl Writer {
             return complete(items, &Ok(()));
         };
         let references = || items.iter().filter_map(QueuedRecord::chosen_reference);
-        let written = referenced::sync(&self.shared, references()).and_then(|()| {
+        let written = self.write_tails(&items, started).and_then(|()| {
+            referenced::sync(&self.shared, records.iter().map(|(_, record)| *record))?;
             let bytes = self.write(&records)?;
             let began = self.shared.clock.monotonic();
             self.sync(last)?;
@@ -201,16 +208,36 @@ impl Writer {
                 .inc_by(i64::from(is_scarce) - i64::from(was_scarce));
             self.marked = false;
         }
+        self.tails.release(self.shared.config.tail_bytes, started);
         complete(items, &written.clone().map(drop));
         if let Ok(bytes) = written {
             self.start_writeback(bytes + referenced_bytes);
         }
     }
 
+    fn write_tails(&mut self, items: &[QueuedRecord], now: Duration) -> Result<(), StorageFailure> {
+        let bytes = items.iter().map(QueuedRecord::flushed_bytes).sum();
+        let records = items.iter().filter_map(|item| item.record.as_ref());
+        let unwritten = records.filter_map(|record| record.tail.as_ref());
+        for (tail, written) in tails::write(&self.shared, unwritten, bytes)? {
+            self.tails.add(tail, &written, now);
+            if let Some((position, len)) = completed_units(&written.range, WRITEBACK_BYTES) {
+                self.writeback.add((written.file, position, len));
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the next record. Only the writer frees tails, so it also wakes for them.
+    fn rest(&mut self) -> Schedule {
+        let (max_bytes, now) = (self.shared.config.tail_bytes, self.shared.clock.monotonic());
+        let delay = self.tails.release(max_bytes, now);
+        delay.map_or(Schedule::WhenWoken, Schedule::After)
+    }
+
     /// Runs after the completions, so that the disk works while producers send their next batches.
-    fn start_writeback(&self, flushed_bytes: u64) {
-        let due = self.shared.state.lock().writeback.take(flushed_bytes);
-        for (file, position, len) in due {
+    fn start_writeback(&mut self, flushed_bytes: u64) {
+        for (file, position, len) in self.writeback.take(flushed_bytes) {
             if let Some(file) = file.upgrade() {
                 file.start_writeback(position, len);
             }
@@ -225,6 +252,7 @@ impl Writer {
             base_offset: Offset::ZERO,
             payload: [Bytes::new(), Bytes::new()],
             reference: None,
+            tail: None,
         };
         // A failure stops the log, and no caller waits for a mark.
         if self.write(&[(lsn, &mark)]).is_ok() {
@@ -337,6 +365,7 @@ impl Worker for Writer {
             Step::Refuse(items, failure) => complete(items, &Err(failure)),
             Step::Mark(lsn) => self.mark(lsn),
             Step::Roll(first) => return self.roll(first),
+            Step::Schedule(Schedule::WhenWoken) => return self.rest(),
             Step::Schedule(schedule) => return schedule,
             Step::Stop => {
                 self.stop();

@@ -17,8 +17,10 @@ use quipu_model::{
 use quipu_storage::{
     Control, ControlKind, LogEntry, MAX_PRODUCER_BATCHES, PartitionLog, Payload, RetentionPolicy,
     Store, StoreConfig, UnrecoveredStore,
-    io::{FaultyDisk, ManualClock},
+    io::{FaultyDisk, ManualClock, Workers},
 };
+
+use super::lazy_writer::LazyWriter;
 
 const KEY: PartitionKey = PartitionKey {
     topic: TopicId::from_bytes([7; 16]),
@@ -67,6 +69,8 @@ struct Expected {
 struct Harness {
     disk: FaultyDisk,
     clock: Arc<ManualClock>,
+    /// Set if batches stay unwritten until something waits for them.
+    writer: Option<LazyWriter>,
     store: Option<Store>,
     log: Arc<PartitionLog>,
     model: Vec<Expected>,
@@ -86,17 +90,25 @@ fn config() -> TopicConfig {
     }
 }
 
-fn open(disk: &FaultyDisk, clock: &Arc<ManualClock>) -> (Store, Arc<PartitionLog>) {
+fn open(
+    disk: &FaultyDisk,
+    clock: &Arc<ManualClock>,
+    writer: Option<&LazyWriter>,
+) -> (Store, Arc<PartitionLog>) {
     let store_config = StoreConfig {
         wal_file_bytes: 64 << 10,
         checkpoint_bytes: 48 << 10,
         wal_max_bytes: 1 << 30,
         min_referenced_bytes: 1024,
+        tail_bytes: 12 << 10,
         ..StoreConfig::default()
     };
-    let unrecovered =
+    let mut unrecovered =
         UnrecoveredStore::open(Arc::new(disk.clone()), Arc::clone(clock) as _, store_config)
             .unwrap();
+    if let Some(writer) = writer {
+        unrecovered = unrecovered.with_workers(Arc::new(writer.clone()));
+    }
     let (store, report) = unrecovered.recover().unwrap();
     assert!(report.damaged.is_empty(), "{:?}", report.damaged);
     let log = store.create_partition(KEY, config()).unwrap();
@@ -107,12 +119,14 @@ impl Harness {
     fn new(seed: u64) -> Self {
         let disk = FaultyDisk::new(seed);
         let clock = Arc::new(ManualClock::new(TimestampMs::new(1_000_000)));
-        let (store, log) = open(&disk, &clock);
+        let writer = seed.is_multiple_of(2).then(LazyWriter::default);
+        let (store, log) = open(&disk, &clock, writer.as_ref());
         let acked = Arc::new(AtomicU64::new(0));
         let (model, start, store) = (vec![], Offset::ZERO, Some(store));
         Self {
             disk,
             clock,
+            writer,
             store,
             log,
             model,
@@ -204,7 +218,10 @@ impl Harness {
         self.log
             .save_vote(vote, Box::new(move |result| sender.send(result).unwrap()))
             .unwrap();
-        receiver.recv().unwrap().unwrap();
+        match &self.writer {
+            Some(it) => it.before_blocking(&mut || receiver.try_recv().map(Result::unwrap).is_ok()),
+            None => receiver.recv().unwrap().unwrap(),
+        }
     }
 
     fn run(&mut self, op: Op) {
@@ -346,7 +363,9 @@ impl Harness {
     }
 
     fn reopen(&mut self) {
-        let (store, log) = open(&self.disk, &self.clock);
+        // The handle of the old log still refers to its writer.
+        self.writer = self.writer.take().map(|_| LazyWriter::default());
+        let (store, log) = open(&self.disk, &self.clock, self.writer.as_ref());
         self.store = Some(store);
         self.log = log;
     }
@@ -398,6 +417,19 @@ impl Harness {
             true => self.log.old_entries(from, end, usize::MAX).unwrap(),
             false => self.log.entries(from, end, usize::MAX).unwrap(),
         };
+        let last = RaftIndex::new(end.get().saturating_sub(5).max(first));
+        let in_memory = self.log.try_entries(last, end, usize::MAX).unwrap();
+        let on_disk = &entries[(last.get() - first) as usize..];
+        for (found, stored) in in_memory.iter().flatten().zip(on_disk) {
+            assert_eq!(found.id, stored.id);
+            match (&found.payload, &stored.payload) {
+                (Payload::Stamped(found), Payload::Stamped(stored)) => assert!(found == stored),
+                (Payload::Control(found), Payload::Control(stored)) => {
+                    assert_eq!(found.bytes, stored.bytes)
+                }
+                _ => panic!("entry {} has another kind in the tail", found.id),
+            }
+        }
         let expected = &self.model[first as usize..];
         assert_eq!(entries.len(), expected.len());
         for (entry, expected) in entries.into_iter().zip(expected) {
@@ -429,6 +461,10 @@ impl Harness {
         while at < self.end() {
             let read = self.log.read(at, max_bytes, self.end()).unwrap();
             assert!(read.next_offset > at, "a read should make progress");
+            if let Some(in_memory) = self.log.try_read(at, max_bytes, self.end()).unwrap() {
+                assert_eq!(in_memory.next_offset, read.next_offset);
+                assert!(in_memory.bytes == read.bytes, "the tail differs");
+            }
             got.extend(split_batches(read.bytes).map(|batch| batch.unwrap().into_bytes()));
             at = read.next_offset;
         }

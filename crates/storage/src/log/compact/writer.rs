@@ -2,17 +2,18 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use quipu_model::{RecordBatch, batch::Marker};
+use quipu_model::RecordBatch;
 
 use crate::{
     io::{Disk, OpenMode},
     log::{
         PartitionLog,
-        active::{ActiveSegment, StampedBatch},
+        active::{ActiveSegment, grow},
         index::UNKNOWN_RAFT_INDEX,
         segment::{EXTENSIONS, Segment},
         state::SegmentState,
     },
+    wal::{WRITEBACK_BYTES, completed_units},
 };
 
 /// A segment that is being written. Its file exists, but no log refers to it yet.
@@ -47,31 +48,23 @@ impl SegmentWriter {
 
     /// Adds a batch. The next [`Self::write`] writes it.
     pub(super) fn push(&mut self, batch: &RecordBatch, index_interval: u32) -> io::Result<()> {
-        let bytes = batch.bytes();
-        self.active.allocate(bytes.len() as u64)?;
-        self.active.push(
-            StampedBatch {
-                header: *batch.header(),
-                marker: Marker::parse(batch.header(), bytes),
-                prefix: bytes.slice(..quipu_model::batch::BatchHeader::STAMPED_LEN),
-                body: bytes.slice(quipu_model::batch::BatchHeader::STAMPED_LEN..),
-                base_offset: batch.header().base_offset,
-                raft_index: UNKNOWN_RAFT_INDEX,
-            },
-            index_interval.into(),
-        );
+        let active = &mut self.active;
+        let needed = active.len() + batch.bytes().len() as u64;
+        if needed > active.allocated {
+            active.allocated = grow(&*active.segment.file, active.allocated, needed)?;
+        }
+        active.push(batch, UNKNOWN_RAFT_INDEX, index_interval);
         Ok(())
     }
 
     /// Writes the added batches, and returns their size. Also starts their writeback, so that the
     /// final sync has little to do.
     pub(super) fn write(&mut self) -> io::Result<u64> {
-        let before = self.active.segment.len();
-        self.active.write_pending()?;
-        if let Some((position, len)) = self.active.take_writeback() {
+        let written = self.active.segment.write_and_release()?;
+        if let Some((position, len)) = completed_units(&written, WRITEBACK_BYTES) {
             self.active.segment.file.start_writeback(position, len);
         }
-        Ok(self.active.segment.len() - before)
+        Ok(written.end - written.start)
     }
 
     /// Makes the segment durable and seals it.
