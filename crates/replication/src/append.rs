@@ -209,9 +209,9 @@ impl Partition {
             Box::pin(self.wait_for_eviction(deadline)).await;
         }
         let bytes = batch.bytes().len() as u64;
-        let reservation = match self.log().reserve(bytes) {
-            Ok(reservation) => reservation,
-            Err(_) => {
+        let reservation = match self.log().try_reserve(bytes) {
+            Ok(Some(reservation)) => reservation,
+            Ok(None) | Err(_) => {
                 self.inner().rounds.send_held(&mut appends).await;
                 let reserved = Box::pin(self.reserve(bytes, deadline)).await;
                 reserved.map_err(|error| self.refuse(batch_sequence, error))?
@@ -360,7 +360,7 @@ impl Partition {
         deadline: Instant,
     ) -> Result<Reservation, AppendError> {
         loop {
-            match self.log().reserve(bytes) {
+            match self.inner().replica.reserve(bytes).await {
                 Ok(reservation) => return Ok(reservation),
                 Err(ReserveError::Busy) if Instant::now() + RESERVE_RETRY_INTERVAL < deadline => {
                     self.inner().metrics.append_backpressure.inc();

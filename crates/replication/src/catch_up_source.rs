@@ -90,7 +90,10 @@ impl Partition {
         Box::pin(async move {
             self.view()?;
             let replica = Arc::clone(&self.inner().replica);
-            let point = replica.applied_point().map_err(|error| failed(&error))?;
+            let point = replica
+                .applied_point()
+                .await
+                .map_err(|error| failed(&error))?;
             let point =
                 point.ok_or_else(|| failed(&"this replica has not applied any entry yet"))?;
             let leader = self.log().vote().filter(|vote| vote.committed);

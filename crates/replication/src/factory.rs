@@ -135,7 +135,7 @@ async fn bootstrap(raft: &Raft, initial_voters: &[NodeId]) -> Result<(), String>
 
 /// Prepares the log for an instance, and returns its newest membership.
 async fn prepare(replica: &Arc<Replica>) -> Result<Membership, String> {
-    replica.prepare_restart().map_err(|e| e.to_string())?;
+    replica.prepare_restart().await?;
     // The log store is only used for reading here, so it does not need the voters.
     let no_members = Membership::default();
     let mut log_store = LogStore::new(Arc::clone(replica), &no_members);

@@ -20,7 +20,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use quipu_model::{LogId, Offset, RaftIndex};
-use quipu_storage::{ControlKind, LogEntry, Payload, Reservation};
+use quipu_storage::{ControlKind, LogEntry, Payload, ReadError, Reservation};
 use tokio::sync::oneshot;
 
 use crate::{
@@ -79,7 +79,7 @@ impl LogStore {
 struct PreparedAppend {
     entries: Vec<LogEntry>,
     pending_appends: Vec<Arc<PendingAppend>>,
-    /// Held until the batches are written.
+    /// Held until the batches are appended.
     reservation: Vec<Reservation>,
     end: Offset,
 }
@@ -186,11 +186,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             callback.io_completed(result.map_err(io::Error::other));
         });
-        self.replica
-            .log
-            .append(entries, done)
-            .map_err(io::Error::other)?;
-        drop(reservation);
+        let appending = self.replica.append(entries, reservation, done);
+        appending.await.map_err(io::Error::other)?;
         for pending_append in pending_appends {
             pending_append.appended();
         }
@@ -206,7 +203,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // The truncated entries may include the membership that set this flag. `false` is always
         // safe, but slower.
         self.sole_voter = false;
-        let truncated = self.replica.log.truncate_after(last);
+        let log = Arc::clone(&self.replica.log);
+        let truncated = blocking(&self.replica.store, move || log.truncate_after(last)).await?;
         truncated.map_err(io::Error::other)?;
         let (log, committed) = (&self.replica.log, self.replica.high_watermark());
         let end = log.state().end_offset;
@@ -226,10 +224,17 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             Some(point) if point.last == upto => point.next_offset,
             _ => self.replica.log.state().end_offset,
         };
-        self.replica
-            .log
-            .purge(from_raft_id(&upto), next_offset)
-            .map_err(io::Error::other)
+        let (log, upto) = (Arc::clone(&self.replica.log), from_raft_id(&upto));
+        // Only a purge that empties the log changes files.
+        let purged = match log
+            .state()
+            .last
+            .is_some_and(|last| upto.index <= last.index)
+        {
+            true => log.purge(upto, next_offset),
+            false => blocking(&self.replica.store, move || log.purge(upto, next_offset)).await?,
+        };
+        purged.map_err(io::Error::other)
     }
 }
 
@@ -257,27 +262,28 @@ impl LogReader {
         (first.max(first_kept), end.min(end_kept))
     }
 
-    /// Reads entries with their batches. A page fault must not stall the other tasks of a thread.
-    async fn read(&self, first: RaftIndex, end: RaftIndex) -> io::Result<Vec<LogEntry>> {
-        let log = &self.replica.log;
-        if !log.is_old_entry(first) {
-            return log
-                .entries(first, end, MAX_READ_BYTES)
-                .map_err(io::Error::other);
+    /// Reads entries with their batches.
+    async fn read(&self, first: RaftIndex, end: RaftIndex) -> Result<Vec<LogEntry>, ReadError> {
+        if let Some(entries) = self.replica.log.try_entries(first, end, MAX_READ_BYTES)? {
+            return Ok(entries);
         }
-        let log = Arc::clone(log);
-        let read = move || log.old_entries(first, end, MAX_OLD_READ_BYTES);
-        let entries = blocking(&self.replica.store, read).await;
-        entries.map_err(io::Error::other)?.map_err(io::Error::other)
+        let reading = self.replica.read_disk(move |log| {
+            let max_bytes = match log.is_old_entry(first) {
+                true => MAX_OLD_READ_BYTES,
+                false => MAX_READ_BYTES,
+            };
+            log.old_entries(first, end, max_bytes)
+        });
+        reading.await
     }
 
-    fn infos(&self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
+    async fn infos(&self, first: u64, end: u64) -> io::Result<Vec<RaftEntry>> {
         if first >= end {
             return Ok(Vec::new());
         }
         self.replica
-            .log
             .entry_infos(RaftIndex::new(first), RaftIndex::new(end))
+            .await
             .map_err(io::Error::other)?
             .into_iter()
             .map(|info| Ok(self.replica.force_entry(from_entry_info(info)?)))
@@ -294,7 +300,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (first, end) = self.clamp_to_log(&range);
-        self.infos(first, end)
+        self.infos(first, end).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
@@ -312,7 +318,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         }
         let entries = self
             .read(RaftIndex::new(first), RaftIndex::new(end))
-            .await?;
+            .await
+            .map_err(io::Error::other)?;
         // An outdated replication stream may request entries that were purged in the meantime. The
         // stream must not receive later entries instead. The network turns the empty result into an
         // error (`network::Peer::needs_purged_entries`).
@@ -333,11 +340,14 @@ impl RaftLogReader<TypeConfig> for LogReader {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (first, end) = self.clamp_to_log(&range);
-        stream::iter(EntryInfoIter {
+        let infos = EntryInfos {
             reader: self.clone(),
             chunk: Vec::new().into_iter(),
             next: first,
             end,
+        };
+        stream::unfold(infos, |mut infos| async move {
+            Some((infos.next().await?, infos))
         })
     }
 
@@ -366,17 +376,15 @@ impl RaftLogReader<TypeConfig> for LogReader {
 }
 
 /// Iterates over entries without their data. It looks them up in chunks.
-struct EntryInfoIter {
+struct EntryInfos {
     reader: LogReader,
     chunk: std::vec::IntoIter<RaftEntry>,
     next: u64,
     end: u64,
 }
 
-impl Iterator for EntryInfoIter {
-    type Item = io::Result<RaftEntry>;
-
-    fn next(&mut self) -> Option<Self::Item> {
+impl EntryInfos {
+    async fn next(&mut self) -> Option<io::Result<RaftEntry>> {
         if let Some(entry) = self.chunk.next() {
             return Some(Ok(entry));
         }
@@ -384,7 +392,7 @@ impl Iterator for EntryInfoIter {
             return None;
         }
         let to = self.end.min(self.next + APPLY_CHUNK_ENTRIES);
-        match self.reader.infos(self.next, to) {
+        match self.reader.infos(self.next, to).await {
             Ok(entries) => {
                 self.next = entries.last().map_or(self.end, |entry| entry.index() + 1);
                 self.chunk = entries.into_iter();

@@ -1,7 +1,6 @@
 //! The handle through which the broker uses a partition.
 
 use std::{
-    io,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -19,7 +18,6 @@ use quipu_storage::{
 use tokio::sync::Notify;
 
 use crate::{
-    blocking::blocking,
     elections::Elections,
     error::AppendError,
     in_sync::SyncSamples,
@@ -36,7 +34,7 @@ use crate::{
     raft_view::RaftView,
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
-    replica::{Replica, offset_after},
+    replica::{Replica, try_offset_after},
     rounds::{AppendLock, Rounds},
     runtime::watch,
     tasks::TaskOwner,
@@ -240,9 +238,9 @@ impl Partition {
     /// memory is first read on a thread that may block.
     pub async fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
         let up_to = self.inner.replica.high_watermark();
-        let local = match self.is_cached(from) {
-            true => self.log().read(from, max_bytes, up_to),
-            false => {
+        let local = match self.log().try_read(from, max_bytes, up_to).transpose() {
+            Some(read) => read,
+            None => {
                 self.read_uncached(from, max_bytes, up_to, PartitionLog::read)
                     .await
             }
@@ -285,14 +283,7 @@ impl Partition {
         &self,
         f: impl FnOnce(&PartitionLog) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
-        let log = Arc::clone(self.log());
-        let reading = blocking(self.store(), move || f(&log));
-        reading.await.unwrap_or_else(|error| {
-            Err(ReadError::Io {
-                path: self.key().to_string().into(),
-                error: io::Error::other(error),
-            })
-        })
+        self.inner.replica.read_disk(f).await
     }
 
     /// Returns a receiver of the high watermark, the offset after the last committed record.
@@ -463,8 +454,8 @@ impl Partition {
             samples
                 .sample(follower, Some(matched.index), committed)
                 .is_proven_low()
-                && offset_after(self.log(), Some(from_raft_id(&matched)))
-                    .is_ok_and(|end| offset <= end)
+                && try_offset_after(self.log(), from_raft_id(&matched))
+                    .is_some_and(|end| offset <= end)
         })
     }
 

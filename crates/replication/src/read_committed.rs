@@ -33,9 +33,10 @@ impl Partition {
         stable: Offset,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), ReadError> {
         let up_to = stable.max(from).min(self.inner().replica.high_watermark());
-        let local = match self.is_cached(from) {
-            true => self.log().read_committed(from, max_bytes, up_to),
-            false => {
+        let in_memory = self.log().try_read_committed(from, max_bytes, up_to);
+        let local = match in_memory.transpose() {
+            Some(read) => read,
+            None => {
                 self.read_uncached(from, max_bytes, up_to, PartitionLog::read_committed)
                     .await
             }

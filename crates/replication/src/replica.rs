@@ -7,13 +7,16 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use quipu_model::{LogId, NodeId, Offset, RaftIndex, Term};
-use quipu_storage::{ControlKind, EntryKind, LogTransfer, PartitionLog, ReadError, Store};
+use quipu_storage::{
+    ControlKind, EntryInfo, EntryKind, LogTransfer, PartitionLog, ReadError, Store,
+};
 use tokio::{
     sync::{self, oneshot},
     time::Instant,
 };
 
 use crate::{
+    blocking::blocking,
     members::ForcedVoters,
     pending_append::{PendingAppend, ProposalFailure},
     runtime::watch,
@@ -96,7 +99,7 @@ pub(crate) enum LoadError {
 }
 
 impl Replica {
-    /// Loads a replica from its recovered log.
+    /// Loads a replica from its recovered log. Blocks.
     pub(crate) fn load(
         node: NodeId,
         store: Arc<Store>,
@@ -126,7 +129,7 @@ impl Replica {
         Arc::new(Self::new(node, store, log, applied, start))
     }
 
-    /// Reloads the state from a log that was repaired.
+    /// Reloads the state from a log that was repaired. Blocks.
     pub(crate) fn reload(&self) -> Result<(), LoadError> {
         let applied = recovered_state(&self.log)?;
         let high_watermark = offset_after(&self.log, applied.last.as_ref().map(from_raft_id))?;
@@ -173,14 +176,24 @@ impl Replica {
 
     /// Prepares the log for another Raft instance. The previous one can have postponed a purge,
     /// because it was sending those entries.
-    pub(crate) fn prepare_restart(&self) -> Result<(), LoadError> {
-        self.finish_purge()?;
-        self.drop_replaced_records()?;
+    pub(crate) async fn prepare_restart(self: &Arc<Self>) -> Result<(), String> {
+        self.finish_purge().map_err(|e| e.to_string())?;
         let snapshot = self.snapshots.lock().current.as_ref().map(|it| it.last);
-        match snapshot < self.log.state().last_purged.map(to_raft_id) {
-            true => self.restore_snapshot(),
-            false => Ok(()),
+        let lacks_snapshot = snapshot < self.log.state().last_purged.map(to_raft_id);
+        // An ordinary wake reads nothing, and needs no other thread.
+        if !lacks_snapshot && self.term_ends.lock().is_empty() {
+            return Ok(());
         }
+        let replica = Arc::clone(self);
+        let preparing = blocking(&self.store, move || {
+            replica.drop_replaced_records()?;
+            match lacks_snapshot {
+                true => replica.restore_snapshot(),
+                false => Ok(()),
+            }
+        });
+        let prepared = preparing.await.map_err(|e| e.to_string())?;
+        prepared.map_err(|e| e.to_string())
     }
 
     /// Completes a purge that a crash interrupted after the trim. Otherwise, openraft would look
@@ -394,12 +407,12 @@ impl Replica {
     }
 
     /// Returns the point up to which all entries were applied.
-    pub(crate) fn applied_point(&self) -> Result<Option<SnapshotPoint>, ReadError> {
+    pub(crate) async fn applied_point(&self) -> Result<Option<SnapshotPoint>, ReadError> {
         let applied = self.applied.lock().clone();
         let Some(last) = applied.last else {
             return Ok(None);
         };
-        let next_offset = offset_after(&self.log, Some(from_raft_id(&last)))?;
+        let next_offset = self.offset_after(from_raft_id(&last)).await?;
         Ok(Some(SnapshotPoint {
             last,
             membership: Arc::unwrap_or_clone(applied.membership),
@@ -424,7 +437,22 @@ fn recovered_state(log: &PartitionLog) -> Result<AppliedState, UnsupportedFormat
 }
 
 /// Returns the offset of the first record after an entry, or of the first record if `id` is `None`.
+/// Blocks.
 pub(crate) fn offset_after(log: &PartitionLog, id: Option<LogId>) -> Result<Offset, ReadError> {
+    find_offset_after(log, id, |first, end| log.entry_infos(first, end))
+}
+
+/// Like [`offset_after`], but returns `None` instead of blocking or failing.
+pub(crate) fn try_offset_after(log: &PartitionLog, id: LogId) -> Option<Offset> {
+    let infos = |first, end| log.try_entry_infos(first, end).ok().flatten().ok_or(());
+    find_offset_after(log, Some(id), infos).ok()
+}
+
+fn find_offset_after<E>(
+    log: &PartitionLog,
+    id: Option<LogId>,
+    infos: impl Fn(RaftIndex, RaftIndex) -> Result<Vec<EntryInfo>, E>,
+) -> Result<Offset, E> {
     const CHUNK: u64 = 64;
     let state = log.state();
     let end = state.last.map_or(0, |last| last.index.get() + 1);
@@ -432,7 +460,7 @@ pub(crate) fn offset_after(log: &PartitionLog, id: Option<LogId>) -> Result<Offs
     let mut from = id.map_or(0, |id| id.index.get() + 1).max(first_kept);
     while from < end {
         let to = end.min(from + CHUNK);
-        let infos = log.entry_infos(RaftIndex::new(from), RaftIndex::new(to))?;
+        let infos = infos(RaftIndex::new(from), RaftIndex::new(to))?;
         let base = infos.iter().find_map(|info| match info.kind {
             EntryKind::Batch { base, .. } => Some(base),
             EntryKind::Control(_) => None,

@@ -426,7 +426,9 @@ impl Replicator {
             return Ok(None);
         }
         let starting = async {
-            let replica = Replica::load(self.node, Arc::clone(store), Arc::clone(log));
+            let (node, own_store, own_log) = (self.node, Arc::clone(store), Arc::clone(log));
+            let loading = blocking(store, move || Replica::load(node, own_store, own_log));
+            let replica = loading.await.map_err(|error| error.to_string())?;
             let replica = replica.map_err(|error| error.to_string())?;
             let is_crowded = self.node_replicas.count() >= self.options.sleep.max_instances;
             if self.may_start_asleep

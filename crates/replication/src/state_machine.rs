@@ -102,8 +102,12 @@ impl StateMachine {
 
     /// Replaces the current snapshot by one of the applied state, if that is newer than `than`.
     /// Returns whether it was replaced.
-    fn advance_snapshot(&self, than: &SnapshotPoint) -> Result<bool, io::Error> {
-        let applied = self.replica.applied_point().map_err(io::Error::other)?;
+    async fn advance_snapshot(&self, than: &SnapshotPoint) -> Result<bool, io::Error> {
+        let applied = self
+            .replica
+            .applied_point()
+            .await
+            .map_err(io::Error::other)?;
         let later = applied.filter(|point| point.last > than.last);
         let found = later.is_some();
         if found {
@@ -226,7 +230,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 // The log was trimmed beyond the snapshot. A snapshot without a manifest would lose
                 // the state of the producers, so use a newer one.
                 Err(ReadError::OutOfRange { .. }) => {
-                    if !self.advance_snapshot(&point)? {
+                    if !self.advance_snapshot(&point).await? {
                         let log = self.replica.log.manifest_of_objects(last, end);
                         return Ok(Some(to_raft_snapshot(*point, log)));
                     }
@@ -271,6 +275,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             None => self
                 .replica
                 .applied_point()
+                .await
                 .map_err(io::Error::other)?
                 .map(Box::new),
         };

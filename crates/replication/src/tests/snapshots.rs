@@ -63,15 +63,15 @@ async fn snapshot_before_log_start_is_replaced() {
     append().await.unwrap();
     let replica = Arc::clone(&node.partition.inner().replica);
     let mut machine = StateMachine::new(Arc::clone(&replica));
-    while replica.applied_point().unwrap().is_none() {
+    while replica.applied_point().await.unwrap().is_none() {
         tokio::task::yield_now().await;
     }
     let mut builder = machine.get_snapshot_builder().await;
     builder.build_snapshot().await.unwrap();
     append().await.unwrap();
     // The applied state is updated a little after the acknowledgement.
-    let applied = || replica.applied_point().unwrap().unwrap().next_offset;
-    while applied() < Offset::new(10) {
+    let applied = async || replica.applied_point().await.unwrap().unwrap().next_offset;
+    while applied().await < Offset::new(10) {
         tokio::task::yield_now().await;
     }
     node.partition.log().trim(Offset::new(8)).unwrap();
