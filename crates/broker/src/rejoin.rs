@@ -1,7 +1,7 @@
 //! Gives a node whose data directory was lost a new id. Under its old id, it would contradict the
 //! votes and acknowledgements that the cluster has received from it.
 
-use std::time::Duration;
+use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_metadata::METADATA_KEY;
@@ -10,7 +10,8 @@ use quipu_node::Dialer;
 use quipu_proto::peer::v1::{
     FindNodeIdRequest, FindNodeIdResponse, controller_client::ControllerClient,
 };
-use quipu_storage::Stores;
+use quipu_replication::blocking;
+use quipu_storage::{Store, Stores};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{BrokerConfig, Membership, StartError, directory_notes::DirectoryNotes};
@@ -53,22 +54,27 @@ async fn resolve(
     let has_joined = metadata.is_some_and(|log| log.state().last.is_some() || log.vote().is_some());
     if config.rejoin && !has_joined {
         // Since an earlier start, the cluster can have given the noted id away or removed it.
-        let current = DirectoryNotes::read(store, dir)?
-            .node_id
-            .unwrap_or(configured);
+        let current = read_notes(store, dir).await?.node_id.unwrap_or(configured);
         let answers = join_all(seeds.iter().map(|seed| ask(dialer, seed, configured))).await;
         let newest = answers.into_iter().flatten().max_by_key(|it| it.node_id);
         if let Some(found) = newest.filter(|it| it.node_id > current.get()) {
             let replaces = (found.replaces > 0).then(|| NodeId::new(found.replaces));
-            DirectoryNotes::write_node_id(store, dir, NodeId::new(found.node_id), replaces)?;
+            let (own, dir, id) = (Arc::clone(store), dir.clone(), NodeId::new(found.node_id));
+            let write = move || DirectoryNotes::write_node_id(&own, &dir, id, replaces);
+            blocking(store, write).await??;
             tracing::warn!(%configured, node = found.node_id, "the data directory is empty, so the node rejoins under a new id");
         }
     }
-    let notes = DirectoryNotes::read(store, dir)?;
+    let notes = read_notes(store, dir).await?;
     if let Some(id) = notes.node_id {
         (config.node_id, config.membership) = (id, Membership::Join(seeds));
     }
     Ok(notes)
+}
+
+async fn read_notes(store: &Arc<Store>, dir: &Path) -> Result<DirectoryNotes, StartError> {
+    let (own, dir) = (Arc::clone(store), dir.to_owned());
+    Ok(blocking(store, move || DirectoryNotes::read(&own, &dir)).await??)
 }
 
 async fn ask(dialer: &dyn Dialer, address: &str, configured: NodeId) -> Option<FindNodeIdResponse> {
