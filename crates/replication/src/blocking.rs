@@ -12,7 +12,7 @@ pub async fn blocking<T: Send + 'static>(
     f: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
     if store.is_single_threaded() {
-        return Ok(f());
+        return Ok(store.run_inline(f));
     }
     tokio::task::spawn_blocking(f).await
 }

@@ -1,7 +1,9 @@
 //! Makes `spawn_blocking` deterministic. Its thread runs only while the simulation has nothing else
 //! to do, and the simulation waits until that thread has ended.
+//!
+//! Only that thread, the workers of a store, and the work in [`may_block`] may wait for a disk.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use parking_lot::{Condvar, Mutex};
 use tokio::runtime::Builder;
@@ -16,6 +18,24 @@ enum Thread {
 static THREAD: Mutex<Thread> = Mutex::new(Thread::Absent);
 static CHANGED: Condvar = Condvar::new();
 
+thread_local! {
+    static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Runs work that a real node does outside the threads of its runtime.
+pub(crate) fn may_block<T>(work: impl FnOnce() -> T) -> T {
+    let before = MAY_BLOCK.replace(true);
+    let result = work();
+    MAY_BLOCK.set(before);
+    result
+}
+
+/// Fails if a task of the runtime calls a disk. A slow disk would stop all tasks of its thread.
+#[track_caller]
+pub(crate) fn assert_may_block() {
+    assert!(MAY_BLOCK.get(), "a task of the runtime waits for the disk");
+}
+
 pub(crate) fn take_turns(builder: &mut Builder) -> &mut Builder {
     builder
         .max_blocking_threads(1)
@@ -25,7 +45,10 @@ pub(crate) fn take_turns(builder: &mut Builder) -> &mut Builder {
             set(Thread::Waiting);
             "blocking".to_owned()
         })
-        .on_thread_start(|| wait_for(Thread::Running))
+        .on_thread_start(|| {
+            MAY_BLOCK.set(true);
+            wait_for(Thread::Running);
+        })
         .on_thread_stop(|| set(Thread::Absent))
         .on_thread_park(run_waiting)
 }

@@ -22,6 +22,7 @@ use quipu_storage::{
 use tokio::time::Instant;
 
 use crate::{
+    blocking::may_block,
     brokers::{bucket::FaultyBucket, node::Broker},
     clock::{EPOCH_MS, NodeClock},
     corruption::Corruption,
@@ -385,9 +386,10 @@ impl Cluster {
         let disk = NodeDisk::new(faulty_disk.clone(), self.random_u64(), self.mutant);
         let disk_latency = Arc::new(DiskLatency::new(Rng::new(self.random_u64())));
         let workers = NodeWorkers::new(Arc::clone(&disk_latency), faulty_disk);
-        let opened =
+        let opened = may_block(|| {
             UnrecoveredStore::open(Arc::new(disk.clone()), clock, self.sizes.store_config())
-                .and_then(|store| store.with_workers(Arc::new(workers)).recover());
+                .and_then(|store| store.with_workers(Arc::new(workers)).recover())
+        });
         let expected = |damage: &PartitionDamage| self.corruption.corrupted(node, damage.key);
         let store = match opened {
             Ok((store, report)) if report.damaged.iter().all(expected) => Arc::new(store),

@@ -1,5 +1,5 @@
 //! The disk of a node. It can lose power between any two operations, and it misbehaves for some
-//! mutants.
+//! mutants. It asserts that no task of the runtime calls it.
 
 use std::{
     fmt, io,
@@ -17,6 +17,7 @@ use quipu_storage::io::{Disk, DiskFile, FaultyDisk, OpenMode};
 use tokio::sync::Notify;
 
 use crate::{
+    blocking::assert_may_block,
     mutants::Mutant,
     workers::{RUNNING_WORKER, WAL_WRITER},
 };
@@ -121,6 +122,12 @@ impl NodeDisk {
             self.lose_power();
             self.power.loss_notify.notify_one();
         }
+        self.begin_call()
+    }
+
+    /// Precedes each call that can wait for the disk.
+    fn begin_call(&self) -> io::Result<&FaultyDisk> {
+        assert_may_block();
         self.check_power()
     }
 
@@ -144,7 +151,7 @@ impl Disk for NodeDisk {
         }))
     }
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.check_power()?.list(dir)
+        self.begin_call()?.list(dir)
     }
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.count_operation()?.create_dir_all(dir)
@@ -178,12 +185,14 @@ impl Disk for NodeDisk {
         disk.sync_all()
     }
     fn exists(&self, path: &Path) -> bool {
+        assert_may_block();
         self.faulty_disk.exists(path)
     }
     fn lock(&self, path: &Path) -> io::Result<Box<dyn fmt::Debug + Send + Sync>> {
         self.count_operation()?.lock(path)
     }
     fn free_bytes(&self) -> io::Result<u64> {
+        // A file system has this number in memory.
         self.check_power()?.free_bytes()
     }
 }
@@ -197,7 +206,7 @@ struct NodeFile {
 
 impl DiskFile for NodeFile {
     fn len(&self) -> io::Result<u64> {
-        self.disk.check_power()?;
+        self.disk.begin_call()?;
         self.file.len()
     }
     fn write_at(&self, position: Position, slices: &[&[u8]]) -> io::Result<()> {
@@ -205,15 +214,15 @@ impl DiskFile for NodeFile {
         self.file.write_at(position, slices)
     }
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {
-        self.disk.check_power()?;
+        self.disk.begin_call()?;
         self.file.read(position, len)
     }
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()> {
-        self.disk.check_power()?;
+        self.disk.begin_call()?;
         self.file.read_into(position, buffer)
     }
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
-        self.disk.check_power()?;
+        self.disk.begin_call()?;
         self.file.populate(position, len)
     }
     fn sync(&self) -> io::Result<()> {
@@ -232,9 +241,11 @@ impl DiskFile for NodeFile {
         self.file.allocate(len)
     }
     fn start_writeback(&self, position: Position, len: u64) {
+        assert_may_block();
         self.file.start_writeback(position, len);
     }
     fn evict_from_cache(&self, position: Position, len: u64) {
+        assert_may_block();
         self.file.evict_from_cache(position, len);
     }
     fn deallocate_from(&self, position: Position) {

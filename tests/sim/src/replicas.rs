@@ -3,6 +3,7 @@
 use quipu_model::{NodeId, PartitionKey};
 
 use crate::{
+    blocking::may_block,
     cluster::{Cluster, RunningNode},
     mutants::Mutant,
     rng::Rng,
@@ -59,7 +60,7 @@ async fn remove(cluster: &Cluster, node: NodeId, up: &RunningNode, key: Partitio
         cluster.stop_coordinator(up, key);
         replica.shutdown().await;
     }
-    match up.store.remove_partition(key) {
+    match may_block(|| up.store.remove_partition(key)) {
         Ok(()) => cluster.invariants.replica_removed(node, key),
         Err(error) => note!(cluster.trace, "node {node} does not leave: {error}"),
     }

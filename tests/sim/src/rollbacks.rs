@@ -17,6 +17,7 @@ use quipu_storage::{
 use tokio::time::sleep;
 
 use crate::{
+    blocking::may_block,
     cluster::Cluster,
     invariants::violated,
     rng::Rng,
@@ -78,7 +79,10 @@ impl Rollbacks {
         let cluster = &self.cluster;
         let Some(up) = cluster.up(node) else { return };
         let is_due = up.store.revisions().is_none() || self.rng.per_mille(100);
-        if is_due && up.store.begin_revision().is_ok() && has_space(up.disk.faulty_disk()) {
+        if is_due
+            && may_block(|| up.store.begin_revision()).is_ok()
+            && has_space(up.disk.faulty_disk())
+        {
             backup.is_outdated |= node == backup.node;
         }
         let Some(revisions) = up.store.revisions() else {
@@ -92,7 +96,7 @@ impl Rollbacks {
             };
             let is_new = self.sent.insert((node, other), newest) != Some(newest);
             let is_stored = is_new && has_space(peer.disk.faulty_disk());
-            match peer.store.check_peer_revisions(node, directory, &revisions) {
+            match may_block(|| peer.store.check_peer_revisions(node, directory, &revisions)) {
                 Ok(None) if is_stored && node == backup.node && backup.is_outdated => {
                     backup.witnesses.insert(other);
                 }
@@ -117,7 +121,8 @@ impl Rollbacks {
             let Some(peer) = cluster.up(*other) else {
                 continue;
             };
-            let checked = peer.store.check_peer_revisions(node, directory, &revisions);
+            let checked =
+                may_block(|| peer.store.check_peer_revisions(node, directory, &revisions));
             let detail = format!("node {other} checks an older copy of node {node}: {checked:?}");
             note!(cluster.trace, "{detail}");
             if matches!(checked, Ok(None)) {

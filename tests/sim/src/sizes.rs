@@ -24,6 +24,8 @@ impl Sizes {
             wal_max_bytes: 1 << 20,
             // Both ways to make a batch durable are common.
             min_referenced_bytes: 1024 / self.divisor,
+            // Reads from memory and from the disk are both common.
+            tail_bytes: (32 << 10) / self.divisor,
             scrub_interval: Duration::from_secs(20),
             // This is too little for all keys, so most partitions need several passes.
             compaction_memory_bytes: 1000,

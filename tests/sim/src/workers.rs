@@ -15,7 +15,10 @@ use parking_lot::Mutex;
 use quipu_storage::io::{FaultyDisk, Schedule, Worker, WorkerHandle, Workers};
 use tokio::sync::Notify;
 
-use crate::rng::Rng;
+use crate::{
+    blocking::{assert_may_block, may_block},
+    rng::Rng,
+};
 
 /// The name of the store's worker that waits for other workers.
 const MAINTENANCE_WORKER: &str = "quipu-keeper";
@@ -93,7 +96,7 @@ impl Task {
         };
         self.stepping.store(true, Ordering::Relaxed);
         let caller = RUNNING_WORKER.replace(Some(self.name));
-        let rest = working.step(timed_out);
+        let rest = may_block(|| working.step(timed_out));
         RUNNING_WORKER.set(caller);
         self.stepping.store(false, Ordering::Relaxed);
         let ended = (rest == Schedule::Never).then(|| worker.take()).flatten();
@@ -184,6 +187,7 @@ impl Workers for NodeWorkers {
     }
 
     fn before_blocking(&self, done: &mut dyn FnMut() -> bool) {
+        assert_may_block();
         // The caller waits for the write-ahead log, and may hold locks that the maintenance worker
         // needs.
         self.work_until(|task| task.name != MAINTENANCE_WORKER, done);
@@ -191,6 +195,10 @@ impl Workers for NodeWorkers {
 
     fn is_single_threaded(&self) -> bool {
         true
+    }
+
+    fn run_inline(&self, work: &mut dyn FnMut()) {
+        may_block(work);
     }
 }
 

@@ -54,4 +54,8 @@ pub trait Workers: fmt::Debug + Send + Sync {
     fn is_single_threaded(&self) -> bool {
         false
     }
+    /// Runs such blocking work. A simulation can thus tell it from a task that waits for the disk.
+    fn run_inline(&self, work: &mut dyn FnMut()) {
+        work();
+    }
 }

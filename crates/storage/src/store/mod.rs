@@ -134,6 +134,14 @@ impl Store {
         self.context.workers.is_single_threaded()
     }
 
+    /// Runs blocking work on the calling thread. See [`Self::is_single_threaded`].
+    pub fn run_inline<T>(&self, work: impl FnOnce() -> T) -> T {
+        let (mut work, mut result) = (Some(work), None);
+        let workers = &self.context.workers;
+        workers.run_inline(&mut || result = work.take().map(|work| work()));
+        result.unwrap_or_else(|| unreachable!("the workers have not run the work once"))
+    }
+
     /// Runs `job` on a thread of this store's disk, after earlier jobs. It is meant for
     /// [`PartitionLog::reserve`] and [`PartitionLog::append`], after their variants that do not
     /// block have declined. If the store has stopped, `job` is dropped.

@@ -12,7 +12,7 @@ use quipu_storage::io::FaultyDisk;
 use tokio::sync::Notify;
 
 use super::{Cluster, CrashKind, NodeStatus, RunningNode};
-use crate::{invariants::violated, trace::note, transactions};
+use crate::{blocking::may_block, invariants::violated, trace::note, transactions};
 
 /// The maximum time for which a stopping node waits for its leadership transfers.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -114,7 +114,7 @@ impl Cluster {
         for partition in replicas {
             partition.shutdown().await;
         }
-        let closed = up.store.close();
+        let closed = may_block(|| up.store.close());
         if let Err(failure) = &closed {
             note!(self.trace, "node {node} stops with an error: {failure}");
         }

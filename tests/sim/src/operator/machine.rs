@@ -29,6 +29,7 @@ use super::{
     transport::LinkTransport,
 };
 use crate::{
+    blocking::may_block,
     brokers::{
         calls::SimDialer,
         node::{Broker, address_of},
@@ -186,7 +187,7 @@ impl Machine {
         if let Some((broker, stores)) = self.site.broker(self.place).zip(stores) {
             broker.parts.leave(SHUTDOWN_TIMEOUT).await;
             broker.stop().await;
-            let closed = stores.close();
+            let closed = may_block(|| stores.close());
             self.site
                 .invariants
                 .note(closed.or_else(|it| violated("recovery", it.to_string())));
@@ -248,9 +249,12 @@ impl Machine {
             min_split_state_bytes: 0,
             ..StoreConfig::default()
         };
-        let locked = UnrecoveredStore::open(Arc::new(disk), Arc::clone(&site.clock) as _, config)?;
-        let (store, _) = locked.with_workers(workers).recover()?;
-        Stores::open((PathBuf::new(), store), Vec::new(), |_| Ok(Vec::new()))
+        let (disk, clock) = (Arc::new(disk), Arc::clone(&site.clock));
+        may_block(|| {
+            let locked = UnrecoveredStore::open(disk, clock, config)?;
+            let (store, _) = locked.with_workers(workers).recover()?;
+            Stores::open((PathBuf::new(), store), Vec::new(), |_| Ok(Vec::new()))
+        })
     }
 
     async fn boot(&self) -> Result<Arc<Broker>, StartError> {

@@ -7,6 +7,7 @@ use quipu_model::{NodeId, Offset};
 
 use super::{Operator, fleet::Outage, machine::Machine, records::Log, site::Place};
 use crate::{
+    blocking::may_block,
     brokers::node::address_of,
     cluster::CrashKind,
     invariants::{Check, violated},
@@ -201,7 +202,7 @@ fn run_command(machine: &Machine, loss: &Loss, applies: bool) -> Result<BTreeSet
         }
         Ok(survivors)
     };
-    let result = run();
+    let result = may_block(run);
     machine.crash(CrashKind::Kill);
     result.map_err(|error| error.to_string())
 }
