@@ -61,17 +61,23 @@ def session(calls, vhost="/"):
     return [*connect(vhost), *calls, call(20, 40, reason), call(10, 50, reason, 0)]
 
 
-def publish(exchange, key, body, headers=None, priority=0):
+def publish(exchange, key, body, headers=None, priority=0, user=None):
     request = frame(1, method(60, 40) + b"\0\0" + short(exchange) + short(key) + b"\0")
     properties = short("text/plain") + table(headers or {}) + bytes([2, priority])
-    request += frame(2, struct.pack(">HHQH", 60, 0, len(body), 0xB800) + properties)
+    flags = 0xB800
+    if user:
+        flags, properties = flags | 0x10, properties + short(user)
+    request += frame(2, struct.pack(">HHQH", 60, 0, len(body), flags) + properties)
     return request + frame(3, body.encode()), [[method(60, 80)]]
 
 
-def get(queue, body, headers=None):
+def get(queue, body, headers=None, user=None):
     """Expects a message, and leaves it unacknowledged. Nested fields count as headers."""
     request, reply = call(60, 70, b"\0\0" + short(queue) + b"\0")
     properties = [short("text/plain"), *(field(*it) for it in (headers or {}).items())]
+    if user:
+        # The delivery mode and the priority precede the property, but not a header.
+        properties.append(bytes([2, 0]) + short(user))
     return request, [*reply, properties, [frame(3, body.encode())]]
 
 

@@ -97,6 +97,16 @@ def write_amqp(writer):
     writer.stays(holds("billing:invoices", "invoice", vhost="shop"))
 
 
+def write_signed_queue(writer):
+    """A replicated auto-delete queue, whose key has signed the user id of a message."""
+    queue = {"name": "signed", "vhost": "/", "durable": True, "auto_delete": True, "arguments": {}}
+    (writer.directory / "signed.json").write_text(json.dumps({"queues": [queue]}))
+    writer.ok("amqp import signed.json")
+    publish = amqp.publish("", "signed", "by guest", user="guest")
+    amqp.perform(writer.node.amqp, amqp.session([publish])).close()
+    writer.stays(amqp_step(amqp.get("signed", "by guest", user="guest")))
+
+
 def write_unacknowledged(writer):
     """The message returns 30 s after the next start, for which the test must wait."""
     hold = [amqp.publish("", "held", "unacknowledged"), amqp.get("held", "unacknowledged")]
@@ -118,14 +128,30 @@ def redis_step(command, response):
     return {"kind": "redis", "request": resp(command.split()), "response": response}
 
 
+def send_redis(writer, command):
+    host, port = writer.node.redis.split(":")
+    with socket.create_connection((host, int(port)), PATIENCE) as connection:
+        connection.sendall((resp(command.split()) + resp(["QUIT"])).encode())
+        reply = connection.makefile("rb").read().decode().removesuffix("+OK\r\n")
+    assert not reply.startswith("-"), (command, reply)
+    return reply
+
+
+def write_expiring_streams(writer):
+    """The first stream expires after the node has ended, so the next version must delete it."""
+    for stream in ("job:soon", "job:late"):
+        send_redis(writer, f"XADD {stream} * progress 10")
+    for expiry in ("EXPIRE job:soon 30", f"EXPIREAT job:late {YEAR_2200}"):
+        assert send_redis(writer, expiry) == resp(1)
+    writer.stays(redis_step("EXISTS job:soon", resp(0)))
+    writer.stays(redis_step("XLEN job:late", resp(1)))
+    # With XX, the command succeeds only if the stream has an expiry.
+    writer.stays(redis_step(f"EXPIREAT job:late {YEAR_2200} XX", resp(1)))
+
+
 def write_redis(writer):
     def send(command):
-        host, port = writer.node.redis.split(":")
-        with socket.create_connection((host, int(port)), PATIENCE) as connection:
-            connection.sendall((resp(command.split()) + resp(["QUIT"])).encode())
-            reply = connection.makefile("rb").read().decode().removesuffix("+OK\r\n")
-        assert not reply.startswith("-"), (command, reply)
-        return reply
+        return send_redis(writer, command)
 
     def then(command, value):
         return redis_step(command, resp(value))

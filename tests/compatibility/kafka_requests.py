@@ -64,6 +64,11 @@ def exchange(address, message):
         return stream.read(struct.unpack(">i", stream.read(4))[0])
 
 
+def look_up(topic):
+    """Asks for the metadata of a topic, which creates it."""
+    return request(3, 1, one(string(topic)))
+
+
 def init_producer(address, name=None):
     """Returns the encoded id and epoch of a new producer, or None while the node is not ready."""
     if name:

@@ -20,7 +20,13 @@ import urllib.request
 from pathlib import Path
 
 import kafka_requests as kafka
-from fronts import write_amqp, write_redis, write_unacknowledged
+from fronts import (
+    write_amqp,
+    write_expiring_streams,
+    write_redis,
+    write_signed_queue,
+    write_unacknowledged,
+)
 from node import Node, run, until
 
 FOREVER = 2**63 - 1
@@ -65,6 +71,8 @@ class Writer:
         # These stay open until the node has ended.
         self.connections = []
         self.commands = self.ok("--help").split()
+        # The feature levels 9 and 10 came with the same release as this command.
+        self.has_level_10 = self.run("cluster release --help").returncode == 0
 
     def run(self, command, text=""):
         return run(self.binary, self.node.grpc, words(command), text, self.directory)
@@ -107,6 +115,20 @@ class Writer:
 
     def send(self, request):
         return kafka.exchange(self.node.kafka, request)
+
+    def sqs(self, action, queue, **body):
+        url = f"http://{self.node.sqs}/"
+        if action == "CreateQueue":
+            body["QueueName"] = queue
+        else:
+            body["QueueUrl"] = f"{url}000000000000/{queue}"
+        headers = {
+            "Content-Type": "application/x-amz-json-1.0",
+            "X-Amz-Target": f"AmazonSQS.{action}",
+        }
+        request = urllib.request.Request(url, json.dumps(body).encode(), headers)
+        with urllib.request.urlopen(request, timeout=60) as response:
+            return json.load(response)
 
 
 def write_segments(writer):
@@ -246,15 +268,8 @@ def write_queues(writer):
     writer.ok("queue send jobs", lines(["accepted", "dead", "locked"]))
     assert writer.ok("queue receive jobs --count 1") == "accepted\n"
     assert writer.ok("queue receive jobs --count 1 --action reject") == "dead\n"
-    body = {"QueueUrl": f"http://{writer.node.sqs}/000000000000/jobs", "VisibilityTimeout": 43200}
-    headers = {
-        "Content-Type": "application/x-amz-json-1.0",
-        "X-Amz-Target": "AmazonSQS.ReceiveMessage",
-    }
-    body = json.dumps(body | {"WaitTimeSeconds": 20}).encode()
-    receive = urllib.request.Request(f"http://{writer.node.sqs}/", body, headers)
-    with urllib.request.urlopen(receive, timeout=60) as response:
-        assert [it["Body"] for it in json.load(response)["Messages"]] == ["locked"]
+    received = writer.sqs("ReceiveMessage", "jobs", VisibilityTimeout=43200, WaitTimeSeconds=20)
+    assert [it["Body"] for it in received["Messages"]] == ["locked"]
     writer.ok("queue send jobs --at 2200-01-01T00:00:00Z", "delayed\n")
     writer.ok("queue send jobs", "waiting\n")
     until("the dead letter", lambda: writer.ok("consume jobs.dead") == "dead\n")
@@ -303,6 +318,50 @@ def write_transactions(writer):
         [{"kind": "attempt", "arguments": ["txn", "abort", "open", "--yes"]}],
         text_step("consume ledger", lines(["committed"] * 60 + ["later"])),
     )
+
+
+def write_roles(writer):
+    """The roles that the other parts lack, and a queue whose predecessor has left records."""
+    writer.send(kafka.look_up("asked"))
+    writer.sqs("CreateQueue", "mails")
+    writer.ok("queue create reused")
+    writer.ok("topic alter reused --config retention.ms=-1")
+    writer.ok("queue send reused", "of the deleted queue\n")
+    writer.ok("queue delete reused --yes")
+    roles = {"asked": "unclaimed", "mails": "sqs-queue", "reused": "queue", "plain": "log"}
+    for topic, role in roles.items():
+        step = writer.recorded(f"topic describe {topic} --json")
+        [described] = step["output"]
+        assert described["role"] == role, described
+        kept = {name: described[name] for name in ("id", "role", "owner", "config")}
+        writer.stays(step | {"output": [kept]})
+    writer.checks["writes"] += [
+        text_step("queue create reused"),
+        text_step("queue send reused", text="new\n"),
+        text_step("queue receive reused --count 1 --wait 60s", "new\n"),
+    ]
+
+
+def write_operations(writer):
+    """Kafka's throttles and defaults, a pinned placement and a released one."""
+    for setting in ["node.1.leader.replication.throttled.rate=1000000", "log.roll.ms=172800000"]:
+        writer.ok(f"cluster config --set {setting}")
+    for partition in (0, 1):
+        writer.ok(f"cluster reassign plain --partition {partition} --replicas 1")
+    writer.ok("cluster release plain --partition 1")
+
+
+def write_open_transaction(writer):
+    """A restore point has the records behind an open transaction in unstable objects."""
+    address, name = writer.node.kafka, "unfinished"
+    writer.create("unstable")
+    writer.ok("produce unstable", "before\n")
+    producer = until(name, lambda: kafka.init_producer(address, name))
+    assert kafka.succeeds(address, kafka.add_partition(name, producer, "unstable"))
+    writer.send(kafka.produce("unstable", kafka.record(None, b"open"), producer, 0, name))
+    writer.ok("produce unstable", "behind\n")
+    writer.checks["writes"].append({"kind": "attempt", "arguments": words(f"txn abort {name} -y")})
+    writer.checks["written"].append(text_step("consume unstable", "before\nbehind\n"))
 
 
 def write_export(writer):
@@ -374,6 +433,9 @@ def write_bucket(writer):
     until("the bucket", lambda: writer.run("remote save").returncode == 0)
     for part in (write_tiered_topic, write_groups, write_redis, write_amqp):
         part(writer)
+    if writer.has_level_10:
+        for part in (write_signed_queue, write_open_transaction):
+            part(writer)
     writer.stays(text_step("remote verify --all-bytes"))
     writer.ok("remote save")
     restore = text_step(f"cluster restore --from {BUCKET} --take-over --yes")
@@ -411,11 +473,18 @@ def write(writer):
         ("amqp", write_redis),
         ("amqp", write_amqp),
         ("amqp", write_unacknowledged),
-        ("amqp", write_settings),
-        ("schedule", write_due_record),
     ]:
         if command in writer.commands:
             part(writer)
+    if writer.has_level_10:
+        for part in (write_roles, write_operations, write_signed_queue):
+            part(writer)
+    if "amqp" in writer.commands:
+        write_settings(writer)
+    if writer.has_level_10:
+        write_expiring_streams(writer)
+    if "schedule" in writer.commands:
+        write_due_record(writer)
     write_large_append(writer)
 
 

@@ -131,6 +131,7 @@ fn any<T>() -> T {
     unreachable!("the checks only compile")
 }
 
+mod release_23414e22;
 mod release_40231c5;
 mod release_40231c5_reexports;
 mod release_bbb5521;

@@ -30,10 +30,12 @@ fn continues_exactly_once(archive: &str) {
 fn an_export_continues_after_an_upgrade() {
     continues_exactly_once("bbb5521-stopped");
     continues_exactly_once("f3b5dd26-stopped");
+    continues_exactly_once("23414e22-stopped");
 }
 
 #[test]
 fn an_export_continues_after_a_crash_and_an_upgrade() {
     continues_exactly_once("bbb5521-killed");
     continues_exactly_once("f3b5dd26-killed");
+    continues_exactly_once("23414e22-killed");
 }

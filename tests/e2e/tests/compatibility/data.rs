@@ -337,7 +337,7 @@ fn the_data_of_each_release_opens_whole_and_accepts_writes() -> Result<()> {
         let file = entry?.file_name().display().to_string();
         names.extend(file.strip_suffix(".tar.gz").map(str::to_owned));
     }
-    ensure!(names.len() >= 8, "archives are missing: {names:?}");
+    ensure!(names.len() >= 12, "archives are missing: {names:?}");
     thread::scope(|scope| {
         let open = |name: &String| opens_whole(name).with_context(|| name.clone());
         let threads = names.iter().map(|name| scope.spawn(move || open(name)));
