@@ -14,7 +14,10 @@ use parking_lot::{Mutex, RwLock};
 use quipu_model::{TimestampMs, batch::BatchBuilder};
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::{CurrentTransaction, ProducerConfig, ProducerStatistics, Record, delivery::BatchState};
+use super::{
+    CurrentTransaction, ProducerConfig, ProducerStatistics, Record, delivery::BatchState,
+    unreported::UnreportedFailures,
+};
 use crate::{Result, error::Error, partition_for_key};
 
 /// How often a producer that writes to a topic checks it for new partitions.
@@ -30,6 +33,7 @@ pub(crate) struct Accumulator {
     pub(crate) transaction: Option<Arc<CurrentTransaction>>,
     /// The background task changes them for each batch, before its callers learn the result.
     pub(crate) counters: Mutex<ProducerStatistics>,
+    pub(crate) unreported: UnreportedFailures,
     topics: RwLock<Topics>,
     partitions: AtomicUsize,
     closed: AtomicBool,
@@ -137,6 +141,7 @@ impl Accumulator {
             config,
             transaction: None,
             counters: Mutex::default(),
+            unreported: UnreportedFailures::default(),
             topics: RwLock::default(),
             partitions: AtomicUsize::new(0),
             closed: AtomicBool::new(false),
@@ -147,6 +152,15 @@ impl Accumulator {
         ProducerStatistics {
             buffered_bytes: capacity(&self.config) - self.buffer_space.available_permits(),
             ..*self.counters.lock()
+        }
+    }
+
+    /// Makes a failed batch fail the commit of its transaction, or else the next flush.
+    pub(crate) fn note_failure(&self, batch: &Arc<BatchState>, records: u64, error: &Error) {
+        self.counters.lock().failed_records += records;
+        match &self.transaction {
+            Some(transaction) => transaction.fail(error),
+            None => self.unreported.add(batch, records),
         }
     }
 

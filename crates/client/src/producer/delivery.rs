@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use quipu_model::{Offset, TimestampMs};
 
-use crate::Result;
+use crate::{Result, error::Error};
 
 /// The position at which a record was stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub(crate) struct BatchState {
 struct Progress {
     result: Option<BatchResult>,
     waiting: Vec<Waker>,
+    /// The number of records whose futures have returned the error.
+    taken_failures: u64,
 }
 
 impl BatchState {
@@ -71,6 +73,15 @@ impl BatchState {
         Poll::Pending
     }
 
+    /// Returns the error if the batch has failed.
+    pub(crate) fn error(&self) -> Option<Error> {
+        self.progress.lock().result.clone()?.err()
+    }
+
+    pub(crate) fn taken_failures(&self) -> u64 {
+        self.progress.lock().taken_failures
+    }
+
     /// Waits for the result.
     pub(crate) async fn settled(&self) -> BatchResult {
         let mut slot = None;
@@ -80,11 +91,11 @@ impl BatchState {
 
 /// A future that resolves when a record is acknowledged or has failed.
 ///
-/// The producer sends the record even if this future is dropped.
-/// [`Producer::flush`](crate::Producer::flush) also reports a failure, but only the first error
-/// among the pending records.
+/// The producer sends the record even if this future is dropped. A failure that this future has not
+/// returned fails the next [`Producer::flush`](crate::Producer::flush) or
+/// [`Producer::close`](crate::Producer::close).
 #[derive(Debug)]
-#[must_use = "the record is stored only when this future completes, and only this future reports a failure"]
+#[must_use = "the record is stored only when this future completes, and only this future says which record has failed"]
 pub struct DeliveryFuture {
     batch: Arc<BatchState>,
     partition: u32,
@@ -92,6 +103,7 @@ pub struct DeliveryFuture {
     index: u32,
     timestamp: TimestampMs,
     slot: Option<usize>,
+    has_returned_failure: bool,
     #[cfg(feature = "otel")]
     pub(super) span: Option<crate::otel::MessagingSpan>,
 }
@@ -109,6 +121,7 @@ impl DeliveryFuture {
             index,
             timestamp,
             slot: None,
+            has_returned_failure: false,
             #[cfg(feature = "otel")]
             span: None,
         }
@@ -121,6 +134,9 @@ impl Future for DeliveryFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
         let result = ready!(this.batch.poll(cx, &mut this.slot));
+        if result.is_err() && !std::mem::replace(&mut this.has_returned_failure, true) {
+            this.batch.progress.lock().taken_failures += 1;
+        }
         let offset = result.map(|base| base.map(|base| base.plus(u64::from(this.index))));
         #[cfg(feature = "otel")]
         if let Some(span) = this.span.take() {

@@ -19,6 +19,7 @@ mod sender;
 mod sequenced;
 mod sink;
 mod statistics;
+mod unreported;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
@@ -238,8 +239,16 @@ impl Producer {
     /// was enqueued before is acknowledged or has failed.
     ///
     /// # Errors
-    /// Returns the first error of these records.
+    /// Returns the first error of these records, including those that failed before this call and
+    /// whose [`DeliveryFuture`] has not returned the error. All clones share these failures, and
+    /// only one `flush` or `close` reports them. [`Producer::statistics`] has their number.
     pub async fn flush(&self) -> Result<()> {
+        let flushed = self.send_buffered().await;
+        self.accumulator.unreported.take().and(flushed)
+    }
+
+    /// Waits for the records without a result, and returns their first error.
+    async fn send_buffered(&self) -> Result<()> {
         let (reply, batches) = oneshot::channel();
         if self.commands.send(Command::Flush(reply)).is_err() {
             return Ok(());
@@ -255,15 +264,16 @@ impl Producer {
     /// Flushes the buffer and closes the producer and its clones. They reject all later records.
     ///
     /// # Errors
-    /// Returns the first error of the flushed records.
+    /// Returns the errors of [`Producer::flush`].
     pub async fn close(&self) -> Result<()> {
-        let flushed = self.flush().await;
+        let flushed = self.send_buffered().await;
         let (reply, closed) = oneshot::channel();
         if self.commands.send(Command::Close(reply)).is_ok() {
             // If this fails, the background task has already ended.
             let _ = closed.await;
         }
-        flushed
+        // Clones can enqueue records until the background task ends.
+        self.accumulator.unreported.take().and(flushed)
     }
 
     /// Returns the counters of the producer and its clones. This sends no request.

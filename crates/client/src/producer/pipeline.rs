@@ -113,10 +113,14 @@ impl Drop for LeaderSearch {
     }
 }
 
-fn settle(accumulator: &Accumulator, state: &BatchState, reserved: Reserved, result: BatchResult) {
+fn settle(
+    accumulator: &Accumulator,
+    state: &Arc<BatchState>,
+    reserved: Reserved,
+    result: BatchResult,
+) {
     if let Err(error) = &result {
-        accumulator.counters.lock().failed_records += reserved.records;
-        accumulator.fail_transaction(error);
+        accumulator.note_failure(state, reserved.records, error);
     }
     accumulator.buffer_space.add_permits(reserved.bytes);
     state.settle(result);

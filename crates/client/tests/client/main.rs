@@ -7,6 +7,7 @@ mod dead_letters;
 mod failover;
 mod fake;
 mod first_calls;
+mod flush;
 mod groups;
 mod long_calls;
 #[cfg(feature = "otel")]

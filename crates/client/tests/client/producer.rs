@@ -537,7 +537,9 @@ async fn backlog_is_not_overtaken_after_a_topic_was_temporarily_unknown() {
     let refused = deliveries.remove(0).await.unwrap_err();
     assert!(refused.is(ErrorReason::UnknownTopic));
     send_all(&producer, later).await;
-    producer.close().await.unwrap();
+    // The other records of the refused batch have failed too.
+    let unreported = producer.close().await.unwrap_err();
+    assert!(unreported.is(ErrorReason::UnknownTopic));
     let stored = broker.values(0);
     assert!(stored.len() > 2 * RECORDS - 10, "{}", stored.len());
     assert_eq!(stored, values[values.len() - stored.len()..]);
