@@ -33,7 +33,7 @@ pub(super) struct AssignedPartition {
     pub(super) batches: VecDeque<RecordBatch>,
     /// The offset after the last message from the fetcher.
     fetched_to: Offset,
-    /// The latest offsets that the position passed without a record.
+    /// The latest offsets that the position passed without a record. A reset can move it backwards.
     pub(super) skipped: Option<Range<Offset>>,
     /// The end of the readable records, as the fetcher has last received it.
     pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
@@ -128,10 +128,7 @@ impl AssignedPartition {
             }
             let before = self.position;
             self.finish_batch();
-            if self.position > before {
-                let start = self.skipped.take().map_or(before, |skipped| skipped.start);
-                self.skipped = Some(start..self.position);
-            }
+            self.note_skipped(before);
             let Some(fetch_task) = &mut self.fetch_task else {
                 return Poll::Ready(None);
             };
@@ -141,8 +138,9 @@ impl AssignedPartition {
                     self.fetched_to = next;
                 }
                 Some(Ok(FetchEvent::PositionReset(position))) => {
-                    self.position = position;
+                    let before = std::mem::replace(&mut self.position, position);
                     self.fetched_to = position;
+                    self.note_skipped(before);
                 }
                 Some(Err(error)) => {
                     self.fetch_task = None;
@@ -150,6 +148,14 @@ impl AssignedPartition {
                 }
                 None => self.fetch_task = None,
             }
+        }
+    }
+
+    /// Notes that the position has left `before` without a record, so that a group commits it.
+    fn note_skipped(&mut self, before: Offset) {
+        if self.position != before {
+            let start = self.skipped.take().map_or(before, |skipped| skipped.start);
+            self.skipped = Some(start..self.position);
         }
     }
 

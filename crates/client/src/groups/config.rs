@@ -94,12 +94,15 @@ pub struct GroupConfig {
     pub pattern: Option<String>,
     /// The start position in a partition without a committed offset.
     /// Default: [`StartOffset::Earliest`].
+    ///
+    /// The latest offset, a distance from the end and a time are committed before the partition is
+    /// read, even without automatic commits. A restart or a rebalance therefore skips no records.
     pub start: StartOffset,
     /// How often the offsets of processed records are committed. Default: 1 s.
     ///
     /// A record counts as processed when the application asks for the next one. With a longer
     /// interval, more records are processed again after a crash. With `None`, only
-    /// [`GroupConsumer::commit`](crate::GroupConsumer::commit) and similar methods commit offsets.
+    /// [`GroupConsumer::commit`](crate::GroupConsumer::commit) and similar methods commit them.
     pub auto_commit_interval: Option<Duration>,
     /// A permanent id of this member, as in Kafka's static membership. Default: none.
     ///

@@ -2,6 +2,7 @@
 //! partitions.
 
 mod partitions;
+mod start;
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
@@ -29,10 +30,8 @@ use super::{
 };
 use crate::{
     Result,
-    admin::Freshness,
     backoff::backoff,
     cluster::groups_client,
-    consumer::resolve_start,
     error::{Error, ErrorReason, Outcome},
     retry::{INITIAL_BACKOFF, MAX_BACKOFF},
 };
@@ -554,27 +553,4 @@ fn topic_partitions(topics: Vec<TopicPartitions>) -> BTreeSet<TopicPartition> {
         partitions.map(move |partition| (Arc::clone(&name), partition))
     });
     topic_partitions.collect()
-}
-
-/// Returns the offset at which to start in a partition: the committed one, or else the configured
-/// one.
-async fn start_offset(
-    progress: &Progress,
-    (topic, partition): &TopicPartition,
-    config: &GroupConfig,
-) -> Result<Offset> {
-    let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
-    if let Some(stored) = stored.first() {
-        return Ok(stored.offset);
-    }
-    let (start, isolation) = (config.start, config.consumer.isolation);
-    resolve_start(
-        progress.cluster(),
-        topic,
-        *partition,
-        start,
-        isolation,
-        Freshness::Confirmed,
-    )
-    .await
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod added_partitions;
+mod commits;
 mod consumer;
 mod dead_letters;
 mod failover;

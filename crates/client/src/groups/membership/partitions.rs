@@ -1,6 +1,6 @@
 //! The assigned partitions of a member: start, revocation and commits.
 
-use super::*;
+use super::{start::start_offset, *};
 
 impl MembershipManager {
     /// Adopts an assignment, and drops the partitions of topics that were created again. They go
@@ -81,12 +81,13 @@ impl MembershipManager {
     fn look_up_start(&mut self, partition: TopicPartition, number: u64, failures: u32) {
         let progress = Arc::clone(&self.progress);
         let config = Arc::clone(&self.config);
+        let member = progress.member();
         let finding = async move {
             if failures > 0 {
                 sleep(backoff(failures, INITIAL_BACKOFF, MAX_START_BACKOFF)).await;
             }
             TaskResult::Started {
-                found: start_offset(&progress, &partition, &config).await,
+                found: start_offset(&progress, member, &partition, &config).await,
                 partition,
                 number,
                 failures,

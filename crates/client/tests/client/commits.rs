@@ -1,0 +1,95 @@
+//! Tests which offsets a `GroupConsumer` commits.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_client::{
+    ConsumerConfig, GroupConfig, GroupConsumer, GroupOffset, Offset, OffsetReset, ProducerConfig,
+    Record, StartOffset, TimestampMs,
+};
+use tokio::time::timeout;
+
+use crate::fake::{Broker, ProduceBehavior, TOPIC};
+
+const AUTOMATIC_AND_MANUAL: [Option<Duration>; 2] = [Some(Duration::from_secs(1)), None];
+
+/// Starts a broker with five records in each partition.
+async fn filled_broker(partitions: u32) -> Arc<Broker> {
+    let broker = Broker::start(partitions as _, |_| ProduceBehavior::Normal);
+    let producer = broker.client().producer(ProducerConfig::default()).await;
+    let producer = producer.unwrap();
+    for number in 0..5 * partitions {
+        let record = Record::new(TOPIC).partition(number % partitions);
+        producer.send(record).await.unwrap();
+    }
+    broker
+}
+
+fn member(broker: &Arc<Broker>, change: impl FnOnce(&mut GroupConfig)) -> GroupConsumer {
+    let mut config = GroupConfig::new("g", TOPIC);
+    change(&mut config);
+    broker.client().group_consumer(config).unwrap()
+}
+
+async fn receive(consumer: &mut GroupConsumer, count: usize) {
+    for _ in 0..count {
+        consumer.recv().await.unwrap().unwrap();
+    }
+}
+
+/// Asks for a record for a minute of virtual time, in which none must arrive.
+async fn idle(consumer: &mut GroupConsumer) {
+    let waited = timeout(Duration::from_secs(60), consumer.recv()).await;
+    assert!(waited.is_err(), "{waited:?}");
+}
+
+/// Returns the committed offsets in the order of their partitions.
+async fn committed(broker: &Arc<Broker>) -> Vec<u64> {
+    let offsets = broker.client().admin().list_group_offsets("g").await;
+    let mut offsets = offsets.unwrap();
+    offsets.sort_by_key(|it| it.partition);
+    offsets.iter().map(|it| it.offset.get()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn relative_start_is_committed_before_the_partition_is_read() {
+    let future = StartOffset::Timestamp(TimestampMs::new(i64::MAX));
+    let starts = [
+        (StartOffset::Latest, 5),
+        (StartOffset::FromEnd(2), 3),
+        (future, 5),
+    ];
+    for (start, offset) in starts {
+        for interval in AUTOMATIC_AND_MANUAL {
+            let broker = filled_broker(2).await;
+            let mut consumer = member(&broker, |it| {
+                (it.start, it.auto_commit_interval) = (start, interval);
+            });
+            match offset {
+                5 => idle(&mut consumer).await,
+                _ => receive(&mut consumer, 1).await,
+            }
+            // Unlike `close`, a crash commits nothing.
+            drop(consumer);
+            let stored = committed(&broker).await;
+            assert_eq!(stored.first(), Some(&offset), "{start:?}, {interval:?}");
+            assert!(offset < 5 || stored == [5, 5], "{start:?}: {stored:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reset_to_the_latest_offset_is_committed() {
+    let broker = filled_broker(1).await;
+    let deleted = [GroupOffset::new(TOPIC, 0, Offset::new(1))];
+    let admin = broker.client().admin();
+    admin.alter_group_offsets("g", &deleted).await.unwrap();
+    broker.trim(0, 3);
+    let mut consumer = member(&broker, |it| {
+        it.consumer = ConsumerConfig {
+            offset_reset: OffsetReset::Latest,
+            ..ConsumerConfig::default()
+        };
+    });
+    idle(&mut consumer).await;
+    assert_eq!(committed(&broker).await, [5]);
+}
