@@ -15,7 +15,7 @@ use super::{
     config::{GroupConfig, TopicPartition},
     membership::{Command, Event, MembershipManager},
     positions::{GroupPositions, PositionTracker},
-    progress::Progress,
+    progress::{Evidence, Progress},
 };
 use crate::{
     Consumer, ConsumerBatch, ConsumerRecord, ConsumerStatistics, Result, StartOffset,
@@ -36,6 +36,9 @@ use crate::{
 /// asks for the next one. The offsets of processed records are committed every
 /// [`GroupConfig::auto_commit_interval`], when a partition moves to another member, and by
 /// [`GroupConsumer::close`]. After a crash, records since the last commit are processed again.
+///
+/// An application that asks for more before it has finished its records, for example to process
+/// them concurrently, must say what is finished with [`GroupConsumer::mark_processed`].
 ///
 /// # Rebalances
 ///
@@ -146,7 +149,8 @@ impl GroupConsumer {
         self.consumer.statistics()
     }
 
-    /// Commits the offsets of all returned records, including the last one.
+    /// Commits the offsets of all returned records, including the last one. A partition with a mark
+    /// of [`GroupConsumer::mark_processed`] commits that mark instead.
     ///
     /// # Errors
     /// Returns an error if the coordinator does not respond in time or rejects the commit, for
@@ -174,11 +178,18 @@ impl GroupConsumer {
         self.progress.commit_offsets(&[offset]).await
     }
 
-    /// Marks only the records before `next` as processed, instead of the whole batch that was
-    /// returned last. The next commit includes them.
+    /// Marks only the records of a partition before `next` as processed. The next commit includes
+    /// them.
+    ///
+    /// From then on, only further marks advance this partition, until [`GroupConsumer::seek`],
+    /// [`GroupConsumer::rewind`] or its next assignment. In a partition without a mark, returned
+    /// records count as processed. To prevent that, mark the offset of its first record before you
+    /// ask for the next one.
     pub fn mark_processed(&mut self, topic: &str, partition: u32, next: Offset) {
         let topic_id = self.consumer.topic_id(topic, partition);
-        self.last_returned = Some(((topic.into(), partition), topic_id, next));
+        let partition = (topic.into(), partition);
+        self.progress
+            .mark_processed(&partition, topic_id, next, Evidence::Marked);
     }
 
     /// Stops returning records of a partition until [`GroupConsumer::resume`], or until the
@@ -206,7 +217,9 @@ impl GroupConsumer {
     /// respond.
     pub async fn seek(&mut self, topic: &str, partition: u32, start: StartOffset) -> Result<()> {
         self.mark_last_processed();
-        self.consumer.seek(topic, partition, start).await
+        self.consumer.seek(topic, partition, start).await?;
+        self.progress.on_seek(&(topic.into(), partition));
+        Ok(())
     }
 
     /// Returns the next record. All records that were returned before count as processed. Returns
@@ -254,7 +267,7 @@ impl GroupConsumer {
         self.positions.rewind(&mut self.consumer).await
     }
 
-    /// Leaves the group. Before that, commits the offsets of all returned records, unless
+    /// Leaves the group. Before that, commits like [`GroupConsumer::commit`], unless
     /// [`GroupConfig::auto_commit_interval`] is `None`.
     ///
     /// With an [`instance_id`](GroupConfig::instance_id), the member keeps its partitions for the
@@ -283,7 +296,8 @@ impl GroupConsumer {
 
     fn mark_last_processed(&mut self) {
         if let Some((partition, topic_id, next)) = self.last_returned.take() {
-            self.progress.mark_processed(&partition, topic_id, next);
+            self.progress
+                .mark_processed(&partition, topic_id, next, Evidence::Returned);
         }
     }
 

@@ -13,7 +13,7 @@ use quipu_proto::v1::TransactionalProducer;
 use super::{
     admin::{GroupOffset, commit_offsets},
     config::TopicPartition,
-    progress::{Ownership, Progress},
+    progress::{Evidence, Ownership, Progress},
 };
 use crate::{
     Consumer, Result, StartOffset,
@@ -153,8 +153,10 @@ impl PositionTracker {
                 consumer
                     .seek(&partition.0, partition.1, StartOffset::Offset(offset))
                     .await?;
+                let topic_id = tracked.ownership.topic_id;
+                self.progress.on_seek(partition);
                 self.progress
-                    .mark_processed(partition, tracked.ownership.topic_id, offset);
+                    .mark_processed(partition, topic_id, offset, Evidence::Returned);
                 tracked.captured = offset;
                 *tracked.sent.lock() = offset;
             }

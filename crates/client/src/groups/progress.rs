@@ -38,6 +38,18 @@ struct PartitionProgress {
     /// The offset of the next record to process.
     processed: Option<Offset>,
     committed: Option<Offset>,
+    /// Whether the application marks its records. A returned record does not count as processed
+    /// then.
+    is_marked: bool,
+}
+
+/// Why the records of a partition before an offset count as processed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Evidence {
+    /// The consumer has returned them, and the application has gone on.
+    Returned,
+    /// The application has said so.
+    Marked,
 }
 
 /// The processed and committed offsets of a member.
@@ -121,6 +133,7 @@ impl Progress {
             ownership,
             processed: None,
             committed: None,
+            is_marked: false,
         };
         self.partitions.lock().insert(partition, state);
     }
@@ -137,13 +150,24 @@ impl Progress {
         partition: &TopicPartition,
         topic_id: Option<TopicId>,
         next: Offset,
+        evidence: Evidence,
     ) {
         if let Some(state) = self.partitions.lock().get_mut(partition)
             && topic_id
                 .zip(state.ownership.topic_id)
                 .is_none_or(|(read, owned)| read == owned)
+            && (evidence == Evidence::Marked || !state.is_marked)
         {
             state.processed = Some(next);
+            state.is_marked = evidence == Evidence::Marked;
+        }
+    }
+
+    /// Lets returned records count as processed again, because the application has chosen where to
+    /// continue.
+    pub(super) fn on_seek(&self, partition: &TopicPartition) {
+        if let Some(state) = self.partitions.lock().get_mut(partition) {
+            state.is_marked = false;
         }
     }
 

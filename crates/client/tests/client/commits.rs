@@ -93,3 +93,34 @@ async fn reset_to_the_latest_offset_is_committed() {
     idle(&mut consumer).await;
     assert_eq!(committed(&broker).await, [5]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn each_partition_commits_its_own_mark() {
+    for interval in AUTOMATIC_AND_MANUAL {
+        let broker = filled_broker(3).await;
+        let mut consumer = member(&broker, |it| it.auto_commit_interval = interval);
+        receive(&mut consumer, 15).await;
+        for partition in 0..3 {
+            consumer.mark_processed(TOPIC, partition, Offset::new(u64::from(partition) + 1));
+        }
+        consumer.commit().await.unwrap();
+        assert_eq!(committed(&broker).await, [1, 2, 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_records_do_not_pass_a_mark_until_a_seek() {
+    let broker = filled_broker(1).await;
+    let mut consumer = member(&broker, |_| {});
+    receive(&mut consumer, 2).await;
+    consumer.mark_processed(TOPIC, 0, Offset::new(1));
+    receive(&mut consumer, 3).await;
+    idle(&mut consumer).await;
+    assert_eq!(committed(&broker).await, [1]);
+
+    let unfinished = StartOffset::Offset(Offset::new(1));
+    consumer.seek(TOPIC, 0, unfinished).await.unwrap();
+    receive(&mut consumer, 3).await;
+    consumer.close().await.unwrap();
+    assert_eq!(committed(&broker).await, [4]);
+}
