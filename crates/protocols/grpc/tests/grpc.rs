@@ -5,6 +5,7 @@ mod cleanup;
 mod exactly_once;
 mod groups;
 mod listener;
+mod long_polls;
 mod plain;
 mod queues;
 mod quotas;

@@ -53,6 +53,7 @@ mod bad_input;
 mod calls;
 mod consumer_groups;
 mod limits;
+mod long_polls;
 mod security;
 mod settings;
 mod share_groups;

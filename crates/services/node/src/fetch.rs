@@ -35,7 +35,7 @@ pub struct Fetch<'a> {
     /// The maximum number of bytes. It is limited to [`Fetch::MAX_BYTES`] and to the memory for
     /// fetch responses. The first batch is returned whatever its size.
     pub max_bytes: usize,
-    /// The number of bytes to wait for.
+    /// The number of bytes to wait for at the end of the log.
     pub min_bytes: usize,
     /// The maximum time to wait for `min_bytes`.
     pub max_wait: Duration,
@@ -105,6 +105,12 @@ impl Fetched {
         ends.readable(isolation)
     }
 
+    /// Returns whether readable records follow the batches. A read ends early at its limit and at
+    /// the end of a segment, so a wait for more bytes would not make it longer.
+    pub fn has_backlog(&self, isolation: Isolation) -> bool {
+        !self.batches.is_empty() && self.next_offset < self.readable_end(isolation)
+    }
+
     /// Turns the reference to a nearer replica into an error, for protocols without a field for it.
     ///
     /// # Errors
@@ -145,8 +151,8 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    /// Returns batches from an offset on, as soon as there are enough bytes or the wait time has
-    /// passed.
+    /// Returns batches from an offset on, as soon as there are enough bytes, more records follow
+    /// them, or the wait time has passed.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
@@ -203,7 +209,8 @@ impl Fetcher {
             };
             let (read, aborted) =
                 read.map_err(|error| self.node.with_partition_name(partition.key(), error))?;
-            let batches = &read.bytes;
+            let fetched = Fetched::new(partition, ends, read, aborted);
+            let batches = &fetched.batches;
             // Fail an empty fetch if the quorum is lost. Otherwise, a consumer at the end of the
             // log would keep polling a deposed leader.
             if batches.is_empty()
@@ -213,12 +220,15 @@ impl Fetcher {
             {
                 return Err(error);
             }
-            if batches.len() >= min_bytes || Instant::now() >= deadline {
+            if batches.len() >= min_bytes
+                || fetched.has_backlog(request.isolation)
+                || Instant::now() >= deadline
+            {
                 self.metrics
                     .fetched(started.elapsed(), batches.len() as u64);
                 found.topic.traffic.fetched(batches.len());
                 partition.count_served(batches.len() as u64);
-                return Ok(Fetched::new(partition, ends, read, aborted));
+                return Ok(fetched);
             }
             tokio::select! {
                 changed = high_watermark.changed() => if changed.is_err() {

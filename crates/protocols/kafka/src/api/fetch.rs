@@ -163,8 +163,8 @@ fn resolve_topics(
         .collect()
 }
 
-/// Reads until there are enough records, a partition needs another broker, or the deadline has
-/// passed.
+/// Reads until there are enough records, more records are left, a partition needs another broker,
+/// or the deadline has passed.
 async fn read_until(
     client: &Arc<Client>,
     resolved: &[ResolvedPartition],
@@ -175,10 +175,10 @@ async fn read_until(
     let stopping = client.session.stopping();
     tokio::pin!(stopping);
     loop {
-        let mut fetched = read(client, resolved, max_bytes).await;
+        let (mut fetched, has_backlog) = read(client, resolved, max_bytes).await;
         let bytes: usize = fetched.iter().map(PartitionResult::len).sum();
         let is_final = fetched.iter().any(PartitionResult::is_final);
-        if bytes >= min_bytes || is_final || Instant::now() >= deadline {
+        if bytes >= min_bytes || has_backlog || is_final || Instant::now() >= deadline {
             return fetched;
         }
         let mut moves: FuturesUnordered<_> = resolved
@@ -218,13 +218,14 @@ async fn read_until(
     }
 }
 
-/// Reads each partition once, in order, until the response is full.
+/// Reads each partition once, in order, until the response is full. Also returns whether readable
+/// records are left.
 async fn read(
     client: &Arc<Client>,
     resolved: &[ResolvedPartition],
     max_bytes: usize,
-) -> Vec<PartitionResult> {
-    let mut left = max_bytes;
+) -> (Vec<PartitionResult>, bool) {
+    let (mut left, mut has_backlog) = (max_bytes, false);
     let mut fetched = Vec::with_capacity(resolved.len());
     for resolved in resolved {
         // The first batch is returned whatever its size. Later ones must fit.
@@ -232,11 +233,13 @@ async fn read(
         let mut read = read_one(client, resolved, left).await;
         if read.len() > left && !first {
             read.drop_records();
+            has_backlog = true;
         }
+        has_backlog |= read.has_backlog(resolved.isolation);
         left = left.saturating_sub(read.len());
         fetched.push(read);
     }
-    fetched
+    (fetched, has_backlog)
 }
 
 async fn read_one(
@@ -305,6 +308,10 @@ impl PartitionResult {
             fetched.batches = Bytes::new();
             fetched.aborted = Vec::new();
         }
+    }
+
+    fn has_backlog(&self, isolation: Isolation) -> bool {
+        matches!(self, Self::Batches(fetched) if fetched.has_backlog(isolation))
     }
 
     /// Returns whether waiting for records is useless.
