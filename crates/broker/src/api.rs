@@ -38,7 +38,7 @@ use quipu_replication::Opaque;
 use quipu_transport::Acceptor;
 use uuid::Uuid;
 
-use crate::config::ListenerConfig;
+use crate::{config::ListenerConfig, health};
 
 pub(crate) use self::services::Services;
 pub use self::{
@@ -214,6 +214,22 @@ impl BrokerApi {
     /// Whether the node has loaded the metadata and answers clients.
     pub fn is_ready(&self) -> bool {
         self.services.node.is_serving()
+    }
+
+    /// Whether the node reaches no majority of its cluster, so that clients should use another one.
+    pub fn is_cut_off(&self) -> bool {
+        health::cut_off_reason(&self.services.node).is_some()
+    }
+
+    /// Returns the explanation if the node is cut off and stays so for `time`.
+    pub fn stays_cut_off(&self, time: Duration) -> BoxFuture<'_, Option<String>> {
+        Box::pin(health::stays_cut_off(&self.services.node, time))
+    }
+
+    /// Resolves with an explanation when a connection has been on a cut-off node for too long. The
+    /// caller closes the connection, because clients look for another node only then.
+    pub fn dismissal(&self) -> BoxFuture<'_, String> {
+        Box::pin(health::dismissal(&self.services.node))
     }
 
     /// Resolves when the node stops. The caller must not accept more requests then.

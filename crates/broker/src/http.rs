@@ -18,7 +18,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
-use http::{HeaderMap, StatusCode, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 use quipu_metadata::{BrokerError, Reason};
@@ -102,7 +102,13 @@ async fn pass_on(
         };
     }
     let responding = console.clone().oneshot(request);
-    client.activity.serve(responding).await.into_response()
+    let mut response = client.activity.serve(responding).await.into_response();
+    // A load balancer chooses another node only for a new connection.
+    if shared.api.is_cut_off() {
+        let close = HeaderValue::from_static("close");
+        response.headers_mut().insert(header::CONNECTION, close);
+    }
+    response
 }
 
 fn reply(status: StatusCode, content_type: &'static str, body: String) -> Response {

@@ -8,6 +8,7 @@
 
 mod checker;
 mod cluster;
+mod cut_off;
 mod described;
 mod metrics;
 mod node;
@@ -19,6 +20,7 @@ mod slowness;
 
 pub(crate) use checker::HealthChecker;
 pub(crate) use cluster::check_cluster;
+pub(crate) use cut_off::{cut_off_reason, dismissal, stays_cut_off};
 pub use described::described_problems;
 pub(crate) use metrics::HealthMetrics;
 pub(crate) use node::{most_severe_problem, not_ready_reason};

@@ -7,7 +7,7 @@ use quipu_model::{LeaderEpoch, NodeId, PartitionId, PartitionKey, RaftIndex};
 use quipu_replication::Partition;
 use tokio::time::Instant;
 
-use super::{HealthChecker, problems::Problems, report::ProblemKind};
+use super::{HealthChecker, cut_off_reason, problems::Problems, report::ProblemKind};
 
 /// The maximum time for a replica to receive the records that its leader had when the check began.
 /// A slower replica is reported as behind.
@@ -47,6 +47,13 @@ impl NodeProblem {
 
 /// Returns the reason why the node does not serve clients or cannot replace another node yet.
 pub(crate) fn not_ready_reason(checker: &HealthChecker) -> Option<String> {
+    // The status of the cluster names the missing nodes itself, and a node that has not joined yet
+    // has a more exact reason.
+    if *checker.node.ready.borrow()
+        && let Some(reason) = cut_off_reason(&checker.node)
+    {
+        return Some(reason);
+    }
     let mut problems = own_problems(checker).into_iter();
     let problem = problems.find(NodeProblem::stops_service);
     problem

@@ -99,24 +99,28 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
         tasks: JoinSet::new(),
         incomplete_bytes: 0,
     };
-    let mut is_stopping = false;
+    let mut is_forced = false;
     let end = tokio::select! {
         Err(end) = async { link.metered(pin!(reader.read())).await } => end,
         // The client may have sent its last messages before it went away.
         _ = &mut writing => timeout(LINGER_TIMEOUT, reader.read()).await.map_or(End::Lost, |Err(end)| end),
         error = link.failed() => End::Failed(error),
         () = link.shared.api.stopping() => {
-            is_stopping = true;
+            is_forced = true;
             Code::ConnectionForced.error("the broker is shutting down: connect to another node").into()
+        }
+        reason = link.shared.api.dismissal() => {
+            is_forced = true;
+            Code::ConnectionForced.error(reason).into()
         }
     };
     link.is_lost
-        .store(!is_stopping && !matches!(end, End::Closed), Relaxed);
+        .store(!is_forced && !matches!(end, End::Closed), Relaxed);
     if let End::Failed(error) = &end {
         link.outbox.seal(Reply::CLOSE, |it| it.error(error));
     }
     let mut ending = pin!(reader.end_channels());
-    let limit = if is_stopping {
+    let limit = if is_forced {
         LINGER_TIMEOUT
     } else {
         CLIENT_TIMEOUT

@@ -27,6 +27,9 @@ const MIN_FRAME_MAX: u32 = 4096;
 /// The limit before the client has authenticated. It has room for a token.
 const FIRST_FRAME_MAX: usize = 16 << 10;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a new connection waits for the links of a node that is cut off. Some clients give each
+/// step of the handshake only five seconds.
+const CUT_OFF_TIMEOUT: Duration = Duration::from_secs(3);
 const START_OK: (u16, u16) = (10, 11);
 const OPEN: (u16, u16) = (10, 40);
 const CAPABILITIES: [&str; 8] = [
@@ -152,6 +155,10 @@ impl Handshake<'_> {
             false => plain.split(|it| *it == 0).nth(1).unwrap_or_default(),
         };
         let terms = self.agree(&properties, user.to_vec()).await?;
+        // No queue works without a quorum, and clients take the first address that accepts them.
+        if let Some(reason) = shared.api.stays_cut_off(CUT_OFF_TIMEOUT).await {
+            return Err(Code::ConnectionForced.error(reason).during(OPEN).into());
+        }
         let name = properties.get("connection_name");
         let session = shared
             .api

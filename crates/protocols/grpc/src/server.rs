@@ -1,5 +1,7 @@
 //! Adds the public services to the gRPC port of a node.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
 use quipu_proto::v1::{
@@ -15,6 +17,7 @@ use quipu_proto::v1::{
     transactions_server::{self, TransactionsServer},
 };
 use quipu_transport::{GrpcServer, GrpcService, MAX_ADMIN_MESSAGE_BYTES, MAX_MESSAGE_BYTES};
+use tokio::time::timeout;
 use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
@@ -27,6 +30,7 @@ use crate::{
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
 const MAX_HEALTH_MESSAGE_BYTES: usize = 1 << 10;
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves the public API on the gRPC port, until the node stops and the last request has ended.
 pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
@@ -82,11 +86,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             }
         };
         report_health(&reporter, ServingStatus::Serving).await;
-        let report_stop = async move {
-            api.stopping().await;
-            report_health(&reporter, ServingStatus::NotServing).await;
-        };
-        tokio::join!(report_stop, server.serve());
+        tokio::join!(follow_health(&api, &reporter), server.serve());
     })
 }
 
@@ -99,6 +99,26 @@ fn checked<S: GrpcService>(api: &BrokerApi, service: S) -> Authenticated<Cluster
             service,
         },
     }
+}
+
+/// Sends the clients that watch the health to other nodes while this one is cut off, and when it
+/// stops.
+async fn follow_health(api: &BrokerApi, reporter: &HealthReporter) {
+    let mut was_cut_off = false;
+    while timeout(HEALTH_CHECK_INTERVAL, api.stopping())
+        .await
+        .is_err()
+    {
+        if api.is_cut_off() != was_cut_off {
+            was_cut_off = !was_cut_off;
+            let status = match was_cut_off {
+                true => ServingStatus::NotServing,
+                false => ServingStatus::Serving,
+            };
+            report_health(reporter, status).await;
+        }
+    }
+    report_health(reporter, ServingStatus::NotServing).await;
 }
 
 async fn report_health(reporter: &HealthReporter, status: ServingStatus) {

@@ -102,12 +102,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Serves the client until it disconnects or the node stops.
+    /// Serves the client until it disconnects, or until the node stops or is cut off. librdkafka
+    /// asks only connected brokers for the leaders, so it would never leave such a node.
     ///
     /// # Errors
     /// Returns an error if the connection had to be closed.
     pub(crate) async fn serve(mut self) -> Result<(), ConnectionError> {
-        let stopping = self.client.session.stopping();
+        let api = self.client.api.clone();
+        let (stopping, mut dismissal) = (api.stopping(), api.dismissal());
         tokio::pin!(stopping);
         loop {
             let muted_until = self.client.muted_until();
@@ -149,6 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 },
                 () = async { sleep_until(wake_at.unwrap_or_else(Instant::now)).await }, if wake_at.is_some() => {}
                 () = &mut stopping, if !self.closing => self.closing = true,
+                _ = &mut dismissal, if !self.closing => self.closing = true,
             }
         }
     }

@@ -57,6 +57,14 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
                 gone.cancel();
                 timeout(STOP_TIMEOUT, running).await.unwrap_or(Ok(()))
             }
+            // A command that has begun ends with an error that names the missing nodes.
+            _ = api.dismissal() => {
+                gone.cancel();
+                tokio::select! {
+                    result = running => result,
+                    () = api.stopping() => Ok(()),
+                }
+            }
         }
     };
     api.redis_metrics().connections.dec();
@@ -103,7 +111,10 @@ impl Connection {
                     let _ = Box::pin(timeout_at(deadline, self.pipeline.socket.receive())).await;
                     self.check_deadline()?;
                 }
-                None => self.pipeline.socket.receive().await,
+                None => {
+                    let Pipeline { socket, client, .. } = &mut self.pipeline;
+                    client.gone.run_until_cancelled(socket.receive()).await;
+                }
             }
         }
     }

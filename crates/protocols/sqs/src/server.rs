@@ -9,7 +9,10 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use http::{HeaderValue, header::X_CONTENT_TYPE_OPTIONS};
+use http::{
+    HeaderValue,
+    header::{CONNECTION, X_CONTENT_TYPE_OPTIONS},
+};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use quipu_broker::api::BrokerApi;
@@ -131,9 +134,12 @@ async fn serve_requests(stream: Stream, client: Arc<Client>) -> io::Result<()> {
         let response = client.respond(request).await;
         is_busy.send_replace(false);
         response.map(|mut response| {
-            response
-                .headers_mut()
-                .insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            let headers = response.headers_mut();
+            headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+            // A load balancer chooses another node only for a new connection.
+            if client.shared.api.is_cut_off() {
+                headers.insert(CONNECTION, HeaderValue::from_static("close"));
+            }
             response
         })
     });

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod config;
+mod cut_off;
 mod healing;
 mod listeners;
 mod quotas;
