@@ -1,6 +1,7 @@
 //! The handle through which the broker uses a partition.
 
 use std::{
+    ops::RangeInclusive,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicI64, AtomicU64, Ordering},
@@ -392,6 +393,13 @@ impl Partition {
     pub fn leader(&self) -> (Option<NodeId>, LeaderEpoch) {
         let now = self.inner.lifecycle.current_leadership();
         (now.leader, now.epoch)
+    }
+
+    /// Returns the epochs through which this replica has led without a break. On another replica,
+    /// the range holds only the newest known epoch.
+    pub fn leader_epochs(&self) -> RangeInclusive<LeaderEpoch> {
+        let now = self.inner.lifecycle.current_leadership();
+        now.since..=now.epoch
     }
 
     /// Returns whether this replica is the leader, as far as it knows.

@@ -2,7 +2,7 @@
 
 mod stream;
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -65,8 +65,9 @@ pub struct Fetched {
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     pub log_start: Offset,
-    /// The newest leader epoch that this node knows.
-    pub leader_epoch: LeaderEpoch,
+    /// The epochs of the leader, up to the newest that this node knows. A leader wins a new epoch
+    /// each time it wakes, and a client that knows an earlier one has missed nothing.
+    pub leader_epochs: RangeInclusive<LeaderEpoch>,
     /// The replica in the client's rack that it should read from. There are no batches then.
     pub nearer_replica: Option<NodeAddress>,
     /// Whether there are no batches because they are on their way from the bucket.
@@ -88,7 +89,7 @@ impl Fetched {
             high_watermark: ends.high_watermark,
             last_stable_offset: ends.last_stable_offset,
             log_start: partition.start_offset(),
-            leader_epoch: partition.leader().1,
+            leader_epochs: partition.leader_epochs(),
             nearer_replica: None,
             is_downloading: false,
             has_transactions: read.has_transactions,

@@ -1,11 +1,11 @@
 //! Fetch.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, future::Either, stream::FuturesUnordered};
 use quipu_broker::api::{Fetch, Fetched};
-use quipu_model::{Isolation, Offset, PartitionId, acl::Operation};
+use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, acl::Operation};
 use tokio::time::Instant;
 
 use super::{
@@ -275,15 +275,11 @@ async fn read_one(
         )
     };
     match fetching.await {
-        Ok(fetched) => {
-            match check_leader_epoch(resolved.requested.epoch, fetched.leader_epoch.get()) {
-                Some(error @ ErrorCode::FencedLeaderEpoch) => {
-                    PartitionResult::Failed(error, leader())
-                }
-                Some(error) => PartitionResult::Failed(error, NO_LEADER),
-                None => PartitionResult::Batches(fetched),
-            }
-        }
+        Ok(fetched) => match check_leader_epoch(resolved.requested.epoch, &fetched.leader_epochs) {
+            Some(error @ ErrorCode::FencedLeaderEpoch) => PartitionResult::Failed(error, leader()),
+            Some(error) => PartitionResult::Failed(error, NO_LEADER),
+            None => PartitionResult::Batches(fetched),
+        },
         Err(error) => PartitionResult::Failed(
             ErrorCode::from(&error),
             error.leader.map_or(NO_LEADER, |_| leader()),
@@ -291,13 +287,15 @@ async fn read_one(
     }
 }
 
-/// Compares the leader epoch of the client with the one that this node knows. Returns an error if
-/// they differ.
-fn check_leader_epoch(client_epoch: i32, current_epoch: i32) -> Option<ErrorCode> {
+/// Returns an error if the leader epoch of the client is not an epoch of the leader.
+fn check_leader_epoch(
+    client_epoch: i32,
+    epochs: &RangeInclusive<LeaderEpoch>,
+) -> Option<ErrorCode> {
     match client_epoch {
         ..0 => None,
-        _ if client_epoch < current_epoch => Some(ErrorCode::FencedLeaderEpoch),
-        _ if client_epoch > current_epoch => Some(ErrorCode::UnknownLeaderEpoch),
+        _ if client_epoch < epochs.start().get() => Some(ErrorCode::FencedLeaderEpoch),
+        _ if client_epoch > epochs.end().get() => Some(ErrorCode::UnknownLeaderEpoch),
         _ => None,
     }
 }
