@@ -16,7 +16,10 @@ use quipu_model::NodeId;
 use tokio::time::{Instant, sleep_until};
 
 use self::peak::Peak;
-use crate::{members::Members, runtime::watch};
+use crate::{
+    members::Members,
+    runtime::{Stretch, watch},
+};
 
 /// The interval at which a node measures its own delays.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -24,7 +27,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 const HEALTHY_DELAY: Duration = Duration::from_millis(250);
 /// An answer may take this many times the longest recent delay.
 const MARGIN: u32 = 4;
-/// A longer delay counts as this one. Its cause is a pause or a hang, for which nothing should wait.
+/// A longer delay counts as this one. It is a pause or a hang, for which nothing should wait.
 const MAX_DELAY: Duration = HEALTHY_DELAY.saturating_mul(Stretch::MAX_FACTOR);
 /// A disk hangs if one flush takes this long.
 const HANGING_FLUSH: Duration = Duration::from_secs(5);
@@ -59,22 +62,6 @@ pub struct PeerReport {
     pub disk: Duration,
     /// Whether it lacks its own links to this node.
     pub cannot_reach_back: bool,
-}
-
-/// The factors by which the times of a Raft instance grow.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stretch {
-    /// Heartbeats wait for no disk, so slow disks do not delay the replacement of a silent leader.
-    pub(crate) with_leader: u32,
-    pub(crate) electing: u32,
-}
-
-impl Stretch {
-    pub(crate) const NONE: Self = Self {
-        with_leader: 1,
-        electing: 1,
-    };
-    pub(crate) const MAX_FACTOR: u32 = 32;
 }
 
 fn factor(delay: Duration) -> u32 {

@@ -17,7 +17,7 @@ use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::{config::LEASE, timing::Stretch};
+use crate::config::LEASE;
 
 /// Each failed election doubles the times of the next one, this many times at most.
 const MAX_DOUBLINGS: u32 = 3;
@@ -27,6 +27,22 @@ const MAX_STRETCHED_SLEEP: Duration = Duration::from_secs(1);
 tokio::task_local! {
     /// openraft asks for the time without naming its instance.
     static CURRENT: Arc<Clock>;
+}
+
+/// The factors by which the times of a Raft instance grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Stretch {
+    /// Heartbeats wait for no disk, so slow disks do not delay the replacement of a silent leader.
+    pub(crate) with_leader: u32,
+    pub(crate) electing: u32,
+}
+
+impl Stretch {
+    pub(crate) const NONE: Self = Self {
+        with_leader: 1,
+        electing: 1,
+    };
+    pub(crate) const MAX_FACTOR: u32 = 32;
 }
 
 #[derive(Debug)]
