@@ -343,9 +343,8 @@ def write_roles(writer):
 
 
 def write_operations(writer):
-    """Kafka's throttles and defaults, a pinned placement and a released one."""
-    for setting in ["node.1.leader.replication.throttled.rate=1000000", "log.roll.ms=172800000"]:
-        writer.ok(f"cluster config --set {setting}")
+    """A throttle of Kafka's tools, a pinned placement and a released one."""
+    writer.ok("cluster config --set node.1.leader.replication.throttled.rate=1000000")
     for partition in (0, 1):
         writer.ok(f"cluster reassign plain --partition {partition} --replicas 1")
     writer.ok("cluster release plain --partition 1")
@@ -454,6 +453,8 @@ def write(writer):
     writer.start()
     if "amqp" in writer.commands:
         writer.ok("cluster config --set message.max.bytes=900000")
+    if writer.has_level_10:
+        writer.ok("cluster config --set log.roll.ms=172800000")
     values = write_segments(writer)
     write_producer(writer, "checkpointed")
     # A log uses references only after a checkpoint.
