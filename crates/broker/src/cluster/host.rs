@@ -139,8 +139,12 @@ impl Host for NodeHost {
         self.replicator.timing()
     }
 
-    fn is_connected(&self, node: NodeId) -> bool {
-        self.connected_nodes.borrow().contains(&node)
+    fn on_ping(&self, from: NodeId) -> bool {
+        let is_connected = self.connected_nodes.borrow().contains(&from);
+        if !is_connected {
+            self.leaders.note_one_way_ping(from);
+        }
+        is_connected
     }
 
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {

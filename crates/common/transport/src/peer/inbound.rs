@@ -136,7 +136,7 @@ impl InboundLink {
             let flush_ms = self.host.timing().delays().disk.as_millis();
             let answer = TimeAnswer {
                 flush_ms: u32::try_from(flush_ms).unwrap_or(u32::MAX),
-                cannot_reach_back: !self.host.is_connected(self.from),
+                cannot_reach_back: !self.host.on_ping(self.from),
                 ..self.host.clock().answer(asked)
             };
             self.state.lock().time = Some(answer);

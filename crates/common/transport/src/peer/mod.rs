@@ -95,8 +95,8 @@ pub trait Host: Debug + Send + Sync + 'static {
     fn clock(&self) -> &ClusterClock;
     /// Returns the delays of this node. The links add those of the other nodes.
     fn timing(&self) -> &Timing;
-    /// Returns the last value of [`Host::on_connection_changed`] for a node.
-    fn is_connected(&self, node: NodeId) -> bool;
+    /// Called for each ping of another node. Returns whether this node is connected to it too.
+    fn on_ping(&self, from: NodeId) -> bool;
     /// Checks the identity of a node that connects to this one or accepts its connection. Stores
     /// the identity before the nodes exchange anything else.
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>>;

@@ -53,7 +53,7 @@ impl Endpoint {
     }
 }
 
-/// Returns the brokers that are reachable. If this node reaches no majority, returns all brokers:
+/// Returns the brokers that are alive. If this node reaches no majority, returns all brokers:
 /// it is probably isolated itself. Clients forget brokers that the list omits, so a shorter list
 /// could leave them with only the isolated node.
 pub(crate) fn endpoints(cluster: &ClusterDescription) -> Vec<Endpoint> {
@@ -62,7 +62,7 @@ pub(crate) fn endpoints(cluster: &ClusterDescription) -> Vec<Endpoint> {
     let up = cluster
         .nodes
         .iter()
-        .filter(|node| node.reached || is_isolated);
+        .filter(|node| node.is_alive || is_isolated);
     up.filter_map(Endpoint::from_description).collect()
 }
 
@@ -275,6 +275,7 @@ mod tests {
                 rack: String::new(),
                 draining: false,
                 reached,
+                is_alive: reached,
                 voter: true,
             });
             let cluster = ClusterDescription {

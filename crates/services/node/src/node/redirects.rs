@@ -27,10 +27,16 @@ impl Node {
         self.with_lost_quorum(error, key)
     }
 
-    /// Returns the newest known leader of a partition with its epoch, if it is reachable.
+    /// Returns the newest known leader of a partition with its epoch, if it is alive.
     pub fn leader_hint(&self, key: PartitionKey) -> Option<(NodeId, LeaderEpoch)> {
         let newest = self.leaders.newest(key, self.table.replica(key).as_ref());
-        newest.filter(|(node, _)| self.node_addresses.is_reachable(*node))
+        newest.filter(|(node, _)| self.is_alive(*node))
+    }
+
+    /// Returns whether a link to or from a node works. Clients may reach it even if this node
+    /// cannot.
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        self.node_addresses.is_reachable(node) || self.leaders.is_heard(node)
     }
 
     /// Replaces the topic id in an error message with the name of the topic.

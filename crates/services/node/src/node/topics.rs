@@ -66,6 +66,8 @@ pub struct NodeDescription {
     pub draining: bool,
     /// Whether this node is connected to it.
     pub reached: bool,
+    /// Whether this node is connected to it, or at least hears from it.
+    pub is_alive: bool,
     /// Whether the node is a voter of the metadata group.
     pub voter: bool,
 }
@@ -246,9 +248,9 @@ impl Node {
             topic: entry.topic.id,
             partition,
         };
-        let reached = |leader: &NodeId| self.node_addresses.is_reachable(*leader);
+        let is_alive = |leader: &NodeId| self.is_alive(*leader);
         let (leader, epoch) = match self.leaders.leader(key) {
-            Some((leader, epoch)) => (Some(leader).filter(reached), epoch),
+            Some((leader, epoch)) => (Some(leader).filter(is_alive), epoch),
             None => (None, LeaderEpoch::new(-1)),
         };
         // The state of queues and streams moves after the records, and is part of their move.
@@ -272,7 +274,7 @@ impl Node {
                 .replicas
                 .iter()
                 .copied()
-                .filter(|it| !reached(it))
+                .filter(|it| !self.node_addresses.is_reachable(*it))
                 .collect(),
             log_start: Offset::ZERO,
             high_watermark: Offset::ZERO,
@@ -307,7 +309,7 @@ impl Node {
         if is_newer || (epoch == description.leader_epoch && leader.is_some()) {
             // A leader without a quorum does not direct clients to itself.
             let followed = |leader: &NodeId| *leader != self.id || replica.has_quorum();
-            let leader = leader.filter(reached).filter(followed);
+            let leader = leader.filter(is_alive).filter(followed);
             description.leader = leader.and_then(|id| self.node_addresses.address_of(id));
             description.leader_epoch = epoch;
         }
@@ -350,6 +352,7 @@ impl Node {
             rack: node.rack.clone(),
             draining: node.draining,
             reached: self.node_addresses.is_reachable(id),
+            is_alive: self.is_alive(id),
             voter: metadata
                 .is_some_and(|partition| partition.members().borrow().voters.contains(&id)),
         }

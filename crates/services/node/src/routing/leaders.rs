@@ -1,10 +1,17 @@
 //! The partition leaders that the nodes announce to each other.
 
-use std::collections::{BTreeSet, HashMap};
+use std::{
+    collections::{BTreeSet, HashMap},
+    time::Duration,
+};
 
 use parking_lot::RwLock;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
 use quipu_replication::Partition;
+use tokio::time::Instant;
+
+/// A node pings twice in a second.
+const HEARD_FOR: Duration = Duration::from_secs(2);
 
 /// The newest announced leader of each partition. An entry is a hint: the leader may have been
 /// deposed since.
@@ -22,6 +29,8 @@ struct Entries {
     /// possibly before this node learns that its predecessor was removed.
     outranked: Leaders,
     removed_nodes: BTreeSet<NodeId>,
+    /// The last pings of nodes to which this node could not connect at the time.
+    heard_at: HashMap<NodeId, Instant>,
 }
 
 impl LeaderTable {
@@ -62,6 +71,19 @@ impl LeaderTable {
                 entries.outranked.insert(*key, (node, *epoch));
             }
         }
+    }
+
+    /// Records a ping of a node to which this node cannot connect. That node replicates over its
+    /// own links, so it can still lead.
+    pub fn note_one_way_ping(&self, node: NodeId) {
+        self.0.write().heard_at.insert(node, Instant::now());
+    }
+
+    /// Returns whether a node has just sent a [one-way ping](Self::note_one_way_ping).
+    pub fn is_heard(&self, node: NodeId) -> bool {
+        let entries = self.0.read();
+        let heard_at = entries.heard_at.get(&node);
+        heard_at.is_some_and(|it| it.elapsed() < HEARD_FOR)
     }
 
     /// Returns all partitions with a known leader.
@@ -119,6 +141,16 @@ mod tests {
         );
         table.remove([key].into_iter());
         assert_eq!(table.leader(key), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_behind_a_one_way_link_is_heard_while_it_pings() {
+        let (table, node) = (LeaderTable::default(), NodeId::new(2));
+        assert!(!table.is_heard(node));
+        table.note_one_way_ping(node);
+        assert!(table.is_heard(node) && !table.is_heard(NodeId::new(3)));
+        tokio::time::advance(super::HEARD_FOR).await;
+        assert!(!table.is_heard(node));
     }
 
     #[test]

@@ -170,7 +170,7 @@ impl Host for TestHost {
     fn timing(&self) -> &Timing {
         &self.timing
     }
-    fn is_connected(&self, node: NodeId) -> bool {
+    fn on_ping(&self, node: NodeId) -> bool {
         self.connected.borrow().get(&node) == Some(&true)
     }
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
