@@ -38,12 +38,16 @@ struct Fixture {
 
 impl Fixture {
     fn new(topic: TopicConfig) -> Self {
+        Self::with_store(topic, small_store())
+    }
+
+    fn with_store(topic: TopicConfig, store: StoreConfig) -> Self {
         let (disk, watcher) = (FaultyDisk::new(1), Watcher::default());
         let (clock, writer) = (Arc::new(ManualClock::new(NOW)), LazyWriter::default());
         let config = StoreConfig {
             wal_file_bytes: 256 << 10,
             tail_bytes: TAIL_BYTES,
-            ..small_store()
+            ..store
         };
         let watched = Arc::new(Watched(disk.clone(), Arc::clone(&watcher)));
         let store = UnrecoveredStore::open(watched, Arc::clone(&clock) as _, config).unwrap();
@@ -176,7 +180,12 @@ fn idle_partition_has_no_tail() {
 fn checkpoint_includes_unwritten_batches() {
     // With ten records, it also seals segments.
     for count in [2, 10] {
-        let fixture = Fixture::new(small_segments());
+        // A reference would sync the segment, even if the checkpoint did not.
+        let store = StoreConfig {
+            min_referenced_bytes: u64::MAX,
+            ..small_store()
+        };
+        let fixture = Fixture::with_store(small_segments(), store);
         fixture.submit(1, 0..count);
         fixture.store.checkpoint().unwrap();
         assert_survive_power_loss(&fixture.disk, &records(0..count));
