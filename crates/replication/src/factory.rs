@@ -2,13 +2,16 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{future::BoxFuture, poll};
 use openraft::{
     EmptyNode, StorageHelper,
     errors::{InitializeError, RaftError},
 };
 use quipu_model::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::unconstrained,
+    time::{Instant, sleep},
+};
 
 use crate::{
     config::config,
@@ -94,13 +97,11 @@ impl ReplicaFactory {
                 let electing = raft.trigger().elect(false).await;
                 electing.map_err(|e| e.to_string())?;
             }
-            if must_bootstrap && self.preferred.is_empty() {
-                bootstrap(raft, &self.initial_voters).await?;
-            } else if must_bootstrap {
+            if must_bootstrap {
                 let (raft, initial_voters) = (Raft::clone(raft), self.initial_voters.clone());
                 let view = raft_handle.view.clone();
                 let (preferred, status) = (self.preferred.clone(), Arc::clone(&self.node_status));
-                tokio::spawn(async move {
+                let mut forming = Box::pin(async move {
                     let has_candidate = || view.vote().leader_id().term > 0;
                     let deadline = Instant::now() + PREFERRED_PATIENCE;
                     while Instant::now() < deadline
@@ -109,11 +110,18 @@ impl ReplicaFactory {
                     {
                         sleep(BOOTSTRAP_INTERVAL).await;
                     }
-                    sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
+                    if !preferred.is_empty() {
+                        sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
+                    }
                     // If the replica was shut down in the meantime, it does not form the group. If
                     // it failed, the supervisor restarts it.
                     drop(bootstrap(&raft, &initial_voters).await);
                 });
+                // The preferred leader asks before any other request can. It does not wait for the
+                // sync, because a node may have thousands of replicas to start.
+                if poll!(unconstrained(&mut forming)).is_pending() {
+                    tokio::spawn(forming);
+                }
             }
             Ok(StartedRaft {
                 raft_handle,

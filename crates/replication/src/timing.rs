@@ -237,7 +237,9 @@ impl Timing {
     }
 
     pub(crate) fn forget(&self, node: NodeId) {
-        self.update(|measured| drop(measured.peers.remove(&node)));
+        self.update(|measured| {
+            measured.peers.remove(&node);
+        });
     }
 
     /// Times a flush that begins, unless another one is being timed.
