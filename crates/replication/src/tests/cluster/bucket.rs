@@ -419,7 +419,11 @@ async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records(
             let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
             append.await.unwrap();
         }
-        leader.upload().await.unwrap();
+        // The compactor runs beside this test, and postpones an upload whose records it changes.
+        while let Err(error) = leader.upload().await {
+            let error = error.to_string();
+            assert!(error.contains("compaction has changed"), "{error}");
+        }
     };
     let value = [7; 1000];
     write(b"gone", Some(&value), 1).await;
