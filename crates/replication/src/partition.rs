@@ -209,7 +209,11 @@ impl Partition {
 
     pub(crate) fn not_leader(&self, leader: Option<NodeId>) -> AppendError {
         let key = self.key();
-        AppendError::NotLeader { key, leader }
+        match self.store().failure() {
+            // A failed disk has ended the instance, and no other replica will lead.
+            Some(failure) if self.is_sole_voter() => failure.into(),
+            _ => AppendError::NotLeader { key, leader },
+        }
     }
 
     fn shutdown_error(&self) -> AppendError {
