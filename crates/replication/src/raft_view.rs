@@ -260,7 +260,10 @@ impl RaftView {
 
     fn has_quorum_ack_within(&self, time: Duration) -> bool {
         let answered = self.data.borrow_watched().last_quorum_acked;
-        let is_recent = |(at, clock): (RaftInstant, &Arc<Clock>)| clock.now() - at < time;
+        // The clock stands while a vote is stored, which a disk that hangs never finishes.
+        let is_recent = |(at, clock): (RaftInstant, &Arc<Clock>)| {
+            clock.now() - at < time && at.age() < clock.stretched(time)
+        };
         let answered = answered.map(|at| *at).zip(self.clock.as_ref());
         answered.is_some_and(is_recent) || self.is_sole_voter()
     }

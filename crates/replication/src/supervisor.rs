@@ -192,6 +192,7 @@ async fn event_loop(
     let beat_timer = sleep_until(pulse.next_beat(inner));
     let sleep_timer = sleep_until(drowsiness.next_check());
     tokio::pin!(beat_timer, sleep_timer);
+    let mut settled_term = None;
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
@@ -200,6 +201,12 @@ async fn event_loop(
         }
         let stretch = inner.network.timing.stretch(|| raft_handle.members());
         raft_handle.clock.set_stretch(stretch);
+        let applied = *inner.replica.applied_term.borrow();
+        if raft_handle.vote().leader_id().term == applied.get()
+            && settled_term.replace(applied) != Some(applied)
+        {
+            raft_handle.clock.end_elections();
+        }
         let is_waking = wake::goes_on(inner, &mut raft_handle);
         if raft_handle.leading().is_ok() {
             inner.quiescence.on_leader_found();

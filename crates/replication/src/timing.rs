@@ -215,7 +215,8 @@ impl Timing {
         let flush = flushes.into_iter().fold(measured.flush.get(), Ord::max);
         Stretch {
             with_leader: factor(round_trip),
-            electing: factor(round_trip + flush),
+            // The next flush can wait for a whole sync before its own.
+            electing: factor(round_trip + flush * 2),
         }
     }
 
@@ -322,7 +323,7 @@ mod tests {
         ping(&timing, 3, 0, 2000);
         assert_eq!(factors(&timing, &[1, 2, 3]), (1, 1));
         timing.forget(NodeId::new(2));
-        assert_eq!(factors(&timing, &[1, 2, 3]), (1, 8));
+        assert_eq!(factors(&timing, &[1, 2, 3]), (1, 16));
     }
 
     #[tokio::test(start_paused = true)]

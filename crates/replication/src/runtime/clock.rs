@@ -114,9 +114,14 @@ impl Clock {
         self.0.lock().read()
     }
 
-    /// Returns the real time in which this clock advances by `time` at its present rate.
+    /// Returns how long to wait for other replicas instead of `time`.
     pub(crate) fn stretched(&self, time: Duration) -> Duration {
-        time.saturating_mul(self.0.lock().factor())
+        let state = self.0.lock();
+        // A leader that stores a vote may be deposed, and its own disk must not hold its clients.
+        time.saturating_mul(match state.is_stopped {
+            true => state.stretch.with_leader,
+            false => state.factor(),
+        })
     }
 
     fn change(&self, change: impl FnOnce(&mut State)) {
@@ -147,11 +152,17 @@ impl Clock {
         self.change(|state| {
             state.is_stopped = false;
             state.elections = match has_leader {
-                true => 0,
+                true => state.elections.max(1),
                 false => state.elections.saturating_add(1),
             };
         });
         stored
+    }
+
+    /// Returns to the times of a group with a leader. Until its first entry is committed, a new
+    /// leader still waits for disks, and can be silent for as long.
+    pub(crate) fn end_elections(&self) {
+        self.change(|state| state.elections = 0);
     }
 
     /// Ends a lease that began at `granted_at`. The caller knows that no leader relies on it.
@@ -271,13 +282,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failed_elections_back_off_until_there_is_a_leader() {
+    async fn failed_elections_back_off_until_a_leader_has_committed() {
         let (clock, mut shown) = (Clock::new(), Vec::new());
         for has_leader in [false, false, false, false, false, true] {
             clock.while_storing_vote(has_leader, async {}).await;
             shown.push(shown_seconds(&clock).await);
         }
-        assert_eq!(shown, [32, 16, 8, 4, 4, 32]);
+        assert_eq!(shown, [32, 16, 8, 4, 4, 4]);
+        clock.end_elections();
+        assert_eq!(shown_seconds(&clock).await, 32);
     }
 
     #[tokio::test(start_paused = true)]

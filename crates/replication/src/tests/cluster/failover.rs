@@ -5,7 +5,10 @@ use std::time::Duration;
 use quipu_model::{NodeId, Term, Vote};
 
 use super::{Cluster, wait_for_leadership};
-use crate::{PeerReport, VoteRequest};
+use crate::{
+    Acks, AppendError, PeerReport, VoteRequest,
+    tests::{TEST_TIMEOUT, plain_batch},
+};
 
 /// Ends the leader, reports its exit to its followers, and waits until they have replaced it.
 async fn report_exit(cluster: &Cluster, old: NodeId, followers: [NodeId; 2]) {
@@ -111,5 +114,25 @@ async fn draining_node_does_not_replace_exited_leader() {
     });
     assert_ne!(now.await.leader, Some(draining));
     cluster.fill(20, 40).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_whose_disk_hangs_refuses_batches_after_its_transfer() {
+    let cluster = Cluster::start().await;
+    let (old, leader) = cluster.leader().await;
+    cluster.fill(0, 10).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
+    let [next, _] = cluster.followers().await;
+    let gate = &cluster.members[&old].gate;
+    gate.hold();
+    // It cannot store its vote for the successor, and so never learns the result.
+    let transferred = leader.transfer_leader(next, TEST_TIMEOUT).await;
+    assert!(transferred.is_err());
+    wait_for_leadership(cluster.partition(next), |it| it.ready).await;
+    assert!(!leader.has_quorum());
+    let appended = leader.append(plain_batch(1), Acks::All, TEST_TIMEOUT).await;
+    assert!(matches!(appended, Err(AppendError::NotLeader { .. })));
+    gate.release();
     cluster.stop().await;
 }
