@@ -113,9 +113,7 @@ impl ReplicaFactory {
                     if !preferred.is_empty() {
                         sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
                     }
-                    // If the replica was shut down in the meantime, it does not form the group. If
-                    // it failed, the supervisor restarts it.
-                    drop(bootstrap(&raft, &initial_voters).await);
+                    bootstrap(&raft, &initial_voters).await;
                 });
                 // The preferred leader asks before any other request can. It does not wait for the
                 // sync, because a node may have thousands of replicas to start.
@@ -132,12 +130,14 @@ impl ReplicaFactory {
 }
 
 /// Forms the group with its initial voters and campaigns.
-async fn bootstrap(raft: &Raft, initial_voters: &[NodeId]) -> Result<(), String> {
+async fn bootstrap(raft: &Raft, initial_voters: &[NodeId]) {
     let nodes = initial_voters.iter().map(|it| (it.get(), EmptyNode {}));
     match raft.initialize(BTreeMap::from_iter(nodes)).await {
         // Another replica may have formed the group in the meantime.
-        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+        // The replica was shut down, or it failed and its supervisor restarts it.
+        Err(RaftError::Fatal(_)) => {}
+        Err(error) => tracing::error!(?initial_voters, %error, "could not form a Raft group"),
     }
 }
 
