@@ -18,8 +18,10 @@ pub const UPGRADE_ADVICE: &str =
     "upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL";
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 10;
+pub const FEATURE_LEVEL: u32 = 11;
 
+/// The level of the records and rules that check an id or an owner in place of a name.
+pub const IDENTITY_LEVEL: u32 = 11;
 /// The level of batches of dead letters with different targets. An older node would repeat such a
 /// batch to the targets of its first letter.
 pub const MIXED_LETTERS_LEVEL: u32 = 10;
