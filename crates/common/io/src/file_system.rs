@@ -20,6 +20,7 @@ pub(super) struct FileSystem {
     /// descriptors that were open when they failed.
     root: File,
     device: u64,
+    pub(super) can_sync: bool,
     pub(super) kernel: &'static dyn Kernel,
     pub(super) reserved: Arc<ReservedFds>,
     /// The kernel reports a lost write only once, so each sync holds this lock.
@@ -33,6 +34,7 @@ impl FileSystem {
     pub(super) fn new(root: File, kernel: &'static dyn Kernel) -> io::Result<Self> {
         Ok(Self {
             device: root.metadata()?.dev(),
+            can_sync: kernel.can_sync_file_system(&root),
             reserved: ReservedFds::new(root.try_clone()?),
             root,
             kernel,
@@ -43,6 +45,9 @@ impl FileSystem {
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
+        if !self.can_sync {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         let mut has_failed = self.has_failed.lock();
         if *has_failed {
             return Err(io::Error::other(
@@ -72,7 +77,7 @@ impl FileSystem {
 
     /// Returns whether a sync reports the lost writes of the closed files on a device.
     pub(super) fn covers(&self, device: u64) -> bool {
-        device == self.device && self.kernel.can_sync_file_system()
+        device == self.device && self.can_sync
     }
 }
 

@@ -9,8 +9,8 @@ use super::mmap::Map;
 pub(super) trait Kernel: fmt::Debug + Send + Sync {
     /// Makes all files of the file system that contains `dir` durable.
     fn sync_file_system(&self, dir: &File) -> io::Result<()>;
-    /// Returns whether the system has such a sync, and whether it reports lost writes.
-    fn can_sync_file_system(&self) -> bool;
+    /// Returns whether that sync is known to work for `dir`, and to report lost writes.
+    fn can_sync_file_system(&self, dir: &File) -> bool;
     /// Allocates the blocks of the first `len` bytes without writing them.
     fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
     /// Reads a range of a map into memory without copying it. A bad sector causes an error.
@@ -42,7 +42,7 @@ impl Kernel for Portable {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    fn can_sync_file_system(&self) -> bool {
+    fn can_sync_file_system(&self, _dir: &File) -> bool {
         false
     }
 

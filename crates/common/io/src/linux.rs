@@ -1,6 +1,6 @@
 //! The system calls that only Linux has.
 
-use std::{fs::File, io, num::NonZeroU64, ops::Range, sync::OnceLock};
+use std::{fs::File, io, num::NonZeroU64, ops::Range};
 
 use rustix::{
     fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs, syncfs},
@@ -18,24 +18,22 @@ const SYNCFS_REPORTS_ERRORS_SINCE: [u32; 2] = [5, 8];
 /// The increment of the nice value of low-priority threads. Next to threads that are always busy,
 /// such a thread still gets about a tenth of a core.
 const NICE_INCREMENT: i32 = 10;
-/// The types of ext4, XFS, Btrfs and tmpfs. On an overlay, a map refers to the file of a lower
-/// layer, so a lease would not notice it.
-const LEASES_NOTICE_MAPS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994];
+/// The types of ext4, XFS, Btrfs and tmpfs. Only there do `syncfs` and leases keep their promises
+/// for certain. FUSE and a suspended ZFS pool can report a `syncfs` that they have not done. On an
+/// overlay, a map refers to the file of a lower layer, so a lease would not notice it.
+const KNOWN_FILE_SYSTEMS: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0x0102_1994];
 
 #[derive(Debug)]
 pub(super) struct Linux;
 
 impl Kernel for Linux {
     fn sync_file_system(&self, dir: &File) -> io::Result<()> {
-        if !self.can_sync_file_system() {
-            return Err(io::ErrorKind::Unsupported.into());
-        }
         Ok(syncfs(dir)?)
     }
 
-    fn can_sync_file_system(&self) -> bool {
-        static CAN_SYNC: OnceLock<bool> = OnceLock::new();
-        *CAN_SYNC.get_or_init(|| syncfs_reports_errors(&uname().release().to_string_lossy()))
+    fn can_sync_file_system(&self, dir: &File) -> bool {
+        syncfs_reports_errors(&uname().release().to_string_lossy())
+            && is_on_known_file_system(dir).unwrap_or(false)
     }
 
     fn allocate(&self, file: &File, len: u64) -> io::Result<()> {
@@ -80,7 +78,7 @@ impl Kernel for Linux {
     }
 
     fn claim(&self, file: &File) -> io::Result<()> {
-        match LEASES_NOTICE_MAPS.contains(&(fstatfs(file)?.f_type as u32)) {
+        match is_on_known_file_system(file)? {
             true => take_lease(file),
             false => Err(io::ErrorKind::Unsupported.into()),
         }
@@ -90,6 +88,10 @@ impl Kernel for Linux {
     fn lower_thread_priority(&self) {
         let _hint = rustix::process::nice(NICE_INCREMENT);
     }
+}
+
+fn is_on_known_file_system(file: &File) -> io::Result<bool> {
+    Ok(KNOWN_FILE_SYSTEMS.contains(&(fstatfs(file)?.f_type as u32)))
 }
 
 /// Returns whether `syncfs` can be trusted in a kernel release such as `6.1.0-18-amd64`. A release
@@ -102,7 +104,21 @@ fn syncfs_reports_errors(release: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
+
     use super::*;
+    use crate::file_system::FileSystem;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "the test runs on no runtime")]
+    fn a_file_system_that_only_reports_a_sync_is_not_trusted() {
+        let root = File::open("/proc").unwrap();
+        let device = root.metadata().unwrap().dev();
+        let file_system = FileSystem::new(root, &Linux).unwrap();
+        let error = file_system.sync().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::Unsupported);
+        assert!(!file_system.has_synced(1) && !file_system.covers(device));
+    }
 
     #[test]
     fn syncfs_is_trusted_from_linux_5_8() {

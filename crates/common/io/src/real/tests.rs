@@ -205,8 +205,7 @@ fn the_sync_of_a_file_that_was_closed_with_changes_asks_the_file_system() {
         let files: Vec<_> = (0..8).map(|it| create(&it.to_string())).collect();
         let file_system = &disk.file_system;
         files[0].sync().unwrap();
-        let expected = file_system.kernel.can_sync_file_system();
-        assert_eq!(file_system.has_synced(1), expected);
+        assert_eq!(file_system.has_synced(1), file_system.can_sync);
         files.iter().for_each(|it| it.sync().unwrap());
         assert!(!file_system.has_synced(2));
     });
