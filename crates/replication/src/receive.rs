@@ -23,6 +23,7 @@ use crate::{
     partition::Partition,
     raft_handle::Raft,
     type_config::{Proposal, RaftEntry, TypeConfig},
+    wakes::Need,
 };
 
 /// The time for which a leader's entries wait for disk space. After that, the leader receives an
@@ -205,7 +206,14 @@ impl Partition {
             if !inner.quiescence.readmit_asleep(request, &view).await {
                 inner.quiescence.catch_up_asleep(request, &view).await;
             }
-            let is_connected = !inner.node_replicas.status().is_lost(request.candidate.node);
+            let sender = request.candidate.node;
+            if !self.is_asleep() && inner.quiescence.is_quiesced_without(sender) {
+                // Such a leader needs no election, and the sender's node is unready until it wakes.
+                inner
+                    .wakes
+                    .catch_up(&inner.quiescence, sender, Need::Expected);
+            }
+            let is_connected = !inner.node_replicas.status().is_lost(sender);
             Ok(VoteResponse {
                 granted: self.is_quiesced() && is_connected,
                 ..view.vote_rejection()

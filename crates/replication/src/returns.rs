@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use quipu_model::NodeId;
 use tokio::time::{Instant, sleep};
 
-use crate::{node_replicas::NodeReplicas, wakes::Wakes};
+use crate::{
+    node_replicas::NodeReplicas,
+    wakes::{Need, Wakes},
+};
 
 /// The pause between two searches for such groups.
 const MIN_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
@@ -48,7 +51,7 @@ impl Return {
         let mut lagging = self.node_replicas.replicas();
         lagging.retain(|it| it.is_quiesced_without(self.node));
         for replica in &lagging {
-            self.wakes.catch_up(replica, self.node);
+            self.wakes.catch_up(replica, self.node, Need::Background);
         }
         lagging.len()
     }

@@ -122,8 +122,13 @@ impl Wakes {
     }
 
     /// Gives a quiesced leader a turn to send its entries to `follower`.
-    pub(crate) fn catch_up(self: &Arc<Self>, replica: &Arc<Quiescence>, follower: NodeId) {
-        let turn = Turn::new(Need::Background, 0, 0);
+    pub(crate) fn catch_up(
+        self: &Arc<Self>,
+        replica: &Arc<Quiescence>,
+        follower: NodeId,
+        need: Need,
+    ) {
+        let turn = Turn::new(need, 0, 0);
         self.push(replica, turn, Cause::LaggingFollower(follower));
     }
 

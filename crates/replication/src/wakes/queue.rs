@@ -11,7 +11,7 @@ use tokio::time::Instant;
 pub(crate) enum Need {
     /// A client or a candidate waits for this group.
     Requested,
-    /// The group had records lately, or a client has asked for the leaders of its topic.
+    /// The group was in use lately, or a client has asked for the leaders of its topic.
     Expected,
     /// A restarted replica may be able to rejoin its group without a wake. See `rejoin`.
     Comparison,
