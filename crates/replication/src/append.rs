@@ -214,8 +214,13 @@ impl Partition {
             Ok(Some(reservation)) => reservation,
             Ok(None) | Err(_) => {
                 self.inner().rounds.send_held(&mut appends).await;
+                let refuse = |error: AppendError| self.refuse(batch_sequence, error);
                 let reserved = Box::pin(self.reserve_as_leader(bytes, deadline)).await;
-                reserved.map_err(|error| self.refuse(batch_sequence, error))?
+                let reservation = reserved.map_err(refuse)?;
+                // The lease has aged behind the new files of other partitions.
+                let confirming = self.confirm_quorum(&raft_handle, deadline);
+                confirming.await.map_err(refuse)?;
+                reservation
             }
         };
         let (batch, append_time) = self.with_ordered_time(batch);

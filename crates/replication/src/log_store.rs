@@ -93,13 +93,12 @@ impl PreparedAppend {
         } = to_log_entry(entry)?;
         self.reservation.extend(reservation);
         if let Some(pending_append) = pending_append {
-            if pending_append.is_cancelled() {
+            if pending_append.enter_log(self.end) {
+                self.pending_appends.push(pending_append);
+            } else {
                 // An earlier batch of the producer failed. A blank entry replaces this one. See
                 // `sequencer`.
                 entry.payload = control(ControlKind::Blank, Bytes::new());
-            } else {
-                pending_append.set_base_offset(self.end);
-                self.pending_appends.push(pending_append);
             }
         }
         if let Payload::Batch(batch) | Payload::Stamped(batch) = &entry.payload {

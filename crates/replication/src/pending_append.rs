@@ -6,6 +6,8 @@ use parking_lot::Mutex;
 use quipu_model::{NodeId, Offset, ProducerId};
 use tokio::sync::oneshot;
 
+use crate::runtime::Hold;
+
 /// The reason why a proposed batch was not acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposalFailure {
@@ -35,6 +37,8 @@ struct State {
     cancelled: Option<ProposalFailure>,
     outcome: Option<ProposalResult>,
     waiters: Vec<Waiter>,
+    /// Set while the batch is in the queue of Raft.
+    hold: Option<Hold>,
 }
 
 #[derive(Debug)]
@@ -86,16 +90,18 @@ impl PendingAppend {
         }
     }
 
-    /// Returns whether the batch was cancelled before it was appended. A blank entry then replaces
-    /// it.
-    pub(crate) fn is_cancelled(&self) -> bool {
-        self.state.lock().cancelled.is_some()
+    /// Keeps `hold` until the batch reaches the log, or fails.
+    pub(crate) fn enter_queue(&self, hold: Hold) {
+        self.state.lock().hold = Some(hold);
     }
 
-    /// Sets the offset at which the leader is about to append the batch. It can no longer be
-    /// cancelled.
-    pub(crate) fn set_base_offset(&self, base: Offset) {
-        self.state.lock().base = Some(base);
+    /// Sets the offset at which the leader is about to append the batch, which can then no longer
+    /// be cancelled. Returns `false` if it was cancelled. A blank entry then replaces it.
+    pub(crate) fn enter_log(&self, base: Offset) -> bool {
+        let mut state = self.state.lock();
+        state.hold = None;
+        state.base = state.cancelled.is_none().then_some(base);
+        state.base.is_some()
     }
 
     /// Notifies the waiters for which the leader's own append is sufficient.
@@ -114,6 +120,7 @@ impl PendingAppend {
     /// failed. Returns the outcome on the first call, and `None` on later ones.
     pub(crate) fn settle(&self, failure: Option<ProposalFailure>) -> Option<ProposalResult> {
         let mut state = self.state.lock();
+        state.hold = None;
         if state.outcome.is_some() {
             return None;
         }

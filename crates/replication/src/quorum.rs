@@ -136,6 +136,7 @@ impl Partition {
             let deadline = now + deadline.saturating_duration_since(now) / 2;
             // An answer renews the lease from the time of its request, which can be too long ago.
             loop {
+                let _hold = raft_handle.clock.hold();
                 let asked_at = raft_handle.clock.now();
                 self.wait_for_quorum(raft_handle, deadline).await?;
                 if raft_handle.clock.now() - asked_at < LEASE * 3 / 4 {

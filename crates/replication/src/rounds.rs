@@ -92,6 +92,8 @@ impl fmt::Debug for Write {
 impl Write {
     pub(crate) async fn send(self) {
         let Self { checked, responder } = self;
+        let hold = checked.raft_handle.clock.hold();
+        checked.pending_append.enter_queue(hold);
         let proposal = Proposal::Batch {
             batch: checked.batch,
             pending_append: Some(checked.pending_append),

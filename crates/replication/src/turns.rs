@@ -65,7 +65,7 @@ impl Partition {
             return;
         };
         let (raft_handle, result) = (last.raft_handle.clone(), last.pending_append.wait(false));
-        // The lease may have aged in the line. If it has ended, Raft refuses the batches.
+        // The lease may have aged in the line. Without a new one, Raft refuses the batches.
         let confirming = self.confirm_quorum(&raft_handle, Instant::now() + CONFIRMATION_TIME);
         drop(confirming.await);
         self.inner().rounds.send_held(&mut appends).await;

@@ -23,6 +23,9 @@ use crate::config::LEASE;
 const MAX_DOUBLINGS: u32 = 3;
 /// A timer looks at the clock again after this time, because the clock can become faster.
 const MAX_STRETCHED_SLEEP: Duration = Duration::from_secs(1);
+/// A held clock keeps its rate for this time, which a healthy instance never needs. With the next
+/// four seconds, it advances by less than a quarter of a lease.
+const HOLD_GRACE: Duration = Duration::from_millis(80);
 
 tokio::task_local! {
     /// openraft asks for the time without naming its instance.
@@ -48,6 +51,12 @@ impl Stretch {
 #[derive(Debug)]
 pub(crate) struct Clock(Mutex<State>);
 
+/// Slows a clock until it is dropped. See [`Clock::hold`].
+#[derive(Debug)]
+pub(crate) struct Hold {
+    _holder: Arc<()>,
+}
+
 #[derive(Debug)]
 struct State {
     /// The reading at the last change of the rate.
@@ -56,6 +65,10 @@ struct State {
     /// The elections that this replica has seen begin since it last had a leader.
     elections: u32,
     is_stopped: bool,
+    /// Has one further reference for each [`Hold`].
+    holders: Arc<()>,
+    /// The shown time from which a held clock crawls.
+    crawls_from: Instant,
 }
 
 impl State {
@@ -69,14 +82,21 @@ impl State {
     }
 
     /// The caller holds the lock, so readings have the order of their real times.
-    fn read(&self) -> RaftInstant {
+    fn read(&mut self) -> RaftInstant {
         let real = Instant::now();
         let passed = match self.is_stopped {
             true => Duration::ZERO,
             false => (real - self.changed_at.real) / self.factor(),
         };
         let shown = self.changed_at.shown + passed;
-        RaftInstant { shown, real }
+        if shown <= self.crawls_from || Arc::strong_count(&self.holders) == 1 {
+            return RaftInstant { shown, real };
+        }
+        // The clock must not make up for this time when the hold ends.
+        let from = self.crawls_from.max(self.changed_at.shown);
+        let shown = from + (shown - from) / Stretch::MAX_FACTOR;
+        self.changed_at = RaftInstant { shown, real };
+        self.changed_at
     }
 }
 
@@ -87,6 +107,8 @@ impl Clock {
             stretch: Stretch::NONE,
             elections: 0,
             is_stopped: false,
+            holders: Arc::default(),
+            crawls_from: Instant::now(),
         })))
     }
 
@@ -112,6 +134,17 @@ impl Clock {
 
     pub(crate) fn now(&self) -> RaftInstant {
         self.0.lock().read()
+    }
+
+    /// Keeps the lease of a leader from ageing while a proposal is on its way to the log.
+    ///
+    /// openraft refuses a proposal whose lease has ended in its queue, although the replica still
+    /// leads. That check protects no data: only a quorum commits the entry.
+    pub(crate) fn hold(&self) -> Hold {
+        let mut state = self.0.lock();
+        state.crawls_from = state.read().shown + HOLD_GRACE;
+        let _holder = Arc::clone(&state.holders);
+        Hold { _holder }
     }
 
     /// Returns how long to wait for other replicas instead of `time`.
@@ -194,7 +227,7 @@ impl RaftInstant {
     /// when a timer has fired, and sets it again if it was early.
     pub(super) fn wake_time(self) -> Instant {
         let stretched = CURRENT.try_with(|clock| {
-            let state = clock.0.lock();
+            let mut state = clock.0.lock();
             let now = state.read();
             let factor = match state.is_stopped {
                 true => Stretch::MAX_FACTOR,
@@ -290,6 +323,17 @@ mod tests {
         }
         assert_eq!(shown, [32, 16, 8, 4, 4, 4]);
         clock.end_elections();
+        assert_eq!(shown_seconds(&clock).await, 32);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_held_clock_crawls_and_does_not_catch_up() {
+        let clock = Clock::new();
+        let hold = clock.hold();
+        assert_eq!(shown_seconds(&clock).await, 1);
+        let before = clock.now();
+        drop(hold);
+        assert_eq!(clock.now(), before);
         assert_eq!(shown_seconds(&clock).await, 32);
     }
 

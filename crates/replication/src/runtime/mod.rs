@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use openraft::{AsyncRuntime, OptionalSend, impls::TokioRuntime};
 use tokio::time::Instant;
 
-pub(crate) use self::clock::{Clock, RaftInstant, Stretch};
+pub(crate) use self::clock::{Clock, Hold, RaftInstant, Stretch};
 
 /// The interval at which the timer of a replica fires.
 pub(crate) const TICK: Duration = Duration::from_millis(70);

@@ -9,6 +9,7 @@ mod failover;
 mod faults;
 mod members;
 mod old_copy;
+mod overload;
 mod quiescence;
 mod rejoin;
 mod repair;
