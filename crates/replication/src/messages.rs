@@ -16,6 +16,9 @@ pub enum Request {
     /// replica. If the transport answered locally, an isolated replica could disrupt the current
     /// leader.
     PreVote(VoteRequest),
+    /// Asks a leader whether it gives way to the sender, which could win an election. The response
+    /// is granted unless the receiver leads, and its quorum is only slow.
+    Challenge(VoteRequest),
     /// Names the last entry of a restarted replica, and asks for the receiver's. The response is
     /// granted if the receiver's timers are off. It wakes no group.
     Compare(VoteRequest),
@@ -37,7 +40,7 @@ pub enum Request {
 /// The response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    /// The response to [`Request::Vote`], [`Request::PreVote`] and [`Request::Compare`].
+    /// The response to each request with a [`VoteRequest`].
     Vote(VoteResponse),
     /// The response to [`Request::InstallSnapshot`].
     InstallSnapshot(SnapshotResponse),

@@ -27,7 +27,7 @@ use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
 
 use crate::{
-    config::APPEND_TIMEOUT,
+    config::{APPEND_TIMEOUT, LEASE},
     conflicts::ConflictTracker,
     first_election::{ANSWER_TIMEOUT, FirstElection},
     members::stored_voters,
@@ -146,7 +146,9 @@ impl Network {
         timeout: Duration,
     ) -> impl Future<Output = Result<T, TransportError>> + Send {
         let timeout = match request {
-            Request::PreVote(_) | Request::Quiesce(_) => self.timing.for_answer(node, timeout),
+            Request::PreVote(_) | Request::Challenge(_) | Request::Quiesce(_) => {
+                self.timing.for_answer(node, timeout)
+            }
             Request::Vote(_)
             | Request::Compare(_)
             | Request::InstallSnapshot(_)
@@ -208,6 +210,22 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
+    /// Returns whether the last known leader is only late. A silent node is not asked, so that its
+    /// replacement takes no longer.
+    async fn is_leader_staying(&self, request: VoteRequest) -> bool {
+        let (network, within) = (&self.network, self.clock.stretched(LEASE));
+        let leader = network.log.vote().filter(|it| {
+            it.committed
+                && it.node != request.candidate.node
+                && network.transport.has_answered(it.node, within)
+        });
+        let Some(leader) = leader else {
+            return false;
+        };
+        let asking = network.call::<VoteResponse>(leader.node, Request::Challenge(request), LEASE);
+        asking.await.is_ok_and(|it| !it.granted)
+    }
+
     /// Asks a follower that has lost entries not to vote. The call has its own task, because it
     /// can take longer than a heartbeat may. If it fails, the next conflict repeats it.
     fn request_abstention(&self, until: RaftIndex) {
@@ -392,7 +410,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let (network, request) = (&self.network, VoteRequest::from_raft(rpc));
         let asking = network.call(self.target, Request::PreVote(request), VOTE_TIMEOUT);
         let mut answer: VoteResponse = asking.await.map_err(unreachable)?;
-        answer.granted = answer.granted && network.upholds_pre_vote(request, self.target).await;
+        answer.granted = answer.granted
+            && network.upholds_pre_vote(request, self.target).await
+            && !self.is_leader_staying(request).await;
         Ok(answer.into_raft())
     }
 

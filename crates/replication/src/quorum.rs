@@ -2,6 +2,7 @@
 //!
 //! A quorum whose nodes answer is only slow. A client that is sent away would find no other leader,
 //! and add to the load. So requests wait for such a quorum, and fail early without one.
+//! A candidate waits for it too, because an election would also add to the load.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -10,7 +11,11 @@ use quipu_model::{LeaderEpoch, NodeId, Term};
 use tokio::time::Instant;
 
 use crate::{
-    config::LEASE, error::AppendError, partition::Partition, raft_handle::RaftHandle,
+    config::LEASE,
+    error::AppendError,
+    messages::{VoteRequest, VoteResponse},
+    partition::Partition,
+    raft_handle::RaftHandle,
     raft_view::RaftView,
 };
 
@@ -37,10 +42,34 @@ impl Partition {
         if !view.leads_without_acks_for(time) {
             return false;
         }
+        let silence = self.quorum_silence(view);
+        silence.is_none_or(|it| it >= view.stretched(time) && !self.is_quorum_slow(view, it))
+    }
+
+    fn quorum_silence(&self, view: &RaftView) -> Option<Duration> {
         // The last answer before a wake is from the time when the group quiesced.
         let awake_for = self.inner().quiescence.woken_at().map(|it| it.elapsed());
-        let silence = view.quorum_ack_age().into_iter().chain(awake_for).min();
-        silence.is_none_or(|it| it >= view.stretched(time) && !self.is_quorum_slow(view, it))
+        view.quorum_ack_age().into_iter().chain(awake_for).min()
+    }
+
+    /// Answers a candidate from the reported state, without waiting in the queue of Raft.
+    pub(crate) fn receive_challenge(
+        &self,
+        request: VoteRequest,
+    ) -> Result<VoteResponse, AppendError> {
+        let (view, inner) = (self.view()?, self.inner());
+        let answer = view.vote_rejection();
+        let stays = answer.vote.term.get() + 1 >= request.candidate.term.get()
+            && view.members().voters.contains(&view.node())
+            && !inner.lifecycle.is_stopping()
+            && !inner.network.timing.is_disk_hanging()
+            && self
+                .quorum_silence(&view)
+                .is_some_and(|it| self.is_quorum_slow(&view, it));
+        Ok(VoteResponse {
+            granted: !stays,
+            ..answer
+        })
     }
 
     /// Returns whether this replica leads, and the nodes of a quorum have just answered anything.

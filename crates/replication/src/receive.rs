@@ -43,6 +43,7 @@ impl Partition {
         Ok(match request {
             Request::Vote(request) => Response::Vote(self.receive_vote(request).await?),
             Request::PreVote(request) => Response::Vote(self.receive_pre_vote(request).await?),
+            Request::Challenge(request) => Response::Vote(self.receive_challenge(request)?),
             Request::Compare(request) => Response::Vote(self.receive_comparison(request).await?),
             Request::InstallSnapshot(request) => {
                 Response::InstallSnapshot(self.receive_snapshot(request).await?)

@@ -257,6 +257,7 @@ impl Transport for SimTransport {
             Request::InstallSnapshot(snapshot) => format!("{snapshot:?}"),
             Request::Transfer(transfer) => format!("{transfer:?}"),
             Request::Quiesce(quiesce) => format!("{quiesce:?}"),
+            Request::Challenge(vote) => format!("challenges for {:?}", vote.candidate),
             Request::Compare(own) => format!("compares {:?}", own.last),
             Request::FetchSnapshot => "requests a snapshot".to_owned(),
             Request::Abstain(until) => format!("abstain until {until}"),

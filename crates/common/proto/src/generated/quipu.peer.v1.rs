@@ -93,7 +93,10 @@ pub struct Request {
     /// `end` later.
     #[prost(bool, tag = "3")]
     pub last: bool,
-    #[prost(oneof = "request::Kind", tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
+    #[prost(
+        oneof = "request::Kind",
+        tags = "4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+    )]
     pub kind: ::core::option::Option<request::Kind>,
 }
 /// Nested message and enum types in `Request`.
@@ -128,6 +131,9 @@ pub mod request {
         /// Compares the log of a restarted replica, and wakes no group. The answer is that of a vote.
         #[prost(message, tag = "15")]
         Compare(super::VoteRequest),
+        /// Asks a leader whether it gives way to a candidate. The answer is that of a vote.
+        #[prost(message, tag = "16")]
+        Challenge(super::VoteRequest),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -161,6 +161,7 @@ pub(super) fn to_request(request: Request) -> Kind {
     match request {
         Request::Vote(request) => Kind::Vote(to_vote_request(request)),
         Request::PreVote(request) => Kind::PreVote(to_vote_request(request)),
+        Request::Challenge(request) => Kind::Challenge(to_vote_request(request)),
         Request::Compare(request) => Kind::Compare(to_vote_request(request)),
         Request::InstallSnapshot(request) => Kind::Snapshot(to_snapshot(request)),
         Request::Transfer(request) => Kind::Transfer(to_transfer(request)),
@@ -177,6 +178,7 @@ pub(super) fn from_request(kind: Option<Kind>) -> Result<Request, InvalidMessage
     Ok(match kind {
         Some(Kind::Vote(request)) => Request::Vote(from_vote_request(request)?),
         Some(Kind::PreVote(request)) => Request::PreVote(from_vote_request(request)?),
+        Some(Kind::Challenge(request)) => Request::Challenge(from_vote_request(request)?),
         Some(Kind::Compare(request)) => Request::Compare(from_vote_request(request)?),
         Some(Kind::Snapshot(request)) => Request::InstallSnapshot(from_snapshot(request)?),
         Some(Kind::Transfer(request)) => Request::Transfer(from_transfer(request)?),

@@ -61,6 +61,9 @@ struct TestNetwork {
     copies_left: Mutex<Option<u64>>,
     /// Whether nodes that are cut off seem to answer other groups. They are then reachable again.
     is_only_slow: std::sync::atomic::AtomicBool,
+    /// Whether all entries and heartbeats are lost.
+    drops_appends: std::sync::atomic::AtomicBool,
+    challenges: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -101,7 +104,9 @@ impl Transport for TestTransport {
             move || {
                 network.sent.fetch_add(1, Ordering::Relaxed);
                 let cut = network.cut.lock();
-                !cut.contains(&target) && !cut.contains(&from)
+                !cut.contains(&target)
+                    && !cut.contains(&from)
+                    && !network.drops_appends.load(Ordering::Relaxed)
             }
         };
         let (there, back) = (
@@ -159,6 +164,10 @@ impl Transport for TestTransport {
         mut request: Request,
         timeout: Duration,
     ) -> TransportFuture<'_, Response> {
+        let is_challenge = matches!(request, Request::Challenge(_));
+        self.network
+            .challenges
+            .fetch_add(is_challenge.into(), Ordering::Relaxed);
         let mut may_arrive = true;
         if let Request::Copy(copy) = &mut request {
             copy.max_bytes = 2000;
