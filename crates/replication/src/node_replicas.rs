@@ -51,8 +51,11 @@ impl NodeReplicas {
 
     /// Returns whether the memory lacks room for an instance of each replica and of one more.
     pub(crate) fn exceed_memory(&self) -> bool {
-        let replicas = self.all.lock().len() + 1;
-        self.status.load.instances.level_of(replicas) >= Level::Crowded
+        self.lack_room_for(self.all.lock().len() + 1)
+    }
+
+    pub(crate) fn lack_room_for(&self, instances: usize) -> bool {
+        self.status.load.instances.level_of(instances) >= Level::Crowded
     }
 
     pub(crate) fn add(&self, replica: &Arc<Quiescence>) {

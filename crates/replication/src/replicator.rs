@@ -70,6 +70,8 @@ const DEFAULT_MAX_BUSY_GROUPS: usize = 64;
 pub struct Replicator {
     node: NodeId,
     stores: Stores,
+    /// The number of logs with which the node has started.
+    stored_replicas: usize,
     transport: Arc<dyn Transport>,
     metrics: Arc<Metrics>,
     node_replicas: Arc<NodeReplicas>,
@@ -87,9 +89,11 @@ impl Replicator {
     pub fn new(node: NodeId, stores: impl Into<Stores>, transport: Arc<dyn Transport>) -> Self {
         let node_replicas = Arc::default();
         let wakes = Wakes::new(Arc::clone(&node_replicas), DEFAULT_MAX_CONCURRENT_ELECTIONS);
+        let stores: Stores = stores.into();
         Self {
             node,
-            stores: stores.into(),
+            stored_replicas: stores.partitions().len(),
+            stores,
             transport,
             metrics: Arc::default(),
             node_replicas,
@@ -194,7 +198,8 @@ impl Replicator {
     }
 
     /// Lets a replica that is the only member of its group start without an instance, once the node
-    /// has [`Replicator::max_instances`] replicas.
+    /// has [`Replicator::max_instances`] replicas. On a node with more logs than that, the first
+    /// replicas of larger groups start without one too.
     pub fn start_asleep(mut self) -> Self {
         self.may_start_asleep = true;
         self
@@ -446,7 +451,11 @@ impl Replicator {
                 return Ok((replica, RunState::Asleep(view), false));
             }
             // Such a replica waits for its turn in any case, and needs no instance until then.
-            if is_crowded && let Some(view) = RaftView::of_restarted_voter(&replica) {
+            let becomes_crowded =
+                self.may_start_asleep && self.node_replicas.lack_room_for(self.stored_replicas);
+            if (is_crowded || becomes_crowded)
+                && let Some(view) = RaftView::of_restarted_voter(&replica)
+            {
                 return Ok((replica, RunState::Asleep(view), true));
             }
             let StartedRaft {
