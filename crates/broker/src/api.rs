@@ -85,7 +85,7 @@ pub use quipu_coordinator::group::{
 pub use quipu_coordinator::queue::{
     AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
     PendingRecords, PendingState, QueueError, Receipt, Retries, SessionEnd, SettleAction,
-    Settlement,
+    Settlement, Stamp,
 };
 pub use quipu_coordinator::transaction::{
     MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,

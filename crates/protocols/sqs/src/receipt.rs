@@ -5,7 +5,7 @@
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::{Buf, BufMut};
-use quipu_broker::api::{MemberId, Receipt};
+use quipu_broker::api::{MemberId, Receipt, Stamp};
 use quipu_model::{Offset, PartitionId, TopicId};
 
 const VERSION: u8 = 1;
@@ -34,6 +34,7 @@ pub(crate) fn decode(topic: TopicId, handle: &str) -> Option<(MemberId, Receipt)
         partition: PartitionId::new(fields.try_get_u32().ok()?),
         offset: Offset::new(fields.try_get_i64().ok()?.try_into().ok()?),
         delivery: fields.try_get_u16().ok()?,
+        stamp: Some(Stamp::of(topic)),
     };
     Some((MemberId::new(str::from_utf8(fields).ok()?).ok()?, receipt))
 }

@@ -50,6 +50,8 @@ fn delivery_of(message: VolatileMessage) -> Delivery {
         partition: PartitionId::default(),
         offset: Offset::new(message.id),
         delivery,
+        // Each call names the id of its queue.
+        stamp: None,
     };
     Delivery {
         receipt,

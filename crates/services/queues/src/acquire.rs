@@ -6,11 +6,11 @@ use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
         Acquire, AcquireMode, Acquired, OffsetRange, QueueCoordinator, QueueError,
-        QueueNotification, ReadRange, Receipt, Retries, ScanPlan, push_range,
+        QueueNotification, ReadRange, Receipt, Retries, ScanPlan, Stamp, push_range,
     },
 };
 use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
-use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
+use quipu_model::{Offset, PartitionKey, TimestampMs, batch::Record, headers};
 
 use crate::{
     batches::read_records,
@@ -233,8 +233,7 @@ impl LedQueue<'_> {
     ) -> Result<Vec<QueueMessage>, BrokerError> {
         let locking = self.lock(demand.clone(), read_ranges(&read));
         drop(turn);
-        let partition = self.data.key().partition;
-        Ok(messages(partition, read.records, &locking.await?))
+        Ok(messages(self.data.key(), read.records, &locking.await?))
     }
 
     /// Returns whether a member holds a message on its last attempt.
@@ -436,11 +435,7 @@ impl LedQueue<'_> {
                 effects,
             )
         });
-        Ok(messages(
-            self.data.key().partition,
-            vec![record],
-            &claiming.await??,
-        ))
+        Ok(messages(self.data.key(), vec![record], &claiming.await??))
     }
 }
 
@@ -486,19 +481,16 @@ fn read_ranges(read: &DecodedRecords) -> Vec<ReadRange> {
 }
 
 /// Returns the acquired records as messages.
-fn messages(
-    partition: PartitionId,
-    records: Vec<Record>,
-    acquired: &[Acquired],
-) -> Vec<QueueMessage> {
+fn messages(key: PartitionKey, records: Vec<Record>, acquired: &[Acquired]) -> Vec<QueueMessage> {
     let messages = records.into_iter().filter_map(|record| {
         let offset = record.offset;
         let run = acquired.get(acquired.partition_point(|run| run.range.end <= offset))?;
         run.range.contains(offset).then_some(QueueMessage {
             receipt: Receipt {
-                partition,
+                partition: key.partition,
                 offset,
                 delivery: run.deliveries,
+                stamp: Some(Stamp::of(key.topic)),
             },
             record,
             failures: run.failures,

@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::{
     group::MemberId,
-    queue::{PendingRecords, QueueError, Settlement},
+    queue::{PendingRecords, QueueError, Settlement, Stamp},
 };
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use tokio::time::Instant;
 
@@ -47,6 +47,22 @@ impl Queues {
         Box::pin(async move { self.on_leader(key?, operation).await })
     }
 
+    /// Returns the partition that has issued a receipt, unless another topic has taken its name.
+    fn issuer(
+        &self,
+        topic: &TopicName,
+        (partition, stamp): (PartitionId, Option<Stamp>),
+    ) -> Result<PartitionKey, BrokerError> {
+        let key = self.node.partition_key(topic.as_str(), partition.get())?;
+        if stamp.is_some_and(|it| it != Stamp::of(key.topic)) {
+            let message = format!(
+                "topic {topic} was deleted and created again, and the receipt belongs to the other one: continue with the next message"
+            );
+            return Err(BrokerError::new(Reason::UnknownTopic, message));
+        }
+        Ok(key)
+    }
+
     /// Settles deliveries in any partitions. Returns one result for each, in the same order.
     pub fn settle<'a>(
         self: &'a Arc<Self>,
@@ -58,8 +74,9 @@ impl Queues {
         let mut by_partition = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
         let numbered = settlements.into_iter().enumerate();
         for (index, settlement) in numbered.filter(|(index, _)| results[*index].is_ok()) {
+            let receipt = settlement.receipt;
             let (indexes, settlements) = by_partition
-                .entry(settlement.receipt.partition)
+                .entry((receipt.partition, receipt.stamp))
                 .or_default();
             indexes.push(index);
             settlements.push(settlement);
@@ -67,16 +84,16 @@ impl Queues {
         let settling =
             by_partition
                 .into_iter()
-                .map(move |(partition, (indexes, settlements))| async move {
+                .map(move |(origin, (indexes, settlements))| async move {
                     let settle = Settle {
                         group: &name.group,
                         member,
                         settlements: settlements.into(),
                     };
-                    (
-                        indexes,
-                        self.on_leader_of(&name.topic, partition, settle).await,
-                    )
+                    match self.issuer(&name.topic, origin) {
+                        Ok(key) => (indexes, self.on_leader(key, settle).await),
+                        Err(error) => (indexes, Err(error)),
+                    }
                 });
         Box::pin(async move {
             for (indexes, reply) in join_all(settling).await {

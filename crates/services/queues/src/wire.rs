@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_coordinator::{
     group::MemberId,
-    queue::{OffsetRange, PendingRecords, PendingState, Receipt, SettleAction, Settlement},
+    queue::{OffsetRange, PendingRecords, PendingState, Receipt, SettleAction, Settlement, Stamp},
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
@@ -69,6 +69,7 @@ fn encode_receipt(receipt: Receipt) -> v1::Receipt {
         partition: receipt.partition.get(),
         offset: receipt.offset.get(),
         delivery: receipt.delivery.into(),
+        stamp: receipt.stamp.map_or(0, Stamp::get),
     }
 }
 
@@ -77,6 +78,7 @@ fn decode_receipt(receipt: v1::Receipt) -> Receipt {
         partition: PartitionId::new(receipt.partition),
         offset: Offset::new(receipt.offset),
         delivery: count(receipt.delivery),
+        stamp: Stamp::new(receipt.stamp),
     }
 }
 

@@ -104,6 +104,7 @@ fn process(message: QueueMessage, requested_at: Option<i64>) -> (Delivery, Optio
         partition,
         offset,
         delivery,
+        ..
     } = message.receipt.unwrap_or_default();
     let action = match rand::random_range(0..100) {
         0..2 => None,

@@ -102,6 +102,7 @@ impl Member {
                 partition: quipu_model::PartitionId::default(),
                 offset,
                 delivery,
+                stamp: None,
             },
             action,
         })

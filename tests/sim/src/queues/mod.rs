@@ -109,6 +109,7 @@ impl QueueLoad {
                 partition: quipu_model::PartitionId::default(),
                 offset: Offset::ZERO,
                 delivery: 1,
+                stamp: None,
             },
             action: SettleAction::Accept,
         };

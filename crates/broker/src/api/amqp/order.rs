@@ -49,6 +49,7 @@ impl Order {
                 partition,
                 offset,
                 delivery,
+                stamp: None,
             })
         });
         Ok(receipts.collect())

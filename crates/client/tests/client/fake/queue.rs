@@ -112,6 +112,7 @@ impl FakeQueue {
                     partition,
                     offset,
                     delivery: entry.deliveries,
+                    stamp: 0,
                 }),
                 record: Some(PlainRecord {
                     key,

@@ -9051,7 +9051,7 @@ pub struct QueueMessage {
     #[prost(int64, optional, tag = "4")]
     pub first_failed_at_ms: ::core::option::Option<i64>,
 }
-/// Identifies one delivery of a message.
+/// Identifies one delivery of a message. Return it unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Receipt {
     #[prost(uint32, tag = "1")]
@@ -9061,6 +9061,10 @@ pub struct Receipt {
     /// The number of the delivery, from 1.
     #[prost(uint32, tag = "3")]
     pub delivery: u32,
+    /// Distinguishes the topic from others that had or will have its name. A settlement with the stamp
+    /// of another topic fails with UNKNOWN_TOPIC. 0 means unknown.
+    #[prost(fixed64, tag = "4")]
+    pub stamp: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SettleRequest {

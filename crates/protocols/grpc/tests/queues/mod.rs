@@ -378,3 +378,21 @@ async fn settlements_in_the_stream_are_answered_with_the_next_message() {
     );
     assert_eq!(alone.messages, []);
 }
+
+#[tokio::test]
+async fn the_receipt_of_a_deleted_topic_settles_nothing_even_for_the_same_member() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    jobs.send(vec![record("old", &[])]).await.unwrap();
+    let old = jobs.receive(1).await.remove(0);
+    node.delete("jobs").await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    jobs.send(vec![record("new", &[])]).await.unwrap();
+    let new = jobs.receive(1).await.remove(0);
+    for action in [Accept, Reject, Retry, Extend] {
+        let settled = jobs.settle(&old, action, None).await;
+        assert_eq!(settled, Err(ErrorReason::UnknownTopic));
+    }
+    assert_eq!(jobs.length().await, [0, 1, 0, 0]);
+    jobs.settle(&new, Accept, None).await.unwrap();
+}

@@ -74,7 +74,11 @@ async fn delete_later_delivery(caller: &Caller, queue: &Queue, older: Receipt) -
             .claim(&member, older.partition, older.offset)
             .await?;
         let accept = vec![Settlement {
-            receipt: claimed.receipt,
+            // The claim goes by name, and can have found a new queue.
+            receipt: Receipt {
+                stamp: older.stamp,
+                ..claimed.receipt
+            },
             action: SettleAction::Accept,
         }];
         let results = session

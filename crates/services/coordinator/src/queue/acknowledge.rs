@@ -1,8 +1,8 @@
 //! The events with which members end or extend their deliveries.
 
-use std::time::Duration;
+use std::{num::NonZeroU64, time::Duration};
 
-use quipu_model::{Offset, PartitionId};
+use quipu_model::{Offset, PartitionId, TopicId};
 
 use super::{
     coordinator::{Effects, QueueCoordinator},
@@ -67,6 +67,26 @@ pub enum SettleAction {
     Extend(Option<Duration>),
 }
 
+/// A short form of a topic's id. The next topic with the same name has the same offsets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Stamp(NonZeroU64);
+
+impl Stamp {
+    pub fn of(topic: TopicId) -> Self {
+        let id = u128::from_be_bytes(*topic.as_bytes());
+        Self(NonZeroU64::MIN | ((id >> 64) ^ id) as u64)
+    }
+
+    /// Returns `None` for 0.
+    pub fn new(number: u64) -> Option<Self> {
+        NonZeroU64::new(number).map(Self)
+    }
+
+    pub fn get(self) -> u64 {
+        self.0.get()
+    }
+}
+
 /// Identifies one delivery of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
@@ -74,6 +94,8 @@ pub struct Receipt {
     pub offset: Offset,
     /// The number of the delivery, from 1.
     pub delivery: u16,
+    /// The caller checks it. `None` if a client or a node does not know stamps.
+    pub stamp: Option<Stamp>,
 }
 
 /// The outcome of a delivery. A delay is at most 366 days, and a lock lasts at most 12 hours.
@@ -194,6 +216,12 @@ fn settle_one(
     }
     if !accepts || group.locks.overlapping(range).next().is_some() {
         group.check_held(range, member)?;
+    } else {
+        // The receipt of an earlier group with this name can have the same offset and delivery.
+        let is_own = group.former_holders.was_holder(offset, member);
+        if !is_own.unwrap_or(request.receipt.stamp.is_some()) {
+            return Err(QueueError::NotHeld(offset));
+        }
     }
     match &request.action {
         SettleAction::Accept => settlement.accept(range),

@@ -8,6 +8,7 @@ use quipu_model::{Offset, TimestampMs};
 use super::{
     change::{Change, Chunk, Details, Forwarding, Unfinished},
     delays::Delays,
+    former_holders::FormerHolders,
     last_attempts::LastAttempts,
     locks::{Counts, Locks, Tenths},
     message_ids::MessageIds,
@@ -56,6 +57,7 @@ pub(super) struct Group {
     pub(super) next: Offset,
     pub(super) waiting: Runs<Counts>,
     pub(super) locks: Locks,
+    pub(super) former_holders: FormerHolders,
     pub(super) delays: Delays,
     /// The records that have failed, and are locked only for their delay. This is not stored.
     pub(super) locked_for_delay: Runs<()>,
@@ -162,7 +164,8 @@ impl Group {
             + self.later.memory_bytes()
             + self.order.memory_bytes()
             + self.ids.memory_bytes()
-            + (self.waiting.len() + self.first_failures.len()) * Self::RUN_BYTES
+            + (self.waiting.len() + self.first_failures.len() + self.former_holders.runs())
+                * Self::RUN_BYTES
             + self.dead.len() * MAX_CAUSE_BYTES
     }
 
@@ -207,6 +210,7 @@ impl Group {
             }
             Change::Finish(ranges) => self.finish(ranges),
             Change::Return { failed, ranges } => {
+                self.former_holders.note(ranges, &self.locks);
                 for (run, counts) in self.take(ranges, *failed) {
                     self.put_waiting(run, counts);
                 }
@@ -216,6 +220,7 @@ impl Group {
                 until,
                 ranges,
             } => {
+                self.former_holders.note(ranges, &self.locks);
                 for (run, counts) in self.take(ranges, *failed) {
                     self.put_delayed(run, counts, *until);
                 }
@@ -300,6 +305,7 @@ impl Group {
     fn lock(&mut self, ranges: &[OffsetRange], member: &MemberId, until: Tenths) {
         let mut runs = self.take(ranges, false);
         for range in ranges {
+            self.former_holders.forget(*range);
             let new = range.starting_at(self.next);
             if !new.is_empty() {
                 runs.push((new, Counts::default()));
@@ -317,6 +323,7 @@ impl Group {
         self.later.remove(ranges);
         for range in ranges {
             self.dead.remove(*range);
+            self.former_holders.forget(*range);
             self.first_failures.remove(*range);
             self.order.forget(*range);
             self.next = self.next.max(range.end);

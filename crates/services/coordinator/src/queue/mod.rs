@@ -30,6 +30,7 @@ mod delays;
 mod discard;
 mod error;
 mod fields;
+mod former_holders;
 mod forward;
 mod group;
 mod last_attempts;
@@ -51,7 +52,7 @@ mod view;
 
 pub use self::{
     acknowledge::{
-        AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement,
+        AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement, Stamp,
     },
     acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
     change::Forwarding,

@@ -8,6 +8,7 @@ mod limits;
 mod locks;
 mod model;
 mod offsets;
+mod receipts;
 mod records;
 mod replay;
 mod retries;

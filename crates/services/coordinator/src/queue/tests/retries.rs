@@ -123,6 +123,7 @@ fn deferred_dead_letter_can_be_accepted_until_a_member_asks_for_it() {
             partition: quipu_model::PartitionId::default(),
             offset: Offset::new(1),
             delivery: 1,
+            stamp: None,
         },
         action: SettleAction::Accept,
     }];

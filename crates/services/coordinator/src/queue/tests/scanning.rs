@@ -136,6 +136,7 @@ impl Queue {
                 partition: quipu_model::PartitionId::default(),
                 offset: Offset::new(offset),
                 delivery,
+                stamp: crate::queue::Stamp::new(1),
             },
             action,
         }];
