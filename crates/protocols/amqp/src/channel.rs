@@ -150,7 +150,7 @@ impl Channel {
                 Some(event) = self.events.1.recv() => self.on_event(event).await?,
                 _ = self.deliveries.request_ended() => {}
                 () = &mut renewal, if self.deliveries.has_open() => {
-                    self.deliveries.check_timeouts()?;
+                    self.deliveries.check_timeouts(renewal.deadline().elapsed())?;
                     self.deliveries.renew(RENEWAL_INTERVAL);
                     renewal.as_mut().reset(Instant::now() + RENEWAL_INTERVAL);
                 }

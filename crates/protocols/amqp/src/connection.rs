@@ -40,6 +40,9 @@ const METHOD_BYTES: usize = 256;
 const MAX_INCOMPLETE_BYTES: usize = 2 * Message::MAX_BODY_BYTES;
 const LOW_ON_DISK: &str = "low on disk";
 const READ_BYTES: usize = 32 << 10;
+/// After a pause of the node, timers can fire before the sockets are seen to have heartbeats. A
+/// timeout that is this late waits as long again.
+const PAUSE_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) async fn serve(
     shared: Arc<Shared>,
@@ -219,9 +222,15 @@ impl Reader {
         loop {
             let reading = self.socket.read_buf(&mut self.buffer);
             let reading = async {
-                match deadline {
-                    Some(deadline) => timeout_at(deadline, reading).await?,
-                    None => reading.await,
+                let Some(deadline) = deadline else {
+                    return reading.await;
+                };
+                let mut reading = pin!(reading);
+                match timeout_at(deadline, &mut reading).await {
+                    Err(_) if deadline.elapsed() >= PAUSE_GRACE => {
+                        timeout_at(Instant::now() + PAUSE_GRACE, reading).await?
+                    }
+                    read => read?,
                 }
             };
             tokio::select! {

@@ -21,6 +21,10 @@ pub trait StateMachine: Sized + Send + 'static {
     /// A message to another part of the node, which can respond with an event.
     type Notification: Send + 'static;
 
+    /// If it is set, the runtime watches for pauses of its node. While there is a deadline, it
+    /// calls [`StateMachine::tick`] after this time without an event.
+    const WATCH_INTERVAL: Option<Duration> = None;
+
     /// Applies a stored record. Records come in the order of the log, but compaction may have
     /// removed all except the newest record of each key.
     fn replay(&mut self, record: Self::Record);
@@ -38,6 +42,9 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Returns the time at which [`StateMachine::tick`] is due, as [`Now::elapsed`].
     fn next_deadline(&self) -> Option<Duration>;
+
+    /// Precedes the first event after a time in which the node could serve no request.
+    fn on_pause(&mut self, _pause: Duration) {}
 
     /// Processes all timeouts that have expired.
     fn tick(&mut self, now: Now, effects: &mut EffectsOf<Self>);

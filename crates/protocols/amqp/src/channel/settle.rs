@@ -215,8 +215,12 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
     }
 
     /// Fails if a delivery is open for longer than its queue allows. Its attempt has failed then.
-    pub(super) fn check_timeouts(&mut self) -> Result<()> {
+    /// `pause` is the delay of this check, in which the channel could take no acknowledgement.
+    pub(super) fn check_timeouts(&mut self, pause: Duration) -> Result<()> {
         let now = Instant::now();
+        for it in self.open.values_mut() {
+            it.delivered_at = (it.delivered_at + pause).min(now);
+        }
         let is_late = |it: &Open| {
             it.holder
                 .queue

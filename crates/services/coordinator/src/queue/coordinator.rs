@@ -57,6 +57,7 @@ pub struct QueueCoordinator {
     pub(super) groups: BTreeMap<GroupId, Box<Group>>,
     /// The approximate memory of all groups.
     bytes: usize,
+    /// The time from which locks count. A pause of the node postpones it.
     pub(super) loaded_at: Duration,
     /// The time of the last change or tick. It relates times of day to the monotonic clock.
     last_time: (Duration, TimestampMs),
@@ -71,6 +72,8 @@ impl StateMachine for QueueCoordinator {
     type Record = QueueRecord;
     type Reply = Infallible;
     type Notification = QueueNotification;
+
+    const WATCH_INTERVAL: Option<Duration> = Some(Self::MAX_TICK_INTERVAL);
 
     fn replay(&mut self, record: QueueRecord) {
         self.snapshots.count_change(record.approximate_bytes());
@@ -99,6 +102,11 @@ impl StateMachine for QueueCoordinator {
             .values()
             .filter_map(|group| self.deadline(group))
             .min()
+    }
+
+    /// Extends all locks, because their holders could neither renew nor settle them.
+    fn on_pause(&mut self, pause: Duration) {
+        self.loaded_at += pause;
     }
 
     fn tick(&mut self, now: Now, effects: &mut Effects) {
@@ -367,7 +375,7 @@ impl QueueCoordinator {
         Ok(())
     }
 
-    /// Returns the time since the state was loaded.
+    /// Returns the time since the state was loaded, without the pauses of the node.
     pub fn elapsed(&self, now: Now) -> Duration {
         now.elapsed.saturating_sub(self.loaded_at)
     }

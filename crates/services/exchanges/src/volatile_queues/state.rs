@@ -406,6 +406,13 @@ impl State {
             let ((_, id), held) = due.remove_entry();
             self.enqueue(id, held);
         }
+        // A missed check shows a pause of this node, in which nobody could renew a lease.
+        if self.checked_at + 2 * LEASE_CHECK_INTERVAL <= now {
+            let locks = self.locked.values_mut().map(|it| &mut it.1);
+            for end in locks.chain(self.consumers.iter_mut().map(|it| &mut it.1)) {
+                *end = now + LEASE;
+            }
+        }
         if self.checked_at + LEASE_CHECK_INTERVAL <= now {
             self.checked_at = now;
             if !self.consumers.is_empty() {
@@ -467,7 +474,9 @@ mod tests {
         assert_eq!(state.take(9, now)[0].deliveries, 1);
         assert!(publish(&mut state, "b", now) && publish(&mut state, "c", now));
         assert_eq!(deaths(&mut state), [("b".into(), Death::TooLong)]);
-        state.tick(now + LEASE);
+        while let Some(due) = state.next_deadline(now).filter(|it| *it <= now + LEASE) {
+            state.tick(due);
+        }
         assert_eq!(deaths(&mut state), [("a".into(), Death::TooLong)]);
         assert_eq!(state.next_deadline(now), Some(now + 2 * LEASE));
         state.tick(now + 2 * LEASE);
@@ -476,6 +485,17 @@ mod tests {
             (state.bytes, state.waiting_bytes, state.next_deadline(now)),
             (empty, 0, None)
         );
+    }
+
+    #[test]
+    fn a_pause_of_the_node_ends_no_lease() {
+        let now = Instant::now();
+        let mut state = State::new(Arc::new(Queue::example("q", &[])), Arc::default(), now);
+        state.consume(VolatileConsumer::default(), now);
+        publish(&mut state, "running", now);
+        state.take(1, now);
+        state.tick(now + 2 * LEASE);
+        assert_eq!((state.locked.len(), state.consumers.len()), (1, 1));
     }
 
     #[test]

@@ -80,6 +80,8 @@ impl<S: StateMachine> Runtime<S> {
     /// The delay before the state is loaded again after a failure.
     const RELOAD_BACKOFF: Duration = Duration::from_millis(200);
     const BARRIER_TIMEOUT: Duration = Duration::from_secs(10);
+    /// The timers of a busy node can be this late without a pause.
+    const MIN_PAUSE: Duration = Duration::from_secs(1);
 
     /// Creates the runtime of a replica. It calls `create` each time before it loads the state.
     pub fn new(
@@ -239,9 +241,11 @@ impl<S: StateMachine> Runtime<S> {
             topics,
             ..
         } = serving;
+        let mut next_watch = S::WATCH_INTERVAL.map(|it| Instant::now() + it);
         loop {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
+            let due = due.map(|due| next_watch.map_or(due, |it| it.min(due)));
             let held_until = writer.held_until();
             let event = match due.is_none() && writer.is_idle() {
                 true => match next_event(events, topics, alarm) {
@@ -266,6 +270,13 @@ impl<S: StateMachine> Runtime<S> {
                     }
                 },
             };
+            if let (Some(watch), Some(interval)) = (&mut next_watch, S::WATCH_INTERVAL) {
+                let now = Instant::now();
+                let pause = now.saturating_duration_since(std::mem::replace(watch, now + interval));
+                if pause >= Self::MIN_PAUSE {
+                    state_machine.on_pause(pause);
+                }
+            }
             match event {
                 Event::Deadline => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
