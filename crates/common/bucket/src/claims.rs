@@ -8,8 +8,10 @@
 
 use bytes::Bytes;
 use quipu_proto::internal::v1::BucketClaimed;
-use quipu_remote::{Bucket, BucketError, BucketErrorKind};
+use quipu_remote::{Bucket, BucketError};
 use uuid::Uuid;
+
+use crate::store::find;
 
 const DIRECTORY: &str = "claims";
 /// A listing that misses the last changes still shows one of the kept claims.
@@ -109,10 +111,7 @@ impl Claims<'_> {
     }
 
     async fn read(&self, number: u64) -> Result<Option<Bytes>, BucketError> {
-        match self.bucket.get(&path(self.cluster, number), None).await {
-            Err(error) if error.kind == BucketErrorKind::Missing => Ok(None),
-            result => result.map(Some),
-        }
+        find(self.bucket, &path(self.cluster, number)).await
     }
 
     /// Returns the claims of all clusters, the oldest first.

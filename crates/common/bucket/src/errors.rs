@@ -1,5 +1,7 @@
 //! Separates the errors of an object store that can go away from those that need the operator.
 
+use std::io;
+
 use object_store::Error;
 use quipu_remote::{BucketError, BucketErrorKind};
 
@@ -22,6 +24,31 @@ pub fn is_refusal(text: &str) -> bool {
         Some(300..=499 | 501) => !TRANSIENT_CODES.iter().any(|code| text.contains(code)),
         Some(_) => false,
         None => text.contains("redirect without LOCATION"),
+    }
+}
+
+pub(crate) fn is_conflict(error: &Error) -> bool {
+    status(&error.to_string()) == Some(409)
+}
+
+/// Returns whether the store lacks a feature of the request. A directory can lack hard links.
+pub(crate) fn is_not_implemented(error: &Error) -> bool {
+    /// The error of `link` on such a file system.
+    const EPERM: i32 = 1;
+    let lacks_links = |cause: &io::Error| {
+        cause.kind() == io::ErrorKind::Unsupported || cause.raw_os_error() == Some(EPERM)
+    };
+    let text = error.to_string();
+    match error {
+        Error::NotImplemented { .. } => true,
+        Error::Generic {
+            store: "LocalFileSystem",
+            source,
+        } => source
+            .source()
+            .and_then(|it| it.downcast_ref::<io::Error>())
+            .is_some_and(lacks_links),
+        _ => status(&text) == Some(501) || text.contains("<Code>NotImplemented<"),
     }
 }
 

@@ -56,6 +56,7 @@ impl BucketOpener for ObjectStores {
             directory,
             link: Link::default(),
             copy_turn: Mutex::default(),
+            has_conditions: false.into(),
         }))
     }
 }

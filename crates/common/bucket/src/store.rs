@@ -1,6 +1,11 @@
 //! Implements [`Bucket`] with the crate `object_store`.
 
-use std::{ops::Range, path::PathBuf, time::Duration};
+use std::{
+    ops::Range,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
@@ -10,7 +15,10 @@ use object_store::{
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
 use tokio::sync::Mutex;
 
-use crate::{errors::classify, link::Link};
+use crate::{
+    errors::{classify, is_conflict, is_not_implemented},
+    link::Link,
+};
 
 /// The longest silence of the store. A reader gets an error before the usual time limit of its own
 /// request.
@@ -19,6 +27,18 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 /// A download limits each of its steps instead.
 const NO_TIMEOUT: Duration = Duration::MAX;
+const MAX_CREATE_ATTEMPTS: usize = 4;
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(200);
+
+/// The answer to a conditional write.
+enum Creation {
+    /// Whether the object was created.
+    Decided(bool),
+    /// Azure gives this answer for an object that exists, and S3 for a concurrent request.
+    Conflict,
+    /// The store says that it has no conditional writes, and has never accepted one.
+    Unsupported,
+}
 
 pub(crate) struct Store {
     pub(crate) store: Box<dyn ObjectStore>,
@@ -29,6 +49,8 @@ pub(crate) struct Store {
     pub(crate) link: Link,
     /// Held by a copy that passes its object through the memory.
     pub(crate) copy_turn: Mutex<()>,
+    /// Whether the store has accepted the condition of a write.
+    pub(crate) has_conditions: AtomicBool,
 }
 
 /// The store would show its credentials.
@@ -53,6 +75,7 @@ impl Store {
             directory: None,
             link: Link::default(),
             copy_turn: Mutex::default(),
+            has_conditions: AtomicBool::default(),
         }
     }
 
@@ -97,6 +120,21 @@ impl Store {
         }
     }
 
+    async fn create_once(&self, path: &str, bytes: Bytes) -> object_store::Result<Creation> {
+        let (key, mode) = (self.key(path)?, PutMode::Create.into());
+        let is_created = match self.store.put_opts(&key, bytes.into(), mode).await {
+            Ok(_) => true,
+            Err(error) if is_conflict(&error) => return Ok(Creation::Conflict),
+            Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => false,
+            Err(error) if is_not_implemented(&error) && !self.has_conditions.load(Relaxed) => {
+                return Ok(Creation::Unsupported);
+            }
+            Err(error) => return Err(error),
+        };
+        self.has_conditions.store(true, Relaxed);
+        Ok(Creation::Decided(is_created))
+    }
+
     fn run<'a, T>(
         &'a self,
         (verb, path): (&'static str, &'a str),
@@ -126,6 +164,14 @@ impl Store {
             })?;
             result.map_err(|error| classify(&self.url, verb, path, &error))
         })
+    }
+}
+
+/// Returns a whole object, or `None` if it does not exist.
+pub(crate) async fn find(bucket: &dyn Bucket, path: &str) -> Result<Option<Bytes>, BucketError> {
+    match bucket.get(path, None).await {
+        Err(error) if error.kind == BucketErrorKind::Missing => Ok(None),
+        result => result.map(Some),
     }
 }
 
@@ -165,26 +211,27 @@ impl Bucket for Store {
 
     fn create<'a>(&'a self, path: &'a str, bytes: Bytes) -> BucketFuture<'a, bool> {
         Box::pin(async move {
-            let creating = self.run(("write", path), READ_TIMEOUT, async {
-                let (key, payload) = (self.key(path)?, PutPayload::from(bytes.clone()));
-                match self
-                    .store
-                    .put_opts(&key, payload, PutMode::Create.into())
-                    .await
-                {
-                    Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(false),
-                    result => result.map(|_| true),
+            for _ in 0..MAX_CREATE_ATTEMPTS {
+                let creating = self.create_once(path, bytes.clone());
+                match self.run(("write", path), READ_TIMEOUT, creating).await? {
+                    Creation::Decided(is_created) => return Ok(is_created),
+                    Creation::Conflict => match find(self, path).await? {
+                        Some(_) => return Ok(false),
+                        None => tokio::time::sleep(CONFLICT_BACKOFF).await,
+                    },
+                    Creation::Unsupported => {
+                        return match find(self, path).await? {
+                            Some(stored) => Ok(stored == bytes),
+                            None => self.put(path, vec![bytes]).await.map(|()| true),
+                        };
+                    }
                 }
-            });
-            match creating.await {
-                // Some stores refuse the condition, and some file systems lack hard links.
-                Err(error)
-                    if error.kind == BucketErrorKind::Refused || self.directory.is_some() =>
-                {
-                    self.put(path, vec![bytes]).await.map(|()| true)
-                }
-                result => result,
             }
+            let message = format!(
+                "cannot write {}/{path}: the store keeps reporting a concurrent request: retry",
+                self.url
+            );
+            Err(BucketError::new(BucketErrorKind::Unavailable, message))
         })
     }
 
@@ -269,7 +316,7 @@ mod tests {
     use super::*;
     use crate::{
         requests::build_google,
-        scripted::{Scripted, answer, google},
+        scripted::{Scripted, answer, google, s3},
     };
 
     /// An answer with the bytes from `first` to 8 of an object, of which only `sent` arrive.
@@ -299,6 +346,33 @@ mod tests {
         assert_eq!(ranges, ["bytes=1-8", "bytes=4-8", "bytes=6-8"]);
         let error = store.get("a", Some(1..9)).await.unwrap_err();
         assert_eq!(error.kind, BucketErrorKind::Unavailable);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_store_without_conditions_gets_an_unconditional_write() {
+        let cases: [(&[u16], &[_], &str); 8] = [
+            (&[403], &[None], "PUT"),
+            (&[400], &[None], "PUT"),
+            (&[412], &[Some(false)], "PUT"),
+            (&[409, 200], &[Some(false)], "PUT GET"),
+            (&[409, 404, 200], &[Some(true)], "PUT GET PUT"),
+            (&[501, 200], &[Some(false)], "PUT GET"),
+            (&[501, 404, 200], &[Some(true)], "PUT GET PUT"),
+            (&[200, 501], &[Some(true), None], "PUT PUT"),
+        ];
+        for (statuses, results, expected) in cases {
+            let network = Scripted::new(statuses.iter().map(|it| answer(*it, &[], "other")));
+            let store = Store::over(s3().with_http_connector(network.clone()).build().unwrap());
+            for result in results {
+                let created = store.create("a", "own".into()).await;
+                assert_eq!(created.ok(), *result, "{statuses:?}");
+            }
+            let methods = Vec::from_iter(network.methods().iter().map(ToString::to_string));
+            assert_eq!(methods.join(" "), expected, "{statuses:?}");
+            if statuses.starts_with(&[409, 404]) {
+                assert_eq!(network.header(2, "if-none-match"), "*");
+            }
+        }
     }
 
     #[tokio::test]
