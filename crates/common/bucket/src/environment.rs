@@ -8,6 +8,8 @@ use object_store::{
     aws::AmazonS3Builder, azure::MicrosoftAzureBuilder, gcp::GoogleCloudStorageBuilder,
 };
 
+use crate::network::Network;
+
 /// The ends of the names of variables that contain a whole file.
 const FILES: [&str; 2] = ["SERVICE_ACCOUNT_KEY", "CA_CERTIFICATE"];
 /// The ends of the names of variables that become a part of a host name.
@@ -19,9 +21,11 @@ const HOST_PARTS: [&str; 2] = ["REGION", "ACCOUNT_NAME"];
 /// Returns a message without the value if a variable has a character that it cannot have.
 pub fn s3_from_env() -> Result<AmazonS3Builder, String> {
     let settings = read("AWS_", std::env::vars_os())?.into_iter();
-    Ok(settings.fold(AmazonS3Builder::new(), |it, (key, value)| {
-        it.with_config(key, value)
-    }))
+    // Some servers lack DeleteObjects, and each request deletes only one object.
+    let builder = AmazonS3Builder::new()
+        .with_disable_bulk_delete(true)
+        .with_http_connector(Network);
+    Ok(settings.fold(builder, |it, (key, value)| it.with_config(key, value)))
 }
 
 pub(crate) fn google_from_env() -> Result<GoogleCloudStorageBuilder, String> {
@@ -71,6 +75,14 @@ mod tests {
     use object_store::aws::AmazonS3ConfigKey;
 
     use super::*;
+
+    #[test]
+    fn s3_servers_need_no_bulk_deletion() {
+        let value = s3_from_env()
+            .unwrap()
+            .get_config_value(&AmazonS3ConfigKey::DisableBulkDelete);
+        assert_eq!(value.as_deref(), Some("true"));
+    }
 
     #[test]
     fn values_are_trimmed_or_refused_without_being_shown() {

@@ -80,6 +80,9 @@ pub(crate) fn classify(url: &str, verb: &str, path: &str, error: &Error) -> Buck
         _ => BucketErrorKind::Refused,
     };
     let advice = match kind {
+        _ if root.contains("UnknownIssuer") => {
+            "install the CA certificates of the system, or name the store's CA in SSL_CERT_FILE"
+        }
         BucketErrorKind::Refused if has_no_bucket => "create the bucket",
         BucketErrorKind::Refused => "check the bucket, its region and the credentials",
         _ => "check the connection to the store and the credentials",

@@ -15,6 +15,7 @@ mod environment;
 mod errors;
 mod link;
 mod location;
+mod network;
 mod owner;
 mod points;
 mod probe;

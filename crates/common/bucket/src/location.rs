@@ -6,7 +6,6 @@ use object_store::{
     BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     azure::AzureConfigKey,
-    client::ReqwestConnector,
     gcp::GoogleConfigKey,
     local::LocalFileSystem,
     path::Path,
@@ -17,6 +16,7 @@ use tokio::sync::Mutex;
 use crate::{
     environment::{azure_from_env, google_from_env, s3_from_env},
     link::Link,
+    network::Network,
     requests::{build_azure, build_google, build_s3},
     store::Store,
 };
@@ -87,13 +87,13 @@ fn open(url: &str) -> Opened {
             let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
             let builder = google_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
             let builder = builder.with_bucket_name(name).with_retry(retry);
-            Box::new(build_google(builder, ReqwestConnector::default())?)
+            Box::new(build_google(builder, Network)?)
         }
         "az" if has_name => {
             let timeout = AzureConfigKey::Client(ClientConfigKey::Timeout);
             let builder = azure_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
             let builder = builder.with_container_name(name).with_retry(retry);
-            Box::new(build_azure(builder, ReqwestConnector::default())?)
+            Box::new(build_azure(builder, Network)?)
         }
         _ => return Err("use s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or the absolute path of a directory".into()),
     };
@@ -108,7 +108,7 @@ fn with_checksum(builder: AmazonS3Builder) -> object_store::Result<AmazonS3> {
     if value(AmazonS3ConfigKey::Checksum).is_some() {
         builder.build()
     } else if endpoint.is_some_and(|it| !it.contains(".amazonaws.com")) {
-        build_s3(builder, ReqwestConnector::default())
+        build_s3(builder, Network)
     } else {
         let builder = builder.with_checksum_algorithm(Checksum::CRC64NVME);
         builder.with_unsigned_payload(true).build()
