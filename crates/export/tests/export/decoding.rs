@@ -9,7 +9,7 @@ use arrow_array::{Array, RecordBatch, cast::AsArray, types::TimestampMicrosecond
 use arrow_ipc::reader::StreamReader;
 use axum::{
     Router,
-    http::{StatusCode, Uri},
+    http::{HeaderMap, StatusCode, Uri},
 };
 use serde_json::json;
 
@@ -161,6 +161,28 @@ fn registry(is_up: Arc<AtomicBool>) -> String {
         };
         (status, body.to_string())
     }))
+}
+
+#[test]
+fn a_registry_needs_no_encoded_password_and_for_http_no_certificates() {
+    let fixture = Fixture::new(1);
+    fixture.produce_lines(0, b"\0\0\0\0\x01\x06tea");
+    let url = serve(Router::new().fallback(|headers: HeaderMap| async move {
+        assert_eq!(headers["authorization"], "Basic bG9jYWxob3N0OmEvYitjI2Q=");
+        json!({"schema": r#""string""#}).to_string()
+    }));
+    let consume = |password: &str| {
+        let url = url.replace("://", &format!("://localhost:{password}@"));
+        format!("consume t --format raw --registry {url}")
+    };
+    for password in ["a/b+c#d", "a%2Fb+c%23d"] {
+        let mut command = fixture.command(&consume(password));
+        command.env("SSL_CERT_FILE", "/dev/null");
+        let output = command.env_remove("SSL_CERT_DIR").output().unwrap();
+        assert_eq!(output.stdout, b"\"tea\"\n", "{}", stderr(&output));
+    }
+    let ambiguous = fixture.fails(&consume("0/secret"), "%2F");
+    assert!(!stderr(&ambiguous).contains("secret"));
 }
 
 #[test]

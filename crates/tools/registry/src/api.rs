@@ -113,13 +113,15 @@ impl Registry {
     /// # Errors
     /// Returns an error if the text is not an HTTP URL.
     pub fn new(url: &str) -> Result<Self> {
-        let url = Url::parse(url).ok();
-        let url = url.filter(|url| matches!(url.scheme(), "http" | "https"));
-        let url = url.context("--registry is not a URL: use http://HOST:PORT or https://HOST")?;
+        let url = crate::address::parse(url)?;
+        let builder = || reqwest::Client::builder().timeout(REQUEST_TIMEOUT);
+        // The library needs CA certificates, unless it is told to trust no server.
+        let http = match builder().build() {
+            Err(_) if url.scheme() == "http" => builder().tls_certs_only([]).build()?,
+            built => built.context("--registry needs CA certificates for https: install those of the system, or set SSL_CERT_FILE")?,
+        };
         Ok(Self {
-            http: reqwest::Client::builder()
-                .timeout(REQUEST_TIMEOUT)
-                .build()?,
+            http,
             name: url.origin().ascii_serialization() + url.path().trim_end_matches('/'),
             url,
             cache: Mutex::default(),
