@@ -152,6 +152,11 @@ fn the_header_selects_a_message_of_the_schema() {
             json!({"d": "X"})
         ]
     );
+    let without_path = framed(b"");
+    assert_eq!(
+        decoder.to_json(&without_path).unwrap().unwrap(),
+        br#"{"a":5}"#
+    );
     for path in [&b"\x02\x04"[..], b"\x01", b"\xfe\xff\xff\xff\x0f\0"] {
         let error = decoder.to_json(&framed(path)).unwrap_err().to_string();
         assert!(error.contains("names no message"), "{error}");
@@ -162,6 +167,10 @@ fn the_header_selects_a_message_of_the_schema() {
     let decoder = Decoder::Protobuf(ProtobufMessage::find(&set, Some("B")).unwrap());
     assert_eq!(
         decoder.to_json(&framed(b"\x02\x02")).unwrap().unwrap(),
+        br#"{"b":5}"#
+    );
+    assert_eq!(
+        decoder.to_json(&without_path).unwrap().unwrap(),
         br#"{"b":5}"#
     );
     let error = decoder.to_json(&framed(b"\0")).unwrap_err().to_string();

@@ -67,7 +67,10 @@ impl ProtobufSchema {
 
     /// Splits the data after a schema's id into its type and the message.
     pub(crate) fn select<'a>(&self, data: &'a [u8]) -> Result<(ProtobufMessage, &'a [u8]), String> {
-        select(&self.0, data).ok_or_else(|| "its header names no message of the schema".to_owned())
+        let first = || self.0.messages().next().filter(|_| lacks_path(data));
+        select(&self.0, data)
+            .or_else(|| Some((ProtobufMessage(first()?), data)))
+            .ok_or_else(|| "its header names no message of the schema".to_owned())
     }
 }
 
@@ -87,6 +90,13 @@ fn select<'a>(file: &FileDescriptor, mut data: &'a [u8]) -> Option<(ProtobufMess
         message = child;
     }
     Some((ProtobufMessage(message), data))
+}
+
+/// KafkaJS's registry client writes the message right after the id. The key of a field is at least
+/// 8, so it resembles only a path through four or more levels.
+fn lacks_path(mut data: &[u8]) -> bool {
+    let is_key = |key: u64| key >= 8 && matches!(key % 8, 0 | 1 | 2 | 5);
+    data.is_empty() || decode_varint(&mut data).is_ok_and(is_key)
 }
 
 /// The type with which Protobuf values were written.
@@ -144,6 +154,7 @@ impl ProtobufMessage {
     pub(crate) fn strip_path<'a>(&self, data: &'a [u8]) -> Result<&'a [u8], String> {
         match select(&self.0.parent_file(), data) {
             Some((named, data)) if named.0 == self.0 => Ok(data),
+            None if lacks_path(data) => Ok(data),
             _ => Err(format!(
                 "its header names another message than {}",
                 self.0.full_name()
