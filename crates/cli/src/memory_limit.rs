@@ -31,15 +31,17 @@ fn limit_of(groups: &str, mount: &Path) -> Option<u64> {
     const UNLIMITED: u64 = 1 << 60;
     let limits = groups.lines().filter_map(|line| {
         let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
-        let (root, file) = match controllers {
-            "" => (mount.to_owned(), "memory.max"),
+        // Above `memory.high`, the kernel slows the process down to a halt.
+        let (root, files): (_, &[&str]) = match controllers {
+            "" => (mount.to_owned(), &["memory.max", "memory.high"]),
             _ if controllers.split(',').any(|it| it == "memory") => {
-                (mount.join("memory"), "memory.limit_in_bytes")
+                (mount.join("memory"), &["memory.limit_in_bytes"])
             }
             _ => return None,
         };
-        let read = |group| fs::read_to_string(root.join(group).join(file)).ok();
-        let texts = Path::new(group).ancestors().filter_map(read);
+        let directories = Path::new(group).ancestors().map(|it| root.join(it));
+        let paths = directories.flat_map(|it| files.iter().map(move |file| it.join(file)));
+        let texts = paths.filter_map(|it| fs::read_to_string(it).ok());
         texts.filter_map(|it| it.trim().parse::<u64>().ok()).min()
     });
     limits.filter(|it| *it < UNLIMITED).min()
@@ -60,6 +62,7 @@ mod tests {
             ("a/memory.max", "2000\n"),
             ("a/b/memory.max", "max\n"),
             ("a/b/c/memory.max", "3000\n"),
+            ("a/soft/memory.high", "1500\n"),
             ("free/memory.max", "max\n"),
             ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory/old/memory.limit_in_bytes", "1000\n"),
@@ -70,6 +73,7 @@ mod tests {
         }
         for (groups, limit) in [
             ("0::/a/b/c\n", Some(2000)),
+            ("0::/a/soft\n", Some(1500)),
             ("0::/free\n", None),
             ("0::/\n", None),
             ("5:cpu:/a\n4:memory:/old/hidden\n0::/\n", Some(1000)),
