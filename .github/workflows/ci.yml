@@ -30,10 +30,10 @@ jobs:
           - name: samples
             steps: downloads release sim-sample clients-sample chaos-sample
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       # The linters, grpcurl and Redis come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cargo/registry
@@ -54,8 +54,8 @@ jobs:
     runs-on: macos-latest
     timeout-minutes: 40
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v6
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cargo/registry
@@ -72,7 +72,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 10
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
@@ -84,7 +84,7 @@ jobs:
     timeout-minutes: 180
     steps:
       # The test of the upgrade builds the previous release from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
@@ -98,5 +98,5 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: .ci/new-seeds

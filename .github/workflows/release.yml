@@ -18,7 +18,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - name: Check that the tag names the version
         run: test "v$(cargo pkgid -p quipu | sed 's/.*@//')" = "$GITHUB_REF_NAME"
       # The licence of glibc requires its source beside the static programs. Installing both
@@ -29,7 +29,7 @@ jobs:
         run: QUIPU_PROFILE=dist tests/install/run archive
       - name: Add the source of glibc
         run: tar -cf "target/release-files/glibc-source-$(uname -m).tar" -C /usr/src glibc
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.runner }}
           path: |
@@ -47,7 +47,7 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           merge-multiple: true
       - run: sha256sum quipu* glibc* >SHA256SUMS
