@@ -149,5 +149,5 @@ class Cluster(nodes.Cluster):
         """Takes a complete restore point. An election makes the command fail."""
         eventually(lambda: self.quipu("remote", "save", "--timeout=50").returncode == 0, "no restore point is complete", WAIT, 1)
 
-    def take_over(self):
-        return self.ok("cluster", "restore", "--from", self.url, "--take-over", "--yes")
+    def take_over(self, *options):
+        return self.ok("cluster", "restore", "--from", self.url, "--take-over", "--yes", *options)

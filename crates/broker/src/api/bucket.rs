@@ -4,12 +4,12 @@ use futures::future::BoxFuture;
 use quipu_metadata::BrokerError;
 use quipu_model::acl::Operation;
 use quipu_proto::v1::{
-    BucketStatus, RestorePointSummary, RestoreRequest, RestoreResponse, VerifyBucketRequest,
-    VerifyBucketResponse,
+    BucketStatus, ReclaimBucketRequest, ReclaimBucketResponse, RestorePointSummary, RestoreRequest,
+    RestoreResponse, VerifyBucketRequest, VerifyBucketResponse,
 };
 
 use super::{Resource, Session};
-use crate::remote::Tiering;
+use crate::remote::{LiveOwner, Tiering};
 
 /// The requests of a session about the bucket.
 #[derive(Clone, Copy, Debug)]
@@ -62,14 +62,52 @@ impl<'a> BucketCalls<'a> {
     ///
     /// # Errors
     /// Returns an error if there is no such restore point, or if it does not fit this cluster.
+    /// A take-over fails if the owner of the bucket is alive.
     pub fn restore(
         self,
         request: RestoreRequest,
     ) -> BoxFuture<'a, Result<RestoreResponse, BrokerError>> {
+        self.restore_with(request, LiveOwner::Stays)
+    }
+
+    /// Like [`Self::restore`], but a take-over does not ask the owner of the bucket.
+    ///
+    /// # Errors
+    /// Returns an error if there is no such restore point, or if it does not fit this cluster.
+    pub fn force_restore(
+        self,
+        request: RestoreRequest,
+    ) -> BoxFuture<'a, Result<RestoreResponse, BrokerError>> {
+        self.restore_with(request, LiveOwner::IsReplaced)
+    }
+
+    /// Makes this cluster the owner of its bucket again.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster has never owned the bucket, or if its owner is alive.
+    pub fn reclaim(
+        self,
+        request: ReclaimBucketRequest,
+    ) -> BoxFuture<'a, Result<ReclaimBucketResponse, BrokerError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Alter)?;
+            self.authorize(Operation::AlterConfigs)?
+                .reclaim(request)
+                .await
+        })
+    }
+
+    fn restore_with(
+        self,
+        request: RestoreRequest,
+        live_owner: LiveOwner,
+    ) -> BoxFuture<'a, Result<RestoreResponse, BrokerError>> {
         Box::pin(async move {
             self.authorize(Operation::Alter)?;
             let tiering = self.authorize(Operation::AlterConfigs)?;
-            tiering.restore(request, self.session.author()).await
+            tiering
+                .restore(request, live_owner, self.session.author())
+                .await
         })
     }
 

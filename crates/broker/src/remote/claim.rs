@@ -7,7 +7,7 @@ use quipu_remote::Bucket;
 
 use super::{Tiering, broker_error, refused};
 
-const SUPERSEDED: &str = "the bucket has a newer claim of this cluster than its metadata, so this cluster uploads, evicts and deletes nothing: it runs on a copy or on an older state of its data; if the original is gone for good, delete the objects in claims/, and restore the topics that `quipu remote status` names before the restore window ends";
+const SUPERSEDED: &str = "the bucket has a newer claim of this cluster than its metadata, so this cluster uploads, evicts and deletes nothing: it runs on a copy or on an older state of its data; if the original is gone for good, `quipu cluster restore` brings its newer records into other, new nodes";
 
 /// How much a node proves before it goes on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,8 +49,9 @@ impl Tiering {
             let is_conditional = claims.is_conditional(&newest).await.ok();
             self.connection.lock().is_conditional = is_conditional;
         }
+        let points = self.connection.lock().points.clone();
         // The next claim tries again.
-        drop(claims.prune(&newest).await);
+        drop(claims.prune(&newest, &points).await);
         Ok(())
     }
 

@@ -200,7 +200,7 @@ impl Tiering {
 fn not_owner(url: &str, owner: Option<Uuid>) -> BrokerError {
     refused(match owner {
         Some(owner) => format!(
-            "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: only a new cluster can take a bucket over, with `quipu cluster restore --take-over`"
+            "the bucket {url} belongs to the cluster {owner}, so this cluster uploads nothing: if that cluster has taken it over by mistake, stop that one and run `quipu remote reclaim` here"
         ),
         None => format!(
             "the bucket {url} lacks the object `owner`, so this node uploads nothing: check that all nodes see the same bucket; if it is lost, set an empty one as quipu.bucket.url"

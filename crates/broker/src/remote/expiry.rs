@@ -59,8 +59,14 @@ impl Tiering {
 fn oldest_kept(points: &[PointName], cluster: Uuid, expiry: TimestampMs) -> Option<TimestampMs> {
     let last = points
         .iter()
-        .rfind(|it| it.cluster == cluster && it.time < expiry);
-    last.map(|it| it.time)
+        .rfind(|it| it.cluster == cluster && it.time < expiry)?;
+    // After a reclaim, the points of the interim owner can need whatever the earlier ones did.
+    let next = points
+        .iter()
+        .find(|it| it.cluster == cluster && it.time > last.time);
+    let is_interim =
+        |it: &PointName| last.time < it.time && next.is_some_and(|next| it.time < next.time);
+    (!points.iter().any(is_interim)).then_some(last.time)
 }
 
 /// Returns the clusters whose directories a point uses or waits to delete.
@@ -113,14 +119,27 @@ pub(super) fn unused(
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_points_of_an_earlier_cluster_stay_for_a_window_after_the_take_over() {
-        let points = [(10, 1), (20, 1), (500, 2), (510, 2)].map(|(time, cluster)| PointName {
+    fn point((time, cluster): (i64, u128)) -> PointName {
+        PointName {
             time: TimestampMs::new(time),
             partitions_behind: 0,
             cluster: Uuid::from_u128(cluster),
             needs_since: TimestampMs::new(time),
-        });
+        }
+    }
+
+    #[test]
+    fn nothing_expires_between_the_last_point_before_a_reclaim_and_the_first_after_it() {
+        let points = [(10, 1), (20, 1), (30, 2), (500, 1)].map(point);
+        for (expiry, expected) in [(400, None), (501, Some(500))] {
+            let oldest = oldest_kept(&points, Uuid::from_u128(1), TimestampMs::new(expiry));
+            assert_eq!(oldest.map(TimestampMs::get), expected);
+        }
+    }
+
+    #[test]
+    fn the_points_of_an_earlier_cluster_stay_for_a_window_after_the_take_over() {
+        let points = [(10, 1), (20, 1), (500, 2), (510, 2)].map(point);
         for (expiry, expected) in [(400, None), (500, None), (501, Some(500)), (511, Some(510))] {
             let oldest = oldest_kept(&points, Uuid::from_u128(2), TimestampMs::new(expiry));
             assert_eq!(oldest.map(TimestampMs::get), expected);

@@ -14,6 +14,7 @@ mod expiry;
 mod fill;
 mod losses;
 mod metrics;
+mod ownership;
 mod partitions;
 mod points;
 mod refill;
@@ -39,7 +40,7 @@ use quipu_replication::Replicator;
 use tokio::time::Instant;
 
 use self::{connection::Connection, metrics::TierMetrics};
-pub(crate) use self::{refill::Backup, status::delivery_note};
+pub(crate) use self::{ownership::LiveOwner, refill::Backup, status::delivery_note};
 use crate::{config::BrokerConfig, volumes::Volumes};
 
 #[derive(Debug)]
@@ -106,6 +107,7 @@ impl Tiering {
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(
             self.follow_bucket(),
+            self.answer_inquiries(),
             self.tend_partitions(),
             self.evict_segments(),
             self.sweep_partitions(),

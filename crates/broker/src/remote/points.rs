@@ -178,6 +178,7 @@ impl Tiering {
         };
         let mut point = RestorePoint {
             topics: cut.topics,
+            answers_inquiries: true,
             ..self.settings_point(&image)
         };
         if point.topics.iter().any(|it| !it.unstable.is_empty()) {

@@ -92,7 +92,7 @@ impl Tiering {
                 None => "has no leader: retry when `quipu cluster status` succeeds".to_owned(),
                 Some(0) => continue,
                 Some(count) => format!(
-                    "has its first {count} record(s) only in the current one: bring that bucket back, or give them up with `quipu topic delete-records`"
+                    "has its first {count} record(s) only in the current one: bring that bucket back, undo its take-over with `quipu remote reclaim`, or give them up with `quipu topic delete-records`"
                 ),
             };
             return Err(invalid(format!(
@@ -114,7 +114,7 @@ fn unusable(error: BucketError) -> BrokerError {
 
 fn foreign(url: &str, owner: Uuid) -> BrokerError {
     invalid(format!(
-        "{url} belongs to the cluster {owner}: use another prefix, or `quipu cluster restore --from {url}`"
+        "{url} belongs to the cluster {owner}: use another prefix, or read it in a new cluster with `quipu cluster restore --from {url}`; `quipu remote reclaim` undoes a take-over of this cluster's own bucket"
     ))
 }
 

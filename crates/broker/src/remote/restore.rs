@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_bucket::{PointName, check_writable, list_points, partition_lists, write_owner};
+use quipu_bucket::{PointName, list_points, partition_lists, write_owner};
 use quipu_metadata::{
     Author, BrokerError, BucketConfig, ClusterConfig, FEATURE_LEVEL, MetadataImage, Role,
     SQS_TOPIC_LABEL, is_push_setting, stream_state_key, validate_change,
@@ -22,8 +22,8 @@ use quipu_remote::Bucket;
 use uuid::Uuid;
 
 use super::{
-    Tiering, audit::lacking_notes, broker_error, claim::Proof, losses::recoverable_topics,
-    read_whole, refused, status::PAUSED_NOTE, summary, topic_id,
+    LiveOwner, Tiering, audit::lacking_notes, broker_error, claim::Proof,
+    losses::recoverable_topics, read_whole, refused, status::PAUSED_NOTE, summary, topic_id,
 };
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
@@ -88,6 +88,7 @@ impl Tiering {
     pub(crate) async fn restore(
         &self,
         request: RestoreRequest,
+        live_owner: LiveOwner,
         author: Author<'_>,
     ) -> Result<RestoreResponse, BrokerError> {
         let at = request.at_ms.map(TimestampMs::new);
@@ -107,7 +108,10 @@ impl Tiering {
             return Ok(plan.response);
         }
         if matches!(&request.scope, Some(Scope::Cluster(it)) if it.take_over) {
-            check_writable(&*bucket).await.map_err(broker_error)?;
+            let advice = "for a drill, leave out --take-over; to replace that cluster, stop its clients, run `quipu remote save` there, and stop it";
+            self.check_take_over(&*bucket, live_owner, advice).await?;
+            // A client can have created a topic during the wait.
+            validate_change(&self.node.metadata.image(), change.clone())?;
             write_owner(&*bucket, self.cluster_id()?)
                 .await
                 .map_err(broker_error)?;
@@ -187,7 +191,7 @@ impl Tiering {
         let image = self.node.metadata.image();
         if let Some(url) = &image.cluster_config.bucket.url {
             return Err(refused(format!(
-                "only a new cluster can be restored, but this one has the bucket {url}: use `quipu topic restore`, or start nodes with empty data directories and without --bucket"
+                "only a new cluster can be restored, but this one has the bucket {url}: use `quipu topic restore`, or restore into other, new nodes that have no --bucket"
             )));
         }
         let points = points_until(bucket, at).await?;

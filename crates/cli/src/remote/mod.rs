@@ -1,5 +1,6 @@
 //! `quipu remote`, and the commands that restore from the bucket.
 
+mod reclaim;
 mod restore;
 mod status;
 mod verify;
@@ -19,6 +20,8 @@ pub(crate) use self::restore::{
     RestoreClusterArgs, RestoreTopicArgs, restore_cluster, restore_topic,
 };
 use crate::{connect::ConnectArgs, files, progress};
+
+const ASKING: &str = "waiting for a sign of life from the owner of the bucket";
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoteArgs {
@@ -42,6 +45,8 @@ Examples:
     },
     /// Check that the bucket has every object that the partitions and the restore points name
     Verify(verify::VerifyArgs),
+    /// Take the bucket back from a cluster that has taken it over by mistake
+    Reclaim(reclaim::ReclaimArgs),
 }
 
 pub(crate) async fn run(args: RemoteArgs) -> Result<()> {
@@ -49,6 +54,7 @@ pub(crate) async fn run(args: RemoteArgs) -> Result<()> {
         RemoteCommand::Status(args) => status::run(args).await,
         RemoteCommand::Save { connect } => save(&connect).await,
         RemoteCommand::Verify(args) => verify::run(args).await,
+        RemoteCommand::Reclaim(args) => reclaim::run(args).await,
     }
 }
 

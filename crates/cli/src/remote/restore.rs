@@ -17,7 +17,7 @@ use quipu_model::{
 };
 use quipu_storage::io::{Clock, SystemClock};
 
-use super::{bucket_url, time_of};
+use super::{ASKING, bucket_url, time_of};
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, progress, table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -36,6 +36,10 @@ pub(crate) struct RestoreClusterArgs {
     /// restore is a drill that changes nothing in the bucket
     #[arg(long)]
     take_over: bool,
+    /// Take over without asking whether the old cluster is running. If it is, it loses its backup,
+    /// and its evicted records after one restore window
+    #[arg(long, requires = "take_over")]
+    force: bool,
     /// Leave out users and push subscriptions, because their key is lost
     #[arg(long)]
     without_secrets: bool,
@@ -80,7 +84,7 @@ pub(crate) async fn restore_cluster(args: RestoreClusterArgs) -> Result<()> {
         take_over: args.take_over,
         without_secrets: args.without_secrets,
     };
-    restore(RestoreScope::Cluster(scope), &args.shared).await
+    restore(RestoreScope::Cluster(scope), &args.shared, args.force).await
 }
 
 pub(crate) async fn restore_topic(args: RestoreTopicArgs) -> Result<()> {
@@ -88,10 +92,10 @@ pub(crate) async fn restore_topic(args: RestoreTopicArgs) -> Result<()> {
         name: args.name,
         new_name: args.new_name.unwrap_or_default(),
     };
-    restore(RestoreScope::Topic(scope), &args.shared).await
+    restore(RestoreScope::Topic(scope), &args.shared, false).await
 }
 
-async fn restore(scope: RestoreScope, args: &Shared) -> Result<()> {
+async fn restore(scope: RestoreScope, args: &Shared, is_forced: bool) -> Result<()> {
     let operations = args.connect.connect().await?.operations();
     let takes_over = matches!(&scope, RestoreScope::Cluster(it) if it.take_over);
     let mut request = RestoreRequest {
@@ -122,7 +126,13 @@ async fn restore(scope: RestoreScope, args: &Shared) -> Result<()> {
         args.approve.ask("Take over the bucket?")?;
     }
     (request.at_ms, request.dry_run) = (Some(point.time_ms), false);
-    operations.restore(&request).await?;
+    if takes_over && !is_forced {
+        eprintln!("{ASKING}");
+    }
+    match is_forced {
+        true => operations.force_restore(&request).await?,
+        false => operations.restore(&request).await?,
+    };
     wait(&operations, plan.partitions).await?;
     Ok(writeln!(
         stdout(),

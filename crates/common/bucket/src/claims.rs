@@ -11,7 +11,7 @@ use quipu_proto::internal::v1::BucketClaimed;
 use quipu_remote::{Bucket, BucketError};
 use uuid::Uuid;
 
-use crate::store::find;
+use crate::{points::PointName, store::find};
 
 const DIRECTORY: &str = "claims";
 /// A listing that misses the last changes still shows one of the kept claims.
@@ -100,10 +100,19 @@ impl Claims<'_> {
         Ok(!self.bucket.create(&own, claim.token.clone()).await?)
     }
 
-    /// Deletes the old claims, and those of earlier owners.
-    pub async fn prune(&self, newest: &BucketClaimed) -> Result<(), BucketError> {
+    /// Deletes the old claims. An earlier owner can reclaim the bucket, so its claims stay until a
+    /// listing of the `points` has none of it.
+    pub async fn prune(
+        &self,
+        newest: &BucketClaimed,
+        points: &[PointName],
+    ) -> Result<(), BucketError> {
         for (cluster, number) in self.list().await? {
-            if cluster != self.cluster || number <= newest.number.saturating_sub(KEPT_CLAIMS) {
+            let is_old = match cluster == self.cluster {
+                true => number <= newest.number.saturating_sub(KEPT_CLAIMS),
+                false => !points.is_empty() && points.iter().all(|it| it.cluster != cluster),
+            };
+            if is_old {
                 self.bucket.delete(&path(cluster, number)).await?;
             }
         }
@@ -150,7 +159,7 @@ mod tests {
         for number in 1..=20 {
             let own = claim(number, "original");
             assert!(claims.is_newest(&own, true).await.unwrap());
-            claims.prune(&own).await.unwrap();
+            claims.prune(&own, &[]).await.unwrap();
             assert!(claims.is_conditional(&own).await.unwrap());
             for older in 1..number {
                 let copy = claim(older, "original");
@@ -174,7 +183,7 @@ mod tests {
         let claims = Claims { bucket, cluster };
         for own in chain(shared).take(20) {
             assert!(claims.is_newest(&own, true).await.unwrap());
-            claims.prune(&own).await.unwrap();
+            claims.prune(&own, &[]).await.unwrap();
             assert!(!claims.is_newest(&given_up, true).await.unwrap(), "{own:?}");
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! PREFIX/owner                                   the id of the only cluster that may write
+//! PREFIX/inquiry                                 asks that cluster for a sign of life
 //! PREFIX/claims/<cluster id>_<number>            shows which copy of that cluster may write
 //! PREFIX/points/<time>_<partitions behind>_<cluster id>_<needs objects since>
 //! PREFIX/<cluster id>/<topic id>/<partition>/<base>-<next>-<epoch>-<random>
@@ -13,6 +14,7 @@ mod audit;
 mod claims;
 mod environment;
 mod errors;
+mod inquiry;
 mod link;
 mod location;
 mod network;
@@ -29,6 +31,7 @@ pub use audit::find_lacking_partitions;
 pub use claims::{Claims, next_claim};
 pub use environment::s3_from_env;
 pub use errors::is_refusal;
+pub use inquiry::{INQUIRY_INTERVAL, answer_inquiry, is_owner_alive};
 pub use location::{BucketOpener, ObjectStores};
 pub use owner::{create_owner, read_owner, write_owner};
 pub use points::{

@@ -261,7 +261,9 @@ fn a_restored_cluster_has_the_objects_of_the_old_one_and_its_own() {
     let bucket = old.dir.path().join("bucket");
     let new = Fixture::without_topic();
     let url = bucket.display();
-    new.ok(&format!("cluster restore --from {url} --take-over --yes"));
+    new.ok(&format!(
+        "cluster restore --from {url} --take-over --force --yes"
+    ));
     new.produce(0, 10..20);
     new.ok("remote save");
     new.ok(&format!("{BROKERS} --from-bucket {url}"));

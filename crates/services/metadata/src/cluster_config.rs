@@ -133,7 +133,7 @@ pub struct BucketConfig {
 impl BucketConfig {
     pub const URL: &'static str = "quipu.bucket.url";
     pub const READ_ONLY: &'static str = "quipu.bucket.read.only";
-    const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
+    pub const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
     const RESTORE_WINDOW: &'static str = "quipu.restore.window.ms";
     pub const SKIP_MISSING: &'static str = "quipu.restore.skip.missing.enable";
     pub const DELIVERY_PAUSED: &'static str = "quipu.delivery.paused";

@@ -1,6 +1,7 @@
 //! Tiered storage and restores, with a directory as the bucket.
 
 mod disasters;
+mod owner;
 mod points;
 mod transfers;
 
@@ -485,7 +486,7 @@ fn a_cluster_takes_over_the_bucket_and_a_new_replica_copies_only_the_tail() {
     ok(
         &cluster,
         &format!(
-            "cluster restore --from {} --take-over --yes",
+            "cluster restore --from {} --take-over --force --yes",
             bucket.display()
         ),
     );

@@ -761,6 +761,9 @@ pub struct RestorePoint {
     /// The number of the claim that followed the settings. Metadata with an earlier claim is older.
     #[prost(uint64, tag = "8")]
     pub claim: u64,
+    /// Whether the author's version answers the inquiry before a take-over.
+    #[prost(bool, tag = "9")]
+    pub answers_inquiries: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {

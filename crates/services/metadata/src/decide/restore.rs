@@ -126,7 +126,7 @@ fn check_empty(image: &MetadataImage) -> Result<(), BrokerError> {
         return Ok(());
     };
     let message = format!(
-        "only a new cluster can be restored, but this one has the topic {name}: start the nodes with empty data directories, and keep clients away until the restore is complete"
+        "only a new cluster can be restored, but this one has the topic {name}: restore into other, new nodes, and keep clients away until the restore is complete"
     );
     Err(refused(Reason::InvalidRequest, message))
 }

@@ -86,7 +86,7 @@ fn a_restore_can_give_up_the_missing_state_of_groups_and_queues() {
     run(
         &new,
         &format!(
-            "cluster restore --from {} --take-over --yes",
+            "cluster restore --from {} --take-over --force --yes",
             bucket.display()
         ),
     );
@@ -346,7 +346,7 @@ fn the_number_of_replicas_survives_a_restore_onto_one_node() {
     let bucket = dir.path().join("bucket");
     fs::create_dir(&bucket).unwrap();
     let restore = format!(
-        "cluster restore --from {} --take-over --yes",
+        "cluster restore --from {} --take-over --force --yes",
         bucket.display()
     );
     let (first, last) = (scratch().unwrap(), scratch().unwrap());
