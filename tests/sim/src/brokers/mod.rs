@@ -121,7 +121,7 @@ impl Load {
         let cluster = self.client.cluster.clone();
         self.stop_sources().await;
         if let Some(bucket) = &mut self.bucket {
-            bucket.stop(&self.client).await?;
+            bucket.stop(&mut self.client).await?;
         }
         // The requests of the stopped clients can still be under way.
         tokio::time::sleep(client::REQUEST_TIMEOUT).await;

@@ -18,6 +18,7 @@ use super::{Log, POINT_INTERVAL_MS, PointTimes, RESTORE_WINDOW_MS, store::MAX_LI
 use crate::invariants::{Check, Invariants, violated};
 
 pub(super) const OWNER: &str = "owner";
+pub(super) const INQUIRY: &str = "inquiry";
 pub(super) const CLAIMS: &str = "claims";
 /// A check of the bucket that fails can leave this object.
 const PROBE: &str = "probe";
@@ -38,6 +39,8 @@ pub(super) struct Contents {
     acknowledged: Vec<(Instant, Log, Offset)>,
     /// Whether a forced recovery may shorten the partitions.
     expects_losses: bool,
+    /// Set while another cluster has the bucket by mistake.
+    pub(super) rightful_owner: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +92,7 @@ impl Contents {
             points: BTreeMap::new(),
             acknowledged: Vec::new(),
             expects_losses: false,
+            rightful_owner: None,
         }
     }
 
@@ -143,8 +147,13 @@ impl Contents {
         stored.map(|it| it.bytes.clone())
     }
 
-    /// Returns the id of the cluster that may write.
+    /// Returns the id of the cluster that the clients use.
     pub(super) fn owner(&self) -> Option<String> {
+        self.rightful_owner.clone().or_else(|| self.stored_owner())
+    }
+
+    /// Returns the id of the cluster that may write.
+    pub(super) fn stored_owner(&self) -> Option<String> {
         Some(String::from_utf8_lossy(self.get(OWNER)?.trim_ascii()).into_owned())
     }
 
@@ -189,6 +198,10 @@ impl Contents {
             let check = self.add_point(name, &bytes, now);
             self.invariants.note(check);
         }
+        self.put_unchecked(path, bytes);
+    }
+
+    pub(super) fn put_unchecked(&mut self, path: &str, bytes: Bytes) {
         let stored = Stored {
             bytes,
             created: Instant::now(),

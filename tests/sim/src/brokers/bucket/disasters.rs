@@ -36,7 +36,7 @@ const OUTAGE: Duration = Duration::from_secs(60);
 /// The time for which a disaster waits for a new complete point.
 const POINT_TIMEOUT: Duration = Duration::from_secs(30);
 /// No point expires during a recovery.
-const LONG_WINDOW_MS: u64 = 3_600_000;
+pub(super) const LONG_WINDOW_MS: u64 = 3_600_000;
 
 /// The nodes that a forced recovery gives up, and the last point before their loss.
 pub(in crate::brokers) struct Doom {

@@ -24,6 +24,7 @@
 //! | `revived` | No settlement, and no deletion of a group, a queue or a record is undone |
 //! | `window` | A point stays for a window after the next one of the owner |
 //! | `writer` | A copy of the nodes and a former owner change no object |
+//! | `owner` | A running cluster loses its bucket only by force, and gets it back |
 //! | `evicted` | A disk keeps the records of a missing object |
 //! | `replaced` | The leader uploads the records of a missing object again |
 //! | `salvaged` | After a forced recovery, a partition has the records that the bucket had |
@@ -38,6 +39,7 @@ mod readers;
 mod relay;
 mod restores;
 mod store;
+mod take_over;
 mod writers;
 
 use std::{
@@ -189,12 +191,15 @@ impl BucketLoad {
             .spawn(cluster.bucket.clone().inject_faults(cluster, rng));
     }
 
-    /// Ends the faults of the bucket, and stops the clients.
-    pub(super) async fn stop(&mut self, client: &Client) -> Check {
-        self.workload.stops_writers.store(true, Relaxed);
-        self.relay.end();
+    /// Ends the faults of the bucket, and stops the clients. Some runs first lose the bucket.
+    pub(super) async fn stop(&mut self, client: &mut Client) -> Check {
         self.others.shutdown().await;
         client.cluster.bucket.end_faults();
+        if client.cluster.mutant.is_none() && client.rng.per_mille(300) {
+            take_over::take_over_by_mistake(client).await?;
+        }
+        self.workload.stops_writers.store(true, Relaxed);
+        self.relay.end();
         let writers = std::mem::take(&mut self.writers).join_all();
         match timeout(PROGRESS_TIMEOUT, writers).await {
             Ok(_) => Ok(()),

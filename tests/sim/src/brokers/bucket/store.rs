@@ -9,7 +9,7 @@ use quipu_model::NodeId;
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Object};
 use tokio::{sync::Notify, time::sleep};
 
-use super::contents::{CLAIMS, Contents, OWNER};
+use super::contents::{CLAIMS, Contents, INQUIRY, OWNER};
 use crate::{
     cluster::Cluster, invariants::Invariants, mutants::Mutant, network::Link, rng::Rng, trace::note,
 };
@@ -62,6 +62,8 @@ pub(crate) struct FaultyBucket {
     urls: Arc<Mutex<Range<u32>>>,
     /// If these nodes are a copy: the owner and the claims at its time, for the mutants.
     copied: Option<Arc<Mutex<Contents>>>,
+    /// Whether the restore points of these nodes are outside the history of the clients.
+    is_of_test_cluster: bool,
     /// Notified when a node sends a deletion.
     pub(super) deleting: Arc<Notify>,
 }
@@ -81,6 +83,7 @@ impl FaultyBucket {
             faults: Arc::new(Mutex::new(Faults { rng, active })),
             urls: Arc::new(Mutex::new(0..1)),
             copied: None,
+            is_of_test_cluster: false,
             deleting: Arc::default(),
         }
     }
@@ -90,6 +93,13 @@ impl FaultyBucket {
         let copied = Some(Arc::new(Mutex::new(self.contents().fence())));
         Self {
             copied,
+            ..self.clone()
+        }
+    }
+
+    pub(super) fn for_test_cluster(&self) -> Self {
+        Self {
+            is_of_test_cluster: true,
             ..self.clone()
         }
     }
@@ -267,7 +277,7 @@ impl Access {
     }
 
     fn check_writer(&self, path: &str) {
-        if self.cluster.bucket.copied.is_some() {
+        if self.cluster.bucket.copied.is_some() && path != INQUIRY {
             self.contents(path).note_foreign_change(path);
         }
     }
@@ -282,6 +292,9 @@ impl Access {
             self.check_writer(path);
         }
         let mut contents = self.contents(path);
+        if self.cluster.bucket.is_of_test_cluster {
+            return contents.put_unchecked(path, bytes);
+        }
         let repeats = self.cluster.mutant == Some(Mutant::RepeatsPoints);
         let earlier = contents.valid_points().last().map(|it| it.0.path());
         let earlier = earlier.filter(|_| repeats && PointName::parse(path).is_some());
