@@ -1,6 +1,6 @@
 //! Opens the bucket, and checks that this cluster owns it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quipu_bucket::{PointName, list_points, read_owner};
 use quipu_metadata::{BrokerError, BucketConfig, Reason};
@@ -28,6 +28,8 @@ pub(super) struct Connection {
     /// The restore points at the last listing, the oldest first.
     pub(super) points: Vec<PointName>,
     listed_at: Option<Instant>,
+    /// The unused directories of partitions that need no further listing.
+    pub(super) emptied: BTreeSet<String>,
     pub(super) problem: Option<String>,
 }
 

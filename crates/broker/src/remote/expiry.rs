@@ -36,21 +36,34 @@ impl Tiering {
             .unused_since_ms
             .iter()
             .filter(|it| *it.1 < oldest.get());
-        for topic in unused.map(|it| it.0).collect::<BTreeSet<_>>() {
-            for partition in bucket.list(topic).await?.directories {
-                let directory = format!("{topic}/{partition}");
-                let mut names = bucket.list(&directory).await?.objects;
-                names.retain(|it| Object::epoch_in(it).is_some());
-                let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
-                paths
-                    .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
-                        bucket.delete(&path).await
-                    })
-                    .await?;
+        for directory in unused.map(|it| it.0).collect::<BTreeSet<_>>() {
+            let is_of_topic = directory.matches('/').count() == 1;
+            if is_of_topic {
+                for partition in bucket.list(directory).await?.directories {
+                    delete_objects(bucket, &format!("{directory}/{partition}")).await?;
+                }
+            } else if !self.connection.lock().emptied.contains(directory) {
+                delete_objects(bucket, directory).await?;
+                self.connection.lock().emptied.insert(directory.clone());
             }
         }
+        self.connection
+            .lock()
+            .emptied
+            .retain(|it| newest.unused_since_ms.contains_key(it));
         Ok(())
     }
+}
+
+async fn delete_objects(bucket: &dyn Bucket, directory: &str) -> Result<(), BucketError> {
+    let mut names = bucket.list(directory).await?.objects;
+    names.retain(|it| Object::epoch_in(it).is_some());
+    let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
+    paths
+        .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
+            bucket.delete(&path).await
+        })
+        .await
 }
 
 /// Returns the time of the cluster's last point before `expiry`. That point has the state at the
@@ -82,9 +95,9 @@ pub(super) fn clusters_in(point: &RestorePoint) -> BTreeSet<Uuid> {
 }
 
 /// Returns the directories of deleted topics and of earlier clusters, with the time since which no
-/// point has needed them.
+/// point has needed them. If a topic of an earlier cluster is in use, its partitions count singly.
 pub(super) fn unused(
-    directories: Vec<String>,
+    mut directories: Vec<String>,
     name: &PointName,
     point: &RestorePoint,
     image: &MetadataImage,
@@ -96,12 +109,15 @@ pub(super) fn unused(
         .map(|it| topic_directory(&cluster, it.id))
         .collect();
     for topic in &point.topics {
-        for list in partition_lists(name, topic)? {
-            used.extend(
-                list.origins()
-                    .filter_map(|it| Some(it.rsplit_once('/')?.0.to_owned())),
-            );
+        let lists = partition_lists(name, topic)?;
+        let origins = || lists.iter().flat_map(RemoteLog::origins);
+        let parents: BTreeSet<_> = origins()
+            .filter_map(|it| Some(it.rsplit_once('/')?.0))
+            .collect();
+        for parent in parents.iter().filter(|it| !it.starts_with(&cluster)) {
+            directories.extend((0..lists.len()).map(|number| format!("{parent}/{number}")));
         }
+        used.extend(origins().chain(parents).map(str::to_owned));
     }
     // A partition that has never reported can have objects in any directory of an earlier cluster.
     let is_known =

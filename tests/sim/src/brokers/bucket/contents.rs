@@ -445,25 +445,12 @@ impl Contents {
                 path == OWNER
                     || path.starts_with(PROBE)
                     || used.contains(path)
-                    || awaits_its_topic(path, &owner, used)
                     || self.valid_points().any(|it| it.1.paths.contains(path))
             }
         };
         let mut stored = self.objects.iter().filter(|it| it.1.deleted.is_none());
         Some(stored.find(|it| !is_needed(it.0))?.0)
     }
-}
-
-/// A known fault: the directory that an earlier cluster had for a partition stays until no
-/// partition of its topic reads objects of that cluster.
-fn awaits_its_topic(path: &str, owner: &str, used: &BTreeSet<String>) -> bool {
-    let is_used = |directory: &str| {
-        let prefix = format!("{directory}/");
-        used.iter().any(|it| it.starts_with(&prefix))
-    };
-    let partition = path.rsplit_once('/').unwrap_or_default().0;
-    let topic = partition.rsplit_once('/').unwrap_or_default().0;
-    !path.starts_with(owner) && !is_used(partition) && is_used(topic)
 }
 
 fn decode(point: &[u8]) -> Option<RestorePoint> {
