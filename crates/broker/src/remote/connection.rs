@@ -40,7 +40,14 @@ impl Tiering {
             () = self.set_first_bucket() => {}
         }
         let mut applied = self.node.metadata.applied();
+        let mut claims = [0; 2];
         loop {
+            // Another node may be storing a point. Its claim comes first, so two rounds look.
+            let claim = self.node.metadata.image().bucket_claim.number;
+            if claims[0] != claim && self.is_controller() {
+                self.connection.lock().listed_at = None;
+            }
+            claims = [claims[1], claim];
             let config = Arc::clone(&self.node.metadata.image().cluster_config);
             let error = self
                 .check_bucket(&config.bucket, Proof::Routine)
