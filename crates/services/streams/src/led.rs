@@ -161,7 +161,10 @@ impl Led {
         // A forced recovery can have given the offsets to other records.
         *self.state.hidden.lock().await = Default::default();
         let end = self.log.partition.high_watermark().borrow().get();
-        let time = TimestampMs::new(self.last_id(end).await?.ms as i64);
+        let time = match self.log.last_evicted_time(end) {
+            Some(time) => time,
+            None => TimestampMs::new(self.last_id(end).await?.ms as i64),
+        };
         self.log.partition.keep_append_times_from(time);
         Ok(())
     }

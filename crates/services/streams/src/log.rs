@@ -57,6 +57,18 @@ impl Log {
         }))
     }
 
+    /// Returns the time of the last entry below `end` if that is only in the bucket. The list of
+    /// objects has the time, so the bucket can be down.
+    pub(crate) fn last_evicted_time(&self, end: u64) -> Option<TimestampMs> {
+        if end <= self.start() || !self.partition.is_evicted(Offset::new(end - 1)) {
+            return None;
+        }
+        let list = self.partition.tiers().remote;
+        let mut times = list.objects().iter().map(|it| it.max_timestamp);
+        let last = times.rfind(|it| self.has_times && *it != TimestampMs::NONE);
+        Some(last.unwrap_or(TimestampMs::new(0)))
+    }
+
     pub(crate) async fn has(&self, id: EntryId) -> Result<bool, BrokerError> {
         Ok(id.sequence > 0 && self.time_at(id.offset()).await? == Some(id.ms))
     }

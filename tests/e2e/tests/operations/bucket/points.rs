@@ -216,3 +216,27 @@ fn a_restore_keeps_the_longer_of_two_retention_defaults() {
         assert!(described.contains(expected), "{described}");
     }
 }
+
+#[test]
+fn a_restored_stream_accepts_entries_while_the_bucket_is_down() {
+    let (dir, redis) = (scratch().unwrap(), Redis::new());
+    let (old, bucket) = dev_with_bucket(dir.path(), &redis.option());
+    let first = redis.add('a');
+    run(&old, "remote save");
+    old.kill().unwrap();
+    let new = dev(dir.path(), "new", "");
+    run(
+        &new,
+        &format!("cluster restore --from {}", bucket.display()),
+    );
+    new.kill().unwrap();
+    let (away, redis) = (dir.path().join("away"), Redis::new());
+    fs::rename(&bucket, &away).unwrap();
+
+    let new = dev(dir.path(), "new", &redis.option());
+    assert!(redis.add('b') > first);
+    redis.call("XADD events MAXLEN 10 * letter =c");
+    fs::rename(&away, &bucket).unwrap();
+    run(&new, "consume events");
+    assert_eq!(redis.letters("XRANGE events - +"), "abc");
+}
