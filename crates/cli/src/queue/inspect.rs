@@ -48,6 +48,7 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
 
 pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Result<()> {
     let queue = queue.describe().await?;
+    warn_of_held_messages(&queue);
     let owners = Owners::read(client).await?;
     if json {
         let mut object = queue_json(&queue, &owners);
@@ -66,6 +67,18 @@ pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Resu
         ["SETTING", "VALUE"],
         &settings,
     )?)
+}
+
+fn warn_of_held_messages(queue: &QueueDescription) {
+    const LIMIT: &str = "share.partition.max.record.locks";
+    let length = queue.length.unwrap_or_default();
+    let max = queue.settings.get(LIMIT).and_then(|it| it.parse().ok());
+    if let Some(max) = max.filter(|it: &u64| length.locked >= *it && length.waiting > 0) {
+        eprintln!(
+            "warning: consumers hold {} messages, and a partition with {max} delivers no more: let them hold fewer, or raise {LIMIT}",
+            length.locked
+        );
+    }
 }
 
 fn topic_of(queue: &QueueDescription) -> &str {

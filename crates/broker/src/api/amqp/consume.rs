@@ -16,6 +16,8 @@ use crate::api::{QueueReceiver, Session};
 /// The duration of a lock, whatever the settings of its group are.
 pub const LOCK_DURATION: Duration = Duration::from_secs(30);
 const MAX_RESERVED_BYTES: usize = 1 << 20;
+/// A consumer can hold a million messages, which would fit into no request between nodes.
+const MAX_SETTLEMENTS: usize = 10_000;
 
 /// Locks the messages of a queue for one member.
 #[derive(Debug)]
@@ -182,21 +184,22 @@ impl<'a> AmqpCalls<'a> {
             let mut is_stored = true;
             while !settlements.is_empty() && Instant::now() < deadline && !node.stop.is_cancelled()
             {
-                let results = self
+                let part = &settlements[..settlements.len().min(MAX_SETTLEMENTS)];
+                let settling = self
                     .session
                     .queues()
-                    .settle(&queue.resource, member, settlements.clone())
-                    .await;
-                let mut results = match results {
+                    .settle(&queue.resource, member, part.to_vec());
+                let mut results = match settling.await {
                     Ok(results) => results.into_iter(),
                     Err(error) => return is_gone(error.reason),
                 };
-                settlements.retain(|_| {
-                    let Some(Err(error)) = results.next() else {
-                        return false;
-                    };
-                    is_stored &= error.reason.is_retryable() || is_gone(error.reason);
-                    error.reason.is_retryable()
+                settlements.retain(|_| match results.next() {
+                    Some(Ok(())) => false,
+                    Some(Err(error)) => {
+                        is_stored &= error.reason.is_retryable() || is_gone(error.reason);
+                        error.reason.is_retryable()
+                    }
+                    None => true,
                 });
             }
             is_stored && settlements.is_empty()

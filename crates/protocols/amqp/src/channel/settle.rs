@@ -52,6 +52,8 @@ struct Request {
     settlements: Vec<Settlement>,
     /// The credit of the messages that return. It waits for them, so that they come first again.
     credit: u32,
+    /// The time of the round of renewals that it contains.
+    renewed_at: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -115,6 +117,7 @@ impl Deliveries {
                     holder: Arc::clone(holder),
                     settlements: Vec::new(),
                     credit: 0,
+                    renewed_at: None,
                 });
                 self.unsent.len() - 1
             });
@@ -239,9 +242,14 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
     pub(super) fn renew(&mut self, age: Duration) {
         let (now, mut open) = (Instant::now(), std::mem::take(&mut self.open));
         for it in open.values_mut().filter(|it| now - it.locked_at >= age) {
+            let request = self.request_of(&it.holder);
+            // The renewals for a slow queue must not pile up.
+            if *request.renewed_at.get_or_insert(now) != now {
+                continue;
+            }
             it.locked_at = now;
             let action = SettleAction::Extend(Some(LOCK_DURATION));
-            self.request_of(&it.holder).settlements.push(Settlement {
+            request.settlements.push(Settlement {
                 receipt: it.receipt,
                 action,
             });
@@ -256,6 +264,7 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
             holder,
             settlements,
             credit,
+            ..
         } in self
             .unsent
             .extract_if(.., |it| it.holder.requests.load(Relaxed) < MAX_REQUESTS)

@@ -93,6 +93,7 @@ struct Choice {
 impl QueueCoordinator {
     /// The maximum number of expired records that one request removes.
     const MAX_EXPIRED_RECORDS: u64 = 4096;
+    const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
     /// Returns the offsets to read from the log for [`QueueCoordinator::acquire`], in ascending
     /// order. `request.read` is ignored. If the result is empty, wait for
@@ -169,7 +170,44 @@ impl QueueCoordinator {
         // The member's other partitions also wait for the end of its last attempt.
         let is_short = is_short || known.holds_last_attempt(request.member);
         self.find_mut(group)?.short_of_locks |= is_short;
+        if is_short && ranges.is_empty() {
+            self.warn_if_stopped(now, group, high_watermark)?;
+        }
         Ok(Some(ranges))
+    }
+
+    /// Warns if a limit keeps the records before `end` from all members.
+    fn warn_if_stopped(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        end: Offset,
+    ) -> Result<(), QueueError> {
+        let (max_locks, has_memory) = (self.settings.of(group).max_locks, self.has_memory());
+        let known = self.find_mut(group)?;
+        let (locked, waiting) = (
+            known.locks.records(),
+            known.waiting.records() + end.since(known.next),
+        );
+        let limit = match (locked >= u64::from(max_locks), has_memory) {
+            (true, _) => "share.partition.max.record.locks",
+            (false, false) => "--memory",
+            (false, true) => return Ok(()),
+        };
+        let is_due = known
+            .warned_at
+            .is_none_or(|at| at + Self::WARNING_INTERVAL <= now.elapsed);
+        if waiting > 0 && is_due {
+            known.warned_at = Some(now.elapsed);
+            tracing::warn!(
+                group = group.as_str(),
+                locked,
+                waiting,
+                limit,
+                "a queue delivers nothing more until its consumers settle messages: let them hold fewer, or raise the limit"
+            );
+        }
+        Ok(())
     }
 
     /// Locks records for a member. Returns them in ascending order. The result is empty if other

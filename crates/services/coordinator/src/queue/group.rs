@@ -74,6 +74,8 @@ pub(super) struct Group {
     pub(super) last_attempts: LastAttempts,
     /// Whether a member received fewer records than it could because of a limit on locks.
     pub(super) short_of_locks: bool,
+    /// The time of the last warning about a limit, as [`Now::elapsed`](crate::Now).
+    pub(super) warned_at: Option<Duration>,
     /// Whether the members were notified of scheduled records that are due.
     pub(super) is_scan_requested: bool,
     /// The time of the last scan that found a message id, as [`Now::elapsed`](crate::Now).
