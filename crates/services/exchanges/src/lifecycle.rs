@@ -348,18 +348,18 @@ impl Exchanges {
     /// Returns an error if the queue is gone or unavailable.
     pub async fn purge_queue(&self, queue: &Queue) -> Result<u64, ExchangeError> {
         queue.check_readable()?;
-        let before = self.counts(queue, false).await?;
+        self.publisher.flush(queue).await;
         match queue.volatile_on() {
             Some(_) => Ok(self
                 .owners
                 .count_volatile(queue, Operation::Purge(true))
                 .await?
                 .waiting),
-            None => Ok(self
+            None => self
                 .queues
                 .purge_queue(&queue.resource)
                 .await
-                .map(|()| before.waiting)?),
+                .map_err(|it| queue.explain(it)),
         }
     }
 

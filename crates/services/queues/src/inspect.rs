@@ -8,6 +8,11 @@ use quipu_metadata::{DeliveryOrder, GroupConfig};
 use quipu_model::{TimestampMs, batch::Record, headers};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
+/// Returns the time before which a group that reads headers does not deliver a record.
+pub(crate) fn delivery_time(record: &Record) -> Option<TimestampMs> {
+    headers::parse(&record.headers, headers::DELIVER_AT).map(TimestampMs::new)
+}
+
 /// Returns the attributes of a record, or `None` if the group skips the record. A malformed header
 /// has no effect, because the record is already stored.
 pub(crate) fn inspect(

@@ -1,4 +1,4 @@
-//! Lists, measures and purges the groups of a partition that this node leads.
+//! Lists, measures and deletes the groups of a partition that this node leads.
 
 use std::{
     sync::{Arc, Weak},
@@ -25,31 +25,11 @@ const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which the creation of a queue's group waits for the current metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
-fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
+pub(crate) fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
     queues.describe(group).map_or(0, |it| it.lag(end))
 }
 
 impl LedQueue<'_> {
-    /// Finishes the messages of a group.
-    pub(crate) async fn purge(&self, group: GroupId) -> Result<(), BrokerError> {
-        let is_amqp = self.queues.group_config(&group).queue.follows_amqp;
-        let (data, own) = (self.data.clone(), group.clone());
-        let purging = self.queue.call(move |queues, now, effects| {
-            let end = *data.high_watermark().borrow();
-            let before = unfinished(queues, &own, end);
-            match is_amqp {
-                true => queues.purge_waiting(now, &own, end, effects)?,
-                false => queues.purge(now, &own, OffsetRange::new(Offset::ZERO, end), effects)?,
-            }
-            Ok(before.saturating_sub(unfinished(queues, &own, end)))
-        });
-        match purging.await? {
-            Err(QueueError::UnknownGroup(_)) => {}
-            purged => self.note(&group, Discarded::Purged(purged?)),
-        }
-        Ok(())
-    }
-
     /// Notifies the exchanges of the messages that an AMQP queue has discarded.
     pub(crate) fn note(&self, group: &GroupId, discarded: Discarded) {
         if self.queues.group_config(group).queue.follows_amqp

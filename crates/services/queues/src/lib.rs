@@ -32,6 +32,7 @@ mod operations;
 mod pages;
 mod partition;
 mod peer;
+mod purge;
 mod push;
 mod push_pause;
 mod queues;

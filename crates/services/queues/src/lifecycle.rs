@@ -1,4 +1,4 @@
-//! Creates, describes and purges queues.
+//! Creates and describes queues.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -15,7 +15,7 @@ use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 
 use crate::{
     messages::{QueueLength, QueueName},
-    operations::{Describe, Open, Purge},
+    operations::{Describe, Open},
     peer::Remote,
     queues::Queues,
     scheduled,
@@ -235,13 +235,5 @@ impl Queues {
         }
         queues.retain(|name, _| group.is_none_or(|it| *it == name.group));
         Ok(queues)
-    }
-
-    pub async fn purge_queue(self: &Arc<Self>, name: &QueueName) -> Result<(), BrokerError> {
-        self.queue_length(name).await?;
-        let topic = self.queue_topic(name)?;
-        self.in_all_partitions(&topic, &|_| Purge { group: &name.group })
-            .await
-            .map(drop)
     }
 }

@@ -210,17 +210,18 @@ impl Operation for Describe<'_> {
     }
 }
 
-/// Finishes all messages.
+/// Finishes all messages. If the purge is incomplete, the reply is the `end` of the next call.
 pub(crate) struct Purge<'a> {
     pub group: &'a GroupId,
+    pub end: Option<Offset>,
 }
 
 impl Operation for Purge<'_> {
-    type Reply = ();
+    type Reply = Option<Offset>;
     const IS_IDEMPOTENT: bool = false;
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
-        led.purge(self.group.clone()).await
+        led.purge(self.group, self.end).await
     }
 }
 

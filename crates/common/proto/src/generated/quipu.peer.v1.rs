@@ -3819,7 +3819,10 @@ pub struct QueueCall {
     /// 16 bytes. Earlier versions neither set nor read it, and use the name of the topic.
     #[prost(bytes = "bytes", tag = "13")]
     pub topic_id: ::prost::bytes::Bytes,
-    #[prost(oneof = "queue_call::Operation", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "queue_call::Operation",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14"
+    )]
     pub operation: ::core::option::Option<queue_call::Operation>,
 }
 /// Nested message and enum types in `QueueCall`.
@@ -3851,6 +3854,9 @@ pub mod queue_call {
         Append(super::AppendBatch),
         #[prost(message, tag = "12")]
         UpdateSchedules(super::UpdateSchedules),
+        /// Continues a purge whose reply had this resume_offset.
+        #[prost(uint64, tag = "14")]
+        ResumePurge(u64),
     }
 }
 /// Creates the group unless it exists.
@@ -3927,6 +3933,9 @@ pub struct QueueReply {
     /// With `lengths`: the time since the coordinator has loaded its state, which restarts the locks.
     #[prost(uint64, optional, tag = "10")]
     pub loaded_for_ms: ::core::option::Option<u64>,
+    /// Set if a purge is incomplete: the end of the messages that it removes.
+    #[prost(uint64, optional, tag = "11")]
+    pub resume_offset: ::core::option::Option<u64>,
 }
 /// Generated client implementations.
 pub mod queues_client {

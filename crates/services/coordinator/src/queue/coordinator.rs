@@ -299,7 +299,7 @@ impl QueueCoordinator {
             Ok(true)
         })?;
         if is_sorted_out {
-            self.purge_waiting(now, group, Offset::ZERO, effects)?;
+            self.purge_waiting(now, group, OffsetRange::MAX_END, effects)?;
         }
         // Waiting records can have kept the scan from scheduled ones that are due.
         let known = self.find(group)?;

@@ -66,7 +66,7 @@ impl QueueCoordinator {
         Ok(())
     }
 
-    /// Finishes the waiting records, and all new ones before `end`.
+    /// Finishes the waiting records before `end`. New records stay, because they can have a delay.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -78,11 +78,10 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
         let (known, mut purged) = (self.find(group)?, Vec::new());
-        let waiting = known
+        for (run, _) in known
             .waiting
-            .overlapping(OffsetRange::ALL)
-            .map(|(run, _)| run);
-        for run in waiting.chain([OffsetRange::new(known.next, end)]) {
+            .overlapping(OffsetRange::new(Offset::ZERO, end))
+        {
             push_range(&mut purged, run);
         }
         self.store(now, group, vec![Change::Finish(purged)], effects);

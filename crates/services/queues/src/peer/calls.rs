@@ -197,7 +197,8 @@ impl Remote for Describe<'_> {
 
 impl Remote for Purge<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::Purge(false))
+        let resume = self.end.map(|it| Call::ResumePurge(it.get()));
+        (Some(self.group), resume.unwrap_or(Call::Purge(false)))
     }
 }
 
@@ -230,6 +231,16 @@ impl WireReply for Offset {
 
     fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
         Ok(Self::new(reply.base_offset))
+    }
+}
+
+impl WireReply for Option<Offset> {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.resume_offset = self.map(Offset::get);
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(reply.resume_offset.map(Offset::new))
     }
 }
 

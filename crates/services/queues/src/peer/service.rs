@@ -105,7 +105,11 @@ impl QueuesService {
                 let only = Some(group).filter(|_| !all);
                 self.reply(at, Describe { only }).await
             }
-            Call::Purge(false) => self.reply(at, Purge { group }).await,
+            Call::Purge(false) => self.reply(at, Purge { group, end: None }).await,
+            Call::ResumePurge(end) => {
+                let end = Some(Offset::new(end));
+                self.reply(at, Purge { group, end }).await
+            }
             Call::Purge(true) => self.reply(at, Delete { group }).await,
             Call::Append(append) => {
                 let append = Append {

@@ -83,7 +83,7 @@ fn records_expire_at_the_head_without_a_member() {
 }
 
 #[test]
-fn a_purge_spares_locked_records() {
+fn a_purge_spares_locked_and_unscanned_records() {
     let mut queue = queue(None, 3);
     assert_eq!(queue.take(1), [0]);
     queue.append(0, 0);
@@ -92,7 +92,7 @@ fn a_purge_spares_locked_records() {
         .event(|it, now, fx| it.purge_waiting(now, &group(), Offset::new(4), fx))
         .unwrap();
     let view = queue.harness.view();
-    assert_eq!((view.locked, view.waiting, view.next.get()), (1, 0, 4));
+    assert_eq!((view.locked, view.waiting, view.next.get()), (1, 0, 3));
 }
 
 #[test]
