@@ -10,11 +10,13 @@ use quipu_coordinator::{
     queue::{OffsetRange, QueueCoordinator, QueueError},
 };
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, TimestampMs, batch::Record};
 use quipu_node::LogEnds;
 use tokio::time::timeout;
 
 use crate::{
+    acquire::MAX_TAKE_BYTES,
+    inspect::delivery_time,
     led::{LedQueue, loading_error},
     messages::QueueLength,
     router::Discarded,
@@ -24,6 +26,9 @@ use crate::{
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time for which the creation of a queue's group waits for the current metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The number of messages among which a measurement looks for the one that is due the longest.
+const MAX_HEAD_RECORDS: usize = 256;
 
 pub(crate) fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
     queues.describe(group).map_or(0, |it| it.lag(end))
@@ -168,22 +173,15 @@ impl LedQueue<'_> {
                 continue;
             };
             let end = self.readable_end(&group);
-            let rest = [OffsetRange::new(
-                view.oldest.max(self.data.start_offset()),
-                end,
-            )];
-            let reading = self
-                .queues
-                .pages
-                .read(&self.data, self.isolation(&group), &rest, 0);
-            let read = match is_readable {
-                true => self.unless_bucket_fails(Box::pin(reading)).await?,
+            let rest = OffsetRange::new(view.oldest.max(self.data.start_offset()), end);
+            let times = match is_readable {
+                true => {
+                    self.unless_bucket_fails(Box::pin(self.oldest(&group, rest)))
+                        .await?
+                }
                 false => None,
             };
-            let oldest = read.and_then(|mut it| it.records.pop());
-            let oldest = oldest
-                .map(|record| record.timestamp)
-                .filter(|it| *it != TimestampMs::NONE);
+            let (first_written, oldest) = times.flatten().unzip();
             // AMQP clients decide by the length whether they may delete a queue. Their confirmed
             // messages can wait behind an open transaction.
             let counted_end = if expires { self.high_watermark() } else { end };
@@ -191,12 +189,43 @@ impl LedQueue<'_> {
                 group,
                 QueueLength {
                     oldest,
+                    first_written,
                     loaded_for: Some(loaded_for),
                     ..QueueLength::of(&view, counted_end)
                 },
             ));
         }
         Ok(lengths)
+    }
+
+    /// Returns the timestamp of the first record of `rest`, and the time since which the oldest
+    /// message is due.
+    async fn oldest(
+        &self,
+        group: &GroupId,
+        rest: OffsetRange,
+    ) -> Result<Option<(TimestampMs, TimestampMs)>, BrokerError> {
+        let (pages, config) = (&self.queues.pages, self.queues.group_config(group));
+        let mut read = pages.read(&self.data, config.isolation, &[rest], 0).await?;
+        let has_time = |it: &Record| it.timestamp != TimestampMs::NONE;
+        let Some(first) = read.records.pop().filter(has_time) else {
+            return Ok(None);
+        };
+        let due = |it: &Record| delivery_time(it).map_or(it.timestamp, |at| at.max(it.timestamp));
+        if !config.reads_headers || due(&first) == first.timestamp {
+            return Ok(Some((first.timestamp, first.timestamp)));
+        }
+        // Later messages can have been due before this one.
+        let own = group.clone();
+        let listing = self
+            .queue
+            .prepare(move |queues, _, _| queues.head(&own, rest.end, MAX_HEAD_RECORDS));
+        let head = listing.await?.unwrap_or_default();
+        let read = pages
+            .read(&self.data, config.isolation, &head, MAX_TAKE_BYTES)
+            .await?;
+        let times = read.records.iter().filter(|it| has_time(it)).map(due);
+        Ok(Some((first.timestamp, times.fold(due(&first), Ord::min))))
     }
 
     /// Returns `None` if a read may need the bucket, and fails or takes too long. Declarations and

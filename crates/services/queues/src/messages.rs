@@ -98,8 +98,11 @@ pub struct QueueLength {
     pub delayed: u64,
     /// Dead letters that are not stored in the dead-letter topic yet.
     pub dead: u64,
-    /// The timestamp of the oldest waiting or locked message.
+    /// The time since which the oldest waiting or locked message is due.
     pub oldest: Option<TimestampMs>,
+    /// The timestamp of the first such message, from which retention counts. Only the leader of a
+    /// partition has it.
+    pub first_written: Option<TimestampMs>,
     /// The time since a coordinator of the queue has loaded its state, which restarts the locks.
     pub loaded_for: Option<Duration>,
 }
@@ -113,6 +116,7 @@ impl QueueLength {
             delayed: view.delayed,
             dead: view.dead,
             oldest: None,
+            first_written: None,
             loaded_for: None,
         }
     }

@@ -199,7 +199,7 @@ impl LedQueue<'_> {
             return 0.0;
         }
         let expires = !self.queues.group_config(group).retains_unfinished;
-        let timestamp = length.oldest.filter(|_| expires);
+        let timestamp = length.first_written.filter(|_| expires);
         let age = timestamp.map(|timestamp| self.queues.node.now().since(timestamp));
         retention_ratio(&self.topic.config, &self.data, oldest, age)
     }

@@ -204,6 +204,7 @@ impl From<v1::QueueLength> for QueueLength {
             delayed: length.delayed,
             dead: length.dead,
             oldest: length.oldest_timestamp_ms.map(TimestampMs::new),
+            first_written: None,
             loaded_for: None,
         }
     }

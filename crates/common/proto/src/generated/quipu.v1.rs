@@ -8990,6 +8990,7 @@ pub struct QueueLength {
     #[prost(uint64, tag = "4")]
     pub dead: u64,
     /// The timestamp of the oldest waiting or locked message, in milliseconds since the Unix epoch.
+    /// A delayed message counts from its delivery time.
     #[prost(int64, optional, tag = "5")]
     pub oldest_timestamp_ms: ::core::option::Option<i64>,
 }

@@ -396,3 +396,23 @@ async fn the_receipt_of_a_deleted_topic_settles_nothing_even_for_the_same_member
     assert_eq!(jobs.length().await, [0, 1, 0, 0]);
     jobs.settle(&new, Accept, None).await.unwrap();
 }
+
+#[tokio::test]
+async fn the_age_of_a_delayed_message_counts_from_its_delivery_time() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    for (written, due, oldest) in [
+        (1000, "9000", 9000),
+        (2000, "5000", 5000),
+        (3000, "1", 3000),
+    ] {
+        let record = v1::PlainRecord {
+            timestamp_ms: Some(written),
+            ..record("a", &[(DELIVER_AT, due)])
+        };
+        jobs.send(vec![record]).await.unwrap();
+        let described = jobs.client().describe_queue(jobs.name.clone()).await;
+        let length = described.unwrap().into_inner().length.unwrap();
+        assert_eq!(length.oldest_timestamp_ms, Some(oldest));
+    }
+}

@@ -76,6 +76,16 @@ pub(super) fn sort_ranges(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
     ranges
 }
 
+/// Returns the lowest `count` offsets of disjoint ranges.
+pub(super) fn first_offsets(ranges: Vec<OffsetRange>, count: usize) -> Vec<OffsetRange> {
+    let (mut first, mut left) = (Vec::new(), count as u64);
+    for range in sort_ranges(ranges) {
+        push_range(&mut first, range.take(left));
+        left = left.saturating_sub(range.len());
+    }
+    first
+}
+
 /// Returns whether an ascending list of ranges contains an offset.
 pub(super) fn covers(ranges: &[OffsetRange], offset: Offset) -> bool {
     let index = ranges.partition_point(|range| range.end <= offset);

@@ -8,7 +8,7 @@ use super::{
     coordinator::QueueCoordinator,
     error::QueueError,
     group::{Group, Outcomes},
-    range::OffsetRange,
+    range::{OffsetRange, first_offsets},
 };
 use crate::{
     Now,
@@ -126,6 +126,23 @@ impl QueueCoordinator {
         );
         offsets.sort_unstable();
         Ok(offsets)
+    }
+
+    /// Returns the first `count` offsets before `end` that are locked, waiting or new.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn head(
+        &self,
+        group: &GroupId,
+        end: Offset,
+        count: usize,
+    ) -> Result<Vec<OffsetRange>, QueueError> {
+        let (known, all) = (self.find(group)?, OffsetRange::ALL);
+        let mut runs = vec![OffsetRange::new(known.next, end.max(known.next))];
+        runs.extend(known.locks.overlapping(all).take(count).map(|it| it.0));
+        runs.extend(known.waiting.overlapping(all).take(count).map(|it| it.0));
+        Ok(first_offsets(runs, count))
     }
 
     /// Describes a group.

@@ -150,6 +150,7 @@ impl State {
                 delayed: self.delayed.len() as u64,
                 dead: 0,
                 oldest: age.map(|it| TimestampMs::new(time.get() - it.as_millis() as i64)),
+                first_written: None,
                 loaded_for: None,
             },
             retention_ratio: 0.0,
