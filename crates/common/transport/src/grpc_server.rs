@@ -28,7 +28,9 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const MAX_STREAMS_PER_CONNECTION: u32 = 256;
 const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// A ping waits behind the records in a consumer's window of 8 MiB, which take 67 s at 1 Mbit/s. A
+/// vanished client is noticed after two minutes, as on the other ports.
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A service that a [`GrpcServer`] can route requests to.
 pub trait GrpcService:
