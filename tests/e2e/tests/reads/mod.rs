@@ -119,6 +119,7 @@ async fn reads_keep_their_limits_wait_only_at_the_end_and_count_once() -> Result
             ("a batch above the limit", 0, 1, 300_000, 1),
             ("the limit", 0, 2500, 300_000, 2),
             ("the end of a segment", 1, 1 << 20, 300_000, 2),
+            ("the limit at the end of the log", 6, 1, 300_000, 1),
             ("the end of the log", 6, 1 << 20, 50, 1),
         ] {
             let request = Request {
@@ -144,6 +145,27 @@ async fn reads_keep_their_limits_wait_only_at_the_end_and_count_once() -> Result
                 );
             }
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn long_poll_collects_appends_up_to_its_minimum_or_its_limit() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    for (topic, max_bytes, count) in [("minimum", 1 << 20, 3), ("limit", 2500, 2)] {
+        create(&fronts, Fetch, topic)?;
+        let mut values = fill(&fronts, topic, "a").await?;
+        let request = Request {
+            min_bytes: 3000,
+            max_bytes,
+            max_wait_ms: 300_000,
+            ..Request::of(topic)
+        };
+        let reading = timeout(PATIENCE, Fetch.read(&fronts, request));
+        let (read, appended) = tokio::join!(reading, fill(&fronts, topic, "bc"));
+        values.extend(appended?);
+        assert!(read??.0 == values[..count], "{topic}");
     }
     Ok(())
 }

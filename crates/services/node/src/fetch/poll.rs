@@ -1,6 +1,6 @@
 //! The long poll.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use quipu_metadata::BrokerError;
@@ -34,17 +34,26 @@ impl Fetcher {
     ) -> Vec<Result<Fetched, BrokerError>> {
         let deadline = Instant::now() + limits.max_wait.min(MAX_WAIT);
         let mut reads = read_each(readers, limits.max_bytes).await;
-        while should_wait(&reads, limits) && Instant::now() < deadline {
+        // While bytes collect, only new batches are read. Otherwise, each append would copy and
+        // check all earlier ones again.
+        let (mut ahead, mut left) = (Cow::Borrowed(readers), limits);
+        while should_wait(&ahead, &reads, left) && Instant::now() < deadline {
             let change = tokio::select! {
                 biased;
                 () = self.node.stop.cancelled() => break,
-                Some(change) = first_change(readers, &reads) => change,
+                Some(change) = first_change(&ahead, &reads) => change,
                 () = sleep_until(deadline) => Ok(()),
             };
             match change {
-                Ok(()) => reads = read_each(readers, limits.max_bytes).await,
+                Ok(()) => {
+                    pass_over(&reads, &mut ahead, &mut left);
+                    reads = read_each(&ahead, left.max_bytes).await;
+                }
                 Err((index, error)) => reads[index].0 = Err(error),
             }
+        }
+        if matches!(ahead, Cow::Owned(_)) {
+            reads = read_each(readers, limits.max_bytes).await;
         }
         let results = readers.iter().zip(reads).map(|(reader, (read, took))| {
             read.inspect(|it| self.count(reader, took, it.batches.len()))
@@ -70,10 +79,31 @@ async fn read_each(readers: &[PartitionReader], max_bytes: usize) -> Vec<Timed> 
     reads
 }
 
-fn should_wait(reads: &[Timed], limits: PollLimits) -> bool {
-    let sizes = reads.iter().map(|(read, _)| {
+/// Moves the readers past the batches of `reads`, and deducts those from all limits.
+fn pass_over(reads: &[Timed], readers: &mut Cow<'_, [PartitionReader]>, limits: &mut PollLimits) {
+    for (index, (read, _)) in reads.iter().enumerate() {
+        if let Ok(read) = read
+            && !read.batches.is_empty()
+        {
+            let reader = &mut readers.to_mut()[index];
+            reader.offset = read.next_offset;
+            for limit in [
+                &mut reader.max_bytes,
+                &mut limits.min_bytes,
+                &mut limits.max_bytes,
+            ] {
+                *limit = limit.saturating_sub(read.batches.len());
+            }
+        }
+    }
+}
+
+fn should_wait(readers: &[PartitionReader], reads: &[Timed], limits: PollLimits) -> bool {
+    let sizes = readers.iter().zip(reads).map(|(reader, (read, _))| {
         let read = read.as_ref().ok()?;
-        matches!(read.stop, ReadStop::End | ReadStop::Downloading).then_some(read.batches.len())
+        let can_grow = matches!(read.stop, ReadStop::End | ReadStop::Downloading)
+            && read.batches.len() < reader.max_bytes.max(1);
+        can_grow.then_some(read.batches.len())
     });
     let bytes: Option<usize> = sizes.sum();
     bytes.is_some_and(|it| it < limits.min_bytes.min(limits.max_bytes))
