@@ -201,7 +201,7 @@ async fn no_protocol_gets_the_empty_batches_of_compaction() -> Result<()> {
     Ok(())
 }
 
-/// Changes the first value of a partition in place.
+/// Changes the value with the key `a` in place.
 fn flip_bit(partition: &Path) -> Result<()> {
     for entry in fs::read_dir(partition)? {
         let path = entry?.path();
@@ -223,7 +223,9 @@ async fn no_protocol_gets_a_bit_that_flips_in_the_active_segment() -> Result<()>
     let mut written = Vec::new();
     for protocol in ALL {
         create(&fronts, protocol, &format!("{protocol:?}"))?;
-        written = fill(&fronts, &format!("{protocol:?}"), "ab").await?;
+        // A queue caches its first records when it starts, up to the end of their segment. The
+        // active segment begins with `a`.
+        written = fill(&fronts, &format!("{protocol:?}"), "xyzab").await?;
     }
     // After a restart, the logs have no record in memory.
     fronts.broker.terminate()?;
@@ -231,19 +233,19 @@ async fn no_protocol_gets_a_bit_that_flips_in_the_active_segment() -> Result<()>
     for protocol in ALL {
         let topic = &format!("{protocol:?}");
         let state = || fronts.topic(topic).unwrap()["partition_states"][0].take();
-        eventually("the election", || state()["high_watermark"] == 2);
+        eventually("the election", || state()["high_watermark"] == 5);
         let id = fronts.topic(topic)?["id"].as_str().unwrap().to_owned();
         flip_bit(&dir.path().join(format!("data/topics/{id}/0")))?;
         let deadline = Instant::now() + PATIENCE;
         while !state()["damage"].to_string().contains("checksum") {
             ensure!(Instant::now() < deadline, "{protocol:?}: {}", state());
-            let read = protocol.read(&fronts, Request::of(topic)).await;
-            let (values, _) = read.unwrap_or_default();
-            // A queue can have cached the intact record when it started.
-            if [Amqp, Sqs].contains(&protocol) && values == written[..1] {
-                break;
-            }
-            assert!(values.is_empty(), "{protocol:?}: {values:?}");
+            let request = Request {
+                offset: 3,
+                ..Request::of(topic)
+            };
+            let (values, _) = protocol.read(&fronts, request).await.unwrap_or_default();
+            let is_earlier = |value| written[..3].contains(value);
+            assert!(values.iter().all(is_earlier), "{protocol:?}: {values:?}");
         }
     }
     Ok(())
