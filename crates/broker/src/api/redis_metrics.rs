@@ -12,7 +12,7 @@ use prometheus_client::{
     },
     registry::Registry,
 };
-use quipu_streams::{GroupFigures, Streams};
+use quipu_streams::{StreamLag, Streams};
 
 #[derive(Debug, Default)]
 pub struct RedisMetrics {
@@ -29,7 +29,8 @@ impl Collector for Figures {
         let Some(streams) = self.0.upgrade() else {
             return Ok(());
         };
-        let (keys, groups) = (streams.key_figures(), streams.group_figures());
+        // Each scrape measures the lags first.
+        let (keys, groups) = (streams.key_figures(), streams.last_lags());
         for (name, help, value) in [
             (
                 "redis_keys",
@@ -46,17 +47,17 @@ impl Collector for Figures {
             let gauge = ConstGauge::new(value as i64);
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        let mut encode = |name, help, value: fn(&GroupFigures) -> u64| {
+        let mut encode = |name, help, value: fn(&StreamLag) -> u64| {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             groups.iter().try_for_each(|it| {
-                let labels = [("topic", it.topic.as_str()), ("group", it.group.as_str())];
+                let labels = [("topic", it.topic.as_str()), ("group", it.name.as_str())];
                 ConstGauge::new(value(it) as i64).encode(family.encode_family(&labels)?)
             })
         };
         encode(
             "redis_group_lag",
             "Entries that a group of a stream has not delivered yet",
-            |it| it.lag,
+            |it| it.undelivered,
         )?;
         encode(
             "redis_group_pending",

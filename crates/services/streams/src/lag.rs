@@ -3,7 +3,7 @@
 use futures::future::{BoxFuture, join_all};
 use quipu_coordinator::queue::Outcomes;
 use quipu_metadata::BrokerError;
-use quipu_metadata::stream_names::group_resource;
+use quipu_metadata::stream_names::{escape, group_resource};
 use quipu_model::{Offset, TimestampMs, TopicId};
 use quipu_node::{Rest, retention_ratio};
 use tokio::time::{Instant, timeout_at};
@@ -25,13 +25,10 @@ impl Streams {
         let measuring =
             join_all(active.map(|(id, _)| timeout_at(deadline, self.measure(*id, deadline))));
         Box::pin(async {
-            measuring
-                .await
-                .into_iter()
-                .flatten()
-                .flatten()
-                .flatten()
-                .collect()
+            let lags = measuring.await.into_iter().flatten().flatten().flatten();
+            let lags: Vec<_> = lags.collect();
+            self.last_lags.lock().clone_from(&lags);
+            lags
         })
     }
 
@@ -79,6 +76,7 @@ async fn measure_anew(
         let lag = StreamLag {
             topic: led.topic.name.clone(),
             group: group_resource(&led.topic.name, &it.group)?,
+            name: escape(&it.group),
             undelivered: it.lag,
             pending: it.pending,
             oldest: time.map(|ms| TimestampMs::new(ms.cast_signed())),

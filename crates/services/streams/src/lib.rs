@@ -41,7 +41,7 @@ pub use self::{
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
     peer::{Remote, StreamsService},
-    streams::{GroupFigures, KeyFigures, StreamLag, Streams},
+    streams::{KeyFigures, StreamLag, Streams},
 };
 pub use quipu_proto::{
     internal::v1::EntryId,

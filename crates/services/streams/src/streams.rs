@@ -42,6 +42,7 @@ pub struct Streams {
     pub(crate) states: RwLock<HashMap<TopicId, Weak<StreamState>>>,
     pub(crate) keys: RwLock<Weak<Machine<KeyStore>>>,
     pub(crate) key_figures: Mutex<KeyFigures>,
+    pub(crate) last_lags: Mutex<Vec<StreamLag>>,
     pub(crate) lanes: Lanes<Self>,
     pub(crate) ledger_memory: Arc<LedgerMemory>,
     pub(crate) max_key_bytes: usize,
@@ -67,6 +68,8 @@ pub struct StreamLag {
     pub topic: TopicName,
     /// The name whose ACLs apply to the group.
     pub group: GroupId,
+    /// The name that Redis clients use, escaped.
+    pub name: String,
     pub undelivered: u64,
     pub pending: u64,
     /// The time of the oldest entry that is undelivered or pending.
@@ -86,8 +89,6 @@ pub(crate) struct StreamState {
     pub(crate) hidden: tokio::sync::Mutex<Hidden>,
     /// The consumers of a group read the log in turn. An entry ends with its last request.
     pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,
-    /// The end of the stream at the last measurement, and the figures of its groups.
-    pub(crate) figures: Mutex<(u64, Vec<GroupFigures>)>,
     /// The lag of each group, with its first unfinished offset.
     pub(crate) measured: Resting<Box<[(StreamLag, Offset)]>>,
 }
@@ -98,14 +99,6 @@ pub(crate) struct Turn {
     pub(crate) cursor: Cursor,
     /// The likely plan of the next consumer. The ledger checks it with the delivery.
     pub(crate) next_plan: Option<Plan>,
-}
-
-#[derive(Clone, Debug)]
-pub struct GroupFigures {
-    pub topic: TopicName,
-    pub group: String,
-    pub lag: u64,
-    pub pending: u64,
 }
 
 /// The figures of the key store. They are 0 on the nodes that do not lead it.
@@ -131,6 +124,7 @@ impl Streams {
             states: RwLock::default(),
             keys: RwLock::default(),
             key_figures: Mutex::default(),
+            last_lags: Mutex::default(),
             lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
             max_key_bytes: memory_bytes / 4,
@@ -157,23 +151,9 @@ impl Streams {
         }
     }
 
-    /// Returns the figures of the groups whose streams this node leads.
-    pub fn group_figures(&self) -> Vec<GroupFigures> {
-        let mut all = Vec::new();
-        for (id, state) in self.states.read().iter() {
-            if let (Some(state), Some(log)) =
-                (state.upgrade(), self.node.table.replica(partition_of(*id)))
-            {
-                let end = log.last_stable_offset().get();
-                let (measured_end, groups) = state.figures.lock().clone();
-                let added = end.saturating_sub(measured_end);
-                all.extend(groups.into_iter().map(|it| GroupFigures {
-                    lag: it.lag + added,
-                    ..it
-                }));
-            }
-        }
-        all
+    /// Returns the last result of [`Self::measure_groups`].
+    pub fn last_lags(&self) -> Vec<StreamLag> {
+        self.last_lags.lock().clone()
     }
 
     pub fn key_figures(&self) -> KeyFigures {

@@ -5,9 +5,7 @@ use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_coordinator::StateMachine;
-use quipu_metadata::{
-    BrokerError, MetadataImage, stream_data_key, stream_names::escape, stream_state_key,
-};
+use quipu_metadata::{BrokerError, MetadataImage, stream_data_key, stream_state_key};
 use quipu_model::{Offset, PartitionKey, TopicId};
 use quipu_node::{CoordinatorHandle, LeadershipFollower, RunningReplica};
 use quipu_replication::{Job, Watched};
@@ -17,7 +15,7 @@ use crate::{
     keys::KeyStore,
     ledger::{Deadline, Ledger},
     rewrite::{Rewritten, shorten_log},
-    streams::{GroupFigures, KEYS, KeyFigures, Machine, StreamState, Streams, partition_of},
+    streams::{KEYS, KeyFigures, Machine, StreamState, Streams, partition_of},
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -116,7 +114,6 @@ impl Streams {
             prepared_in: Mutex::default(),
             hidden: Default::default(),
             turns: Mutex::default(),
-            figures: Mutex::default(),
             measured: Default::default(),
         });
         let mut states = self.states.write();
@@ -135,23 +132,8 @@ impl Streams {
     }
 
     async fn tend_stream(&self, topic: TopicId, state: &StreamState) -> Result<(), BrokerError> {
-        let measured = async {
-            state.ledger.handle.while_active(|| ())?;
-            let led = self.led(topic).await?;
-            let end = led.log.end();
-            let groups = led.peek(move |it| it.describe_groups(end, None)).await?;
-            let groups = groups.into_iter().map(|it| GroupFigures {
-                topic: led.topic.name.clone(),
-                group: escape(&it.name),
-                lag: it.lag,
-                pending: it.pending_count,
-            });
-            *state.figures.lock() = (end, groups.collect());
-            Ok::<_, BrokerError>(led)
-        };
-        let led = measured
-            .await
-            .inspect_err(|_| state.figures.lock().1.clear())?;
+        state.ledger.handle.while_active(|| ())?;
+        let led = self.led(topic).await?;
         shorten_log(&state.ledger.handle, &state.ledger.running.partition).await?;
         led.trim_log(self).await
     }

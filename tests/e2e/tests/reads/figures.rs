@@ -116,3 +116,21 @@ fn list_of_all_topics_has_no_error_during_a_creation() -> Result<()> {
         creating.join().unwrap().map(drop)
     })
 }
+
+#[test]
+fn both_metrics_of_a_redis_lag_follow_a_deletion() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    fronts.redis("XGROUP CREATE s g 0 MKSTREAM")?;
+    let lags = || {
+        ["quipu_queue_length", "quipu_redis_group_lag"]
+            .map(|it| fronts.broker.metric(it).unwrap() as u64)
+    };
+    for _ in 0..5 {
+        fronts.redis("XADD s * a b")?;
+    }
+    eventually("the whole lag", || lags() == [5; 2]);
+    fronts.cli("topic delete-records s --partition 0 --before 3 --yes")?;
+    eventually("the remaining lag", || lags() == [2; 2]);
+    Ok(())
+}
