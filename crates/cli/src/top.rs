@@ -182,7 +182,9 @@ fn topic_row(topic: &TopicStatistics) -> [String; 5] {
 fn group_row(group: &GroupStatistics, details: GroupDetails, previous: &Statistics) -> [String; 9] {
     let mut known = previous.groups.iter();
     let before = known.find(|it| it.group == group.group && it.topic == group.topic);
-    let trend = match before {
+    let is_complete = details.unmeasured_partitions == 0;
+    let bound = if is_complete { "" } else { ">=" };
+    let trend = match before.filter(|_| is_complete) {
         Some(before) if group.lag > before.lag => " ↑",
         Some(before) if group.lag < before.lag => " ↓",
         _ => "",
@@ -195,7 +197,7 @@ fn group_row(group: &GroupStatistics, details: GroupDetails, previous: &Statisti
         // The name can contain control characters.
         group.group.escape_debug().to_string(),
         group.topic.clone(),
-        format!("{}{trend}", group.lag),
+        format!("{bound}{}{trend}", group.lag),
         format_seconds(group.lag_seconds),
         format!("{:.0}", group.consumed_per_second),
         of_queue(group.delayed),

@@ -130,17 +130,24 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn statistics(&self, query: &StatisticsQuery) -> Result<Statistics> {
-        Ok(self.report(query).await?.statistics)
+        let read = rpc::monitor::READ_STATISTICS.with(query);
+        let Responses { received, missing } = self.ask(None, &read).await?;
+        Ok(merge::statistics(received, missing))
     }
 
     /// Like [`Monitor::statistics`], but also returns the losses and the unsent dead letters of
-    /// the groups.
+    /// the groups. It also lists a group in a topic without any measured partition: see
+    /// [`GroupDetails::unmeasured_partitions`].
     ///
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn report(&self, query: &StatisticsQuery) -> Result<Report> {
         let read = rpc::monitor::READ_STATISTICS.with(query);
-        let Responses { received, missing } = self.ask(None, &read).await?;
+        let Responses {
+            mut received,
+            missing,
+        } = self.ask(None, &read).await?;
+        received.iter_mut().for_each(merge::add_unmeasured_groups);
         Ok(Report {
             details: merge::details(&received),
             statistics: merge::statistics(received, missing),

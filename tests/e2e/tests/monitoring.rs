@@ -246,6 +246,33 @@ async fn coordinator_asks_the_leader_without_waking_partitions() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lag_without_a_leader_is_marked_and_never_zero() -> Result<()> {
+    let directory = scratch()?;
+    let mut cluster = Cluster::start(directory.path().to_owned())?;
+    cluster.client_ok(&["cluster", "status", "--wait", "120"], b"")?;
+    let addresses: Vec<_> = cluster.addresses().values().cloned().collect();
+    let client = Client::connect(addresses.join(",").as_str()).await?;
+    let topic = NewTopic::new("t").partitions(1).replication_factor(1);
+    client.admin().create_topic(topic).await?;
+    commit(&client, "g", "t", 0).await?;
+    let leader = client.admin().describe_topic("t").await?.partitions[0].replicas[0];
+    cluster.take(leader)?.kill()?;
+    let metrics = eventually("the mark in the metrics", async || {
+        let mark = r#"quipu_queue_unmeasured_partitions{topic="t",group="g"} 1"#;
+        let mut all = (1..=3).filter_map(|it| cluster.node(it).ok()?.get("/metrics", None).ok());
+        all.find(|it| it.contains(mark))
+    });
+    assert!(!metrics.await?.contains("quipu_queue_length{"));
+    let survivor = cluster.node(leader % 3 + 1)?;
+    for list in ["group list", "top --once"] {
+        eventually(list, async || run(survivor, list, "").ok()?.find(">=0")).await?;
+    }
+    let plain = eventually("the statistics", async || statistics(&client, "g").await);
+    assert!(plain.await?.groups.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn history_records_nodes_topics_and_groups() -> Result<()> {
     let (_broker, client, _directory) = start().await?;
     create_orders(&client).await?;

@@ -84,9 +84,7 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
                 histogram.or_insert_with(new).observe(latency.as_secs_f64());
             }
         }
-        if !lag.partitions.is_empty() {
-            lags.groups.insert(name, lag);
-        }
+        lags.groups.insert(name, lag);
     }
     lags
 }

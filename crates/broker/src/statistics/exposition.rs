@@ -236,6 +236,14 @@ impl Sample {
         if !merged.is_empty() {
             all.push((labels(OTHER, OTHER), &other));
         }
+        let incomplete = all.iter().filter(|(_, it)| it.unmeasured_partitions > 0);
+        encode_family(
+            encoder,
+            "quipu_queue_unmeasured_partitions",
+            "Partitions that the lag of a consumer group lacks, because their leaders have not answered",
+            incomplete.map(|(labels, it)| (*labels, f64::from(it.unmeasured_partitions))),
+        )?;
+        all.retain(|(_, it)| !it.is_unknown());
         for (metrics, only_queues) in [(&GROUP_METRICS[..], false), (&QUEUE_METRICS[..], true)] {
             for (name, help, value) in metrics {
                 let groups = all.iter().filter(|(_, it)| it.is_queue || !only_queues);

@@ -142,7 +142,7 @@ fn values(report: &NodeStatistics) -> BTreeMap<Subject, Vec<f64>> {
         let values = with_rates(it.throughput, &[it.size_bytes as f64]);
         (Subject::Topic(it.topic.clone()), values)
     });
-    let groups = report.groups.iter().map(|it| {
+    let groups = report.groups.iter().filter(|it| !it.is_unknown).map(|it| {
         let (topic, group) = (it.topic.clone(), it.group.clone());
         let values = vec![it.lag as f64, it.lag_seconds];
         (Subject::Group(QueueName { topic, group }), values)

@@ -77,6 +77,14 @@ pub(crate) struct PartitionProgress {
 }
 
 impl GroupLag {
+    /// Returns whether no leader has answered, so that the zeros mean nothing.
+    pub(crate) fn is_unknown(&self) -> bool {
+        self.unmeasured_partitions > 0
+            && self.partitions.is_empty()
+            && self.length.waiting == 0
+            && !self.is_queue
+    }
+
     /// Adds the figures of other partitions or groups, without their lists of partitions.
     pub(crate) fn add(&mut self, other: &Self) {
         self.is_queue |= other.is_queue;

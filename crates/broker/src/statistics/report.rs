@@ -99,6 +99,8 @@ pub struct GroupStatistics {
     pub unsent_dead_letters: u64,
     pub lost: u64,
     pub unmeasured_partitions: u32,
+    /// Whether no partition is measured.
+    pub is_unknown: bool,
     pub is_volatile: bool,
     pub partitions: Vec<PartitionLag>,
 }
@@ -239,6 +241,7 @@ impl Window<'_> {
             unsent_dead_letters: lag.length.dead,
             lost: lag.outcomes.lost,
             unmeasured_partitions: lag.unmeasured_partitions,
+            is_unknown: lag.is_unknown(),
             is_volatile: lag.is_volatile,
             partitions: partitions.collect(),
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quipu_proto::v1::{NodeStatistics, QueueConsumer, ReadHistoryResponse};
 
-use super::{GroupDetails, History, Series, Statistics, Throughput};
+use super::{GroupDetails, GroupStatistics, History, Series, Statistics, Throughput};
 
 pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) -> Statistics {
     let mut all = Statistics {
@@ -52,6 +52,17 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
         topic.partitions.sort_by_key(|found| found.partition);
     }
     all
+}
+
+/// Adds empty figures for each incomplete lag. A wholly unknown one has no others.
+pub(super) fn add_unmeasured_groups(node: &mut NodeStatistics) {
+    let details = node.group_details.iter();
+    let incomplete = details.filter(|it| it.unmeasured_partitions > 0);
+    node.groups.extend(incomplete.map(|it| GroupStatistics {
+        group: it.group.clone(),
+        topic: it.topic.clone(),
+        ..GroupStatistics::default()
+    }));
 }
 
 pub(super) fn details(nodes: &[NodeStatistics]) -> BTreeMap<(String, String), GroupDetails> {

@@ -31,7 +31,13 @@ impl Monitor for MonitorService {
             usage: statistics.usage.map(usage),
             topics: statistics.topics.into_iter().map(topic).collect(),
             group_details: statistics.groups.iter().filter_map(details).collect(),
-            groups: statistics.groups.into_iter().map(group).collect(),
+            // A client that ignores the details must not see an unknown lag as 0.
+            groups: statistics
+                .groups
+                .into_iter()
+                .filter(|it| !it.is_unknown)
+                .map(group)
+                .collect(),
             clients: statistics.clients.into_iter().map(client).collect(),
         };
         filtered(&session, response)

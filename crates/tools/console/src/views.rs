@@ -30,6 +30,8 @@ pub(crate) struct TopicRow {
     /// The maximum over all groups.
     pub(crate) lag: u64,
     pub(crate) lag_seconds: f64,
+    /// The most partitions that the lag of one group lacks.
+    pub(crate) unmeasured_partitions: u32,
 }
 
 impl Row for TopicRow {
@@ -50,8 +52,9 @@ impl Row for TopicRow {
 
 pub(crate) async fn topics(visit: &Visit, owners: &Owners) -> Result<Listing<TopicRow>> {
     let names = async { Ok(visit.admin().list_topics(false).await?) };
-    let (topics, statistics) = try_join!(names, visit.statistics("", ""))?;
-    let mut rows = topic_rows(&topics, &statistics);
+    let (topics, report) = try_join!(names, visit.report("", ""))?;
+    let (groups, statistics) = (group_rows(&report), report.statistics);
+    let mut rows = topic_rows(&topics, &statistics, &groups);
     for row in &mut rows {
         row.role = owners.role(&row.name).map(str::to_owned);
         row.owner = owners.name(&row.name).map(str::to_owned);
@@ -60,7 +63,11 @@ pub(crate) async fn topics(visit: &Visit, owners: &Owners) -> Result<Listing<Top
     Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
 }
 
-pub(crate) fn topic_rows(topics: &[Topic], statistics: &Statistics) -> Vec<TopicRow> {
+pub(crate) fn topic_rows(
+    topics: &[Topic],
+    statistics: &Statistics,
+    groups: &[GroupRow],
+) -> Vec<TopicRow> {
     let row = |topic: &Topic| TopicRow {
         name: topic.name.clone(),
         partitions: topic.partitions,
@@ -75,9 +82,10 @@ pub(crate) fn topic_rows(topics: &[Topic], statistics: &Statistics) -> Vec<Topic
             row.records_per_second = topic.throughput.unwrap_or_default().records_in;
         }
     }
-    for group in &statistics.groups {
+    for group in groups {
         if let Some(row) = rows.get_mut(&group.topic) {
             row.groups += 1;
+            row.unmeasured_partitions = row.unmeasured_partitions.max(group.unmeasured_partitions);
             row.lag = row.lag.max(group.lag);
             row.lag_seconds = row.lag_seconds.max(group.lag_seconds);
         }

@@ -98,9 +98,10 @@ fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
     }
 }
 
-fn lag(records: u64, unmeasured_partitions: u32) -> String {
+pub(super) fn lag(records: u64, unmeasured_partitions: u32) -> String {
     match unmeasured_partitions {
         0 => format::count(records),
+        _ if records == 0 => "unknown".to_owned(),
         _ => format!("at least {}", format::count(records)),
     }
 }

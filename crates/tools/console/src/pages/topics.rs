@@ -53,7 +53,7 @@ pub(super) async fn list(visit: Visit) -> Page {
             td.number { (format::size(topic.size_bytes)) }
             td.number { (format::rate(topic.records_per_second)) }
             td.number { (topic.groups) }
-            td.number { (format::count(topic.lag)) }
+            td.number { (groups::lag(topic.lag, topic.unmeasured_partitions)) }
             td.number { (format::seconds(topic.lag_seconds)) }
         }
     };
@@ -107,7 +107,7 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     );
     let view = view?;
     let owners = visit.owners().await?;
-    let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics).pop();
+    let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics, &view.groups).pop();
     let row = row.unwrap_or_default();
     let tiering = view.topic.config.get("remote.storage.enable");
     let is_tiered = tiering.is_some_and(|it| it.eq_ignore_ascii_case("true"));
