@@ -208,12 +208,12 @@ fn the_offsets_of_another_topic_with_the_same_name_get_a_warning() -> Result<()>
         Ok(String::from_utf8(output.stderr)?.contains("another topic"))
     };
     broker.client_ok(&["topic", "create", "t"], b"")?;
-    fill(&broker, "t", 3)?;
+    broker.client_ok(&["produce", "t"], b"a\nb\nc\n")?;
     broker.client_ok(&["consume", "t", "--group", "g"], b"")?;
     assert!(!reset("--to-file")? && !reset("--from-file")?);
     broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
     broker.client_ok(&["topic", "create", "t"], b"")?;
-    fill(&broker, "t", 3)?;
+    broker.client_ok(&["produce", "t"], b"a\nb\nc\n")?;
     assert!(reset("--from-file")?);
     Ok(())
 }

@@ -45,6 +45,33 @@ fn offsets_fit_another_topic_only_if_it_has_the_same_records() -> Result<()> {
 }
 
 #[test]
+fn offsets_need_proof_that_they_fit_another_topic() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start("data")?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    shell.ok("topic create t")?;
+    shell.pipe("a\nb\ntick\n", "produce t")?;
+    shell.ok("group reset-offsets g --topic t --to 2")?;
+    shell.ok("group reset-offsets g --to-file f")?;
+    let restore = "group reset-offsets g --from-file f";
+    for (copy, doubt) in [
+        ("b\ntick\ntick\n", Some("at offset 1 or at 2")),
+        ("b\ntick\n", Some("no readable record at offset 2")),
+        ("a\nb\ntick\ntick\n", None),
+    ] {
+        shell.ok("topic delete t")?;
+        shell.ok("topic create t")?;
+        shell.pipe(copy, "produce t")?;
+        if let Some(doubt) = doubt {
+            shell.refuses(restore, doubt)?;
+        } else {
+            shell.ok(restore)?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn a_file_is_not_emptied_and_a_partial_restore_warns() -> Result<()> {
     let mut shell = Shell::new()?;
     let broker = shell.start("data")?;

@@ -1,7 +1,8 @@
 //! The file of `--to-file` and `--from-file`: one JSON object for each partition.
 //!
 //! A topic with the same name and another id is either a restore, which has the same offsets, or a
-//! copy, which may not. Each line therefore identifies one record, which shows the difference.
+//! copy, which may not. Each line therefore identifies one record, which shows the difference. A
+//! copy that lacks records has that one at a lower offset, where the group would skip it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -115,7 +116,54 @@ struct Line {
     record: Option<Landmark>,
 }
 
-/// Fails if a topic has another record at a saved offset, unless `is_forced`.
+/// Fails unless the saved offset skips no unread record in a topic with another id.
+async fn check_fit(client: &Client, line: &Line) -> Result<()> {
+    let GroupOffset {
+        topic,
+        partition,
+        offset,
+        ..
+    } = &line.offset;
+    let admin = client.admin();
+    if *offset
+        <= admin
+            .resolve_offset(topic, *partition, StartOffset::Earliest)
+            .await?
+    {
+        return Ok(());
+    }
+    let saved = line
+        .record
+        .as_ref()
+        .context("the file identifies none of its records")?;
+    let at = Offset::new(saved.offset);
+    let found = first_record(client, &line.offset, saved.offset).await;
+    let found = found
+        .filter(|it| it.offset == at)
+        .with_context(|| format!("it has no readable record at offset {at}"))?;
+    ensure!(
+        hash(&found) == saved.hash,
+        "it has a different record at offset {at}"
+    );
+    // Equal contents prove nothing if they repeat.
+    let time = Some(found.timestamp).filter(|it| it.to_rfc3339() == saved.time);
+    let start = time.map_or(StartOffset::Earliest, StartOffset::Timestamp);
+    let mut earlier = client.consumer(ConsumerConfig::default());
+    let range = Assignment::new(topic, *partition, start).until(EndOffset::Offset(at));
+    earlier.assign([range]).await?;
+    while let Some(other) = earlier.recv().await.transpose()? {
+        let is_equal = (&other.key, &other.value) == (&found.key, &found.value)
+            && time.is_none_or(|it| it == other.timestamp);
+        ensure!(
+            !is_equal,
+            "the saved record can be that at offset {} or at {at}",
+            other.offset
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the offsets may not fit a topic with another id, unless `is_forced`.
 pub(super) async fn read(
     client: &Client,
     path: &Path,
@@ -140,25 +188,18 @@ pub(super) async fn read(
     });
     let topics: BTreeSet<_> = of_others.clone().map(|it| &it.1.offset.topic).collect();
     let checks = stream::iter(of_others.filter(|_| !is_forced)).map(|(number, line)| async move {
-        let saved = line.record.as_ref()?;
-        let found = first_record(client, &line.offset, saved.offset).await?;
-        let differs = found.offset.get() == saved.offset && hash(&found) != saved.hash;
-        differs.then_some((number, &line.offset, saved))
+        let checked = timeout(3 * READ_TIMEOUT, check_fit(client, line)).await;
+        let checked = checked.context("its records could not be compared in time");
+        (number, line, checked.flatten())
     });
     let mut checks = checks.buffered(MAX_CONCURRENT_LOOKUPS);
-    while let Some(check) = checks.next().await {
-        if let Some((
-            number,
-            GroupOffset {
-                topic, partition, ..
-            },
-            saved,
-        )) = check
-        {
+    while let Some((number, line, checked)) = checks.next().await {
+        if let Err(doubt) = checked {
+            let (topic, partition) = (&line.offset.topic, line.offset.partition);
+            let time = line.record.as_ref().and_then(|it| it.time.as_deref());
             bail!(
-                "line {number} of {path} belongs to another topic with the name {topic:?}: partition {partition} has a different record at offset {}, so the group could skip records. No offset was changed. In a copy that has kept its timestamps, continue with --topic {topic} --partition {partition} --to @{}. --force applies the file as it is",
-                saved.offset,
-                saved.time.as_deref().unwrap_or("TIME"),
+                "line {number} of {path} belongs to another topic with the name {topic:?}, and the group could skip records in partition {partition}: {doubt}. No offset was changed. In a copy that has kept its timestamps, continue with --topic {topic} --partition {partition} --to @{}. --force applies the file as it is, which is right after a restore",
+                time.unwrap_or("TIME"),
             );
         }
     }
