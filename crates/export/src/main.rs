@@ -42,7 +42,9 @@ fn main() -> ExitCode {
 }
 
 fn start(cli: Cli) -> Result<()> {
-    let subscriber = tracing_subscriber::registry().with(cli.log.filter("off")?);
+    // Only the log shows that a reader waits for a broker or the bucket.
+    let filter = cli.log.filter("off,quipu_client::consumer=warn")?;
+    let subscriber = tracing_subscriber::registry().with(filter);
     subscriber.with(cli.log.layer()).init();
     let runtime = tokio::runtime::Runtime::new()?;
     let result = match cli.command {
