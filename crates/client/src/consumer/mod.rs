@@ -215,6 +215,10 @@ impl Consumer {
                     partitions.push(resolved?);
                 }
             }
+            let mut continued = partitions.iter().filter(|it| it.position > Offset::ZERO);
+            if let Some(it) = continued.find(|it| it.topic_id.get().is_none()) {
+                tracing::warn!(topic = %it.topic, "no broker has identified the topic: the offsets apply to the topic that has this name at the first fetch");
+            }
             self.buffer.set_partitions(partitions.len());
             for partition in &mut partitions {
                 partition.fetch_task = self.spawn_fetch_task(partition);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use quipu_client::{
-    Assignment, ConnectionEvent, ConsumerConfig, EndOffset, ErrorKind, StartOffset,
+    Assignment, ConnectionEvent, ConsumerConfig, EndOffset, ErrorKind, Offset, StartOffset,
 };
 use tokio::{
     runtime::Builder,
@@ -74,6 +74,18 @@ async fn member_that_cannot_join_warns() {
     broker.crash();
     idle(&mut member(&broker, |_| {})).await;
     assert!(String::from_utf8_lossy(&log.lock()).contains("cannot be joined"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn offset_for_an_unidentified_topic_warns() {
+    let ((log, _guard), broker) = (capture_logs(), filled_broker(1).await);
+    broker.crash();
+    let mut consumer = broker.client().consumer(ConsumerConfig::default());
+    let middle = Assignment::new(TOPIC, 0, StartOffset::Offset(Offset::new(2)));
+    consumer.assign([middle]).await.unwrap();
+    assert!(String::from_utf8_lossy(&log.lock()).contains("has identified the topic"));
+    broker.set_down(false);
+    assert_eq!(consumer.recv().await.unwrap().unwrap().offset.get(), 2);
 }
 
 #[test]
