@@ -159,10 +159,17 @@ impl Groups for Services {
                     });
                     continue;
                 }
+                let key = (request.group.clone(), topic.clone(), partition.partition);
+                if let Some(producer) = &request.transaction {
+                    let own = state.decisions_of(producer.producer_id);
+                    own.check_write(producer.producer_epoch)
+                        .map_err(|reason| status(reason, false))?;
+                    own.offsets.insert(key, partition.offset);
+                    continue;
+                }
                 state
                     .commits
                     .push((Instant::now(), partition.partition, partition.offset));
-                let key = (request.group.clone(), topic.clone(), partition.partition);
                 state.offsets.insert(key, partition.offset);
             }
         }
@@ -176,7 +183,7 @@ impl Groups for Services {
         let FetchOffsetsRequest {
             group,
             topics: asked,
-            ..
+            require_stable,
         } = request.into_inner();
         let is_asked = |topic: &str, partition: u32| {
             let named = |asked: &TopicPartitions| {
@@ -184,8 +191,13 @@ impl Groups for Services {
             };
             asked.is_empty() || asked.iter().any(named)
         };
+        let state = self.0.state.lock();
+        let mut pending = state.decisions.iter().flat_map(|it| it.offsets.keys());
+        if require_stable && pending.any(|it| it.0 == group && is_asked(&it.1, it.2)) {
+            return Err(status(ErrorReason::UnstableOffsets, true));
+        }
         let mut topics: HashMap<String, Vec<PartitionOffset>> = HashMap::new();
-        for ((of, topic, partition), offset) in &self.0.state.lock().offsets {
+        for ((of, topic, partition), offset) in &state.offsets {
             if *of == group && is_asked(topic, *partition) {
                 topics
                     .entry(topic.clone())

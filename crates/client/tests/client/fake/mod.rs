@@ -8,6 +8,7 @@
 )]
 
 mod admin;
+mod decisions;
 mod faults;
 mod groups;
 mod log;
@@ -115,6 +116,8 @@ struct State {
     commits: Vec<(tokio::time::Instant, u32, u64)>,
     groups: HashMap<String, members::Group>,
     max_batch_bytes: Option<usize>,
+    decisions: Vec<decisions::Decisions>,
+    decision_delay: Duration,
 }
 
 impl State {
@@ -373,6 +376,13 @@ impl Broker {
             .is_some_and(|limit| batch.bytes().len() > limit)
         {
             return error_response(request, ErrorReason::BatchTooLarge, false);
+        }
+        let header = batch.header();
+        if header.is_transactional() {
+            let own = state.decisions_of(header.producer_id.get());
+            if let Err(reason) = own.check_write(header.producer_epoch.get().into()) {
+                return error_response(request, reason, false);
+            }
         }
         let partition = state.partition(&request.topic, request.partition);
         match partition.append(batch) {

@@ -6,7 +6,7 @@ use super::*;
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// The only producer that the coordinator knows.
+/// The id of the first producer. Lists and descriptions show only this one.
 pub const KNOWN_PRODUCER: i64 = 7;
 
 fn producer(producer_epoch: i32) -> Option<TransactionalProducer> {
@@ -60,16 +60,31 @@ impl Broker {
 }
 
 impl Transactions for Services {
-    async fn init(&self, _: Request<InitTransactionsRequest>) -> Reply<InitTransactionsResponse> {
-        let producer = producer(0);
-        self.0
-            .coordinate(InitTransactionsResponse { producer })
-            .await
+    async fn init(
+        &self,
+        request: Request<InitTransactionsRequest>,
+    ) -> Reply<InitTransactionsResponse> {
+        self.0.coordinate(()).await?;
+        let id = request.into_inner().transactional_id;
+        let producer = Some(self.0.state.lock().init_transactions(id));
+        Ok(Response::new(InitTransactionsResponse { producer }))
     }
 
     async fn end(&self, request: Request<EndTransactionRequest>) -> Reply<EndTransactionResponse> {
-        let producer = producer(request.into_inner().producer.unwrap().producer_epoch + 1);
-        self.0.coordinate(EndTransactionResponse { producer }).await
+        self.0.coordinate(()).await?;
+        let request = request.into_inner();
+        let mut producer = request.producer.unwrap();
+        let ended = self
+            .0
+            .state
+            .lock()
+            .end_transaction(&producer, request.commit);
+        let delay = self.0.state.lock().decision_delay;
+        tokio::time::sleep(delay).await;
+        ended.map_err(|reason| status(reason, false))?;
+        producer.producer_epoch += 1;
+        let producer = Some(producer);
+        Ok(Response::new(EndTransactionResponse { producer }))
     }
 
     async fn describe(

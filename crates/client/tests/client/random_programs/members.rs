@@ -12,9 +12,6 @@ use tokio::{task::JoinSet, time::Instant};
 use super::*;
 use crate::fake::ProduceBehavior;
 
-/// A commit can wait for an automatic one and for those of revoked partitions.
-const CALL_TIMEOUT: Duration = Duration::from_secs(150);
-
 #[test]
 fn no_commit_passes_unfinished_work() {
     for_each_seed(0..12, async |mut dice| {
@@ -93,9 +90,10 @@ impl Group {
             };
             let mut consumer = self.broker.client().group_consumer(config).unwrap();
             let until = Instant::now() + dice.millis(&[500, 8000, 25_000]);
-            match dice.one_in(3) {
-                true => self.one_by_one(&mut consumer, until, dice.fork()).await,
-                false => self.concurrently(&mut consumer, until, dice.fork()).await,
+            match dice.below(4) {
+                0 => self.one_by_one(&mut consumer, until, dice.fork()).await,
+                1 => self.with_marks(&mut consumer, until, dice.fork()).await,
+                _ => self.concurrently(&mut consumer, until, dice.fork()).await,
             }
             // The member crashes, gives up on its `close`, or waits for it.
             if !dice.one_in(3) {
@@ -117,6 +115,28 @@ impl Group {
                 if !self.handle(&record, dice.fork()).await {
                     let again = StartOffset::Offset(record.offset);
                     consumer.seek(TOPIC, record.partition, again).await.unwrap();
+                }
+            }
+            maybe_commit(consumer, &mut dice).await;
+        }
+    }
+
+    /// Collects records of all partitions before it handles them, and stops at a failure.
+    async fn with_marks(&self, consumer: &mut GroupConsumer, until: Instant, mut dice: Dice) {
+        let mut collected: Vec<ConsumerRecord> = Vec::new();
+        while Instant::now() < until {
+            if let Ok(record) = timeout(dice.millis(&[0, 2000]), consumer.recv()).await {
+                let record = record.unwrap().unwrap();
+                let first = collected.iter().find(|it| it.partition == record.partition);
+                consumer.mark_processed(TOPIC, record.partition, first.unwrap_or(&record).offset);
+                collected.push(record);
+            }
+            if dice.one_in(10) {
+                for record in collected.drain(..) {
+                    if !self.handle(&record, dice.fork()).await {
+                        return;
+                    }
+                    consumer.mark_processed(TOPIC, record.partition, record.offset.plus(1));
                 }
             }
             maybe_commit(consumer, &mut dice).await;

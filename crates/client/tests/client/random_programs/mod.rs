@@ -6,6 +6,8 @@
 mod members;
 mod reading;
 mod sending;
+mod transactions;
+mod workers;
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
@@ -21,6 +23,9 @@ use crate::fake::{Broker, TOPIC};
 const PARTITIONS: u32 = 3;
 /// The smallest limit that the topic gets.
 const MIN_BATCH_LIMIT: usize = 600;
+/// The limit for a call that waits for several requests. A commit, for example, can wait for an
+/// automatic one and for those of revoked partitions.
+const CALL_TIMEOUT: Duration = Duration::from_secs(150);
 
 struct Dice(StdRng);
 
@@ -94,6 +99,32 @@ async fn with_faults<T>(broker: &Broker, mut dice: Dice, program: impl Future<Ou
         never = faults => never,
     };
     broker.set_down(false);
+    result
+}
+
+/// Like [`with_faults`], and transactions also expire, or learn late of their end.
+async fn with_coordinator_faults<T>(
+    broker: &Broker,
+    mut dice: Dice,
+    program: impl Future<Output = T>,
+) -> T {
+    let program = with_faults(broker, dice.fork(), program);
+    let faults = async {
+        loop {
+            broker.delay_decisions(dice.millis(&[0, 50, 50, 1000, 40_000]));
+            sleep(dice.millis(&[200, 2000])).await;
+            if dice.one_in(5) {
+                broker.expire_transactions();
+            }
+        }
+    };
+    let result = tokio::select! {
+        result = program => result,
+        never = faults => never,
+    };
+    broker.delay_decisions(Duration::ZERO);
+    broker.break_lookups(0);
+    broker.expire_transactions();
     result
 }
 

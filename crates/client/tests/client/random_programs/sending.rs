@@ -30,7 +30,7 @@ fn each_record_is_stored_or_reported_as_failed() {
     });
 }
 
-fn behavior(dice: &mut Dice) -> ProduceBehavior {
+pub(super) fn behavior(dice: &mut Dice) -> ProduceBehavior {
     match dice.below(60) {
         0 => ProduceBehavior::DisconnectBeforeAppend,
         1 => ProduceBehavior::DisconnectAfterAppend,
