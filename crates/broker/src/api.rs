@@ -23,7 +23,6 @@ mod request_meter;
 mod services;
 mod session;
 mod share_groups;
-mod shared_settings;
 mod streams;
 mod subscriptions;
 mod topics;

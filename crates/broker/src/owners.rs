@@ -9,12 +9,14 @@ use quipu_metadata::{
     BrokerError, METADATA_KEY, MetadataImage, ROLES_LEVEL, Role, lacks_role, plan_roles,
 };
 use quipu_node::Node;
+use quipu_proto::peer::v1::change_request::Change;
 use quipu_queues::Queues;
 use tokio::time::{Instant, sleep};
 
 const TICK: Duration = Duration::from_secs(1);
 /// The node of the client has this much time to end a deletion or a claim itself.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
+const READERS_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_CONCURRENT_DELETIONS: usize = 64;
 /// The maximum number of roles in one batch of the metadata.
 const MAX_ROLES: usize = 1000;
@@ -46,7 +48,11 @@ impl Seen {
 impl OwnerUpkeep {
     /// Runs until the future is dropped.
     pub(crate) async fn run(self) {
-        tokio::join!(self.resume_deletions(), self.settle_roles());
+        tokio::join!(
+            self.resume_deletions(),
+            self.settle_roles(),
+            self.forget_readers()
+        );
     }
 
     /// Waits for the next tick at which this node is the controller.
@@ -73,6 +79,31 @@ impl OwnerUpkeep {
                 }
             });
             completing.await;
+        }
+    }
+
+    /// Keeps the share groups of deleted topics from filling the metadata.
+    async fn forget_readers(&self) {
+        loop {
+            sleep(READERS_INTERVAL).await;
+            let image = self.next_image().await;
+            let (configs, is_gone) = (&image.group_configs, |id| image.topic_by_id(id).is_none());
+            let changes: Vec<_> = configs
+                .groups()
+                .filter_map(|it| configs.remove_readers(it, is_gone))
+                .collect();
+            for alter in changes {
+                let changing = async {
+                    self.node
+                        .controller()?
+                        .change(Change::AlterGroup(alter))
+                        .await
+                };
+                if let Err(error) = changing.await {
+                    tracing::debug!(%error, "share groups keep the labels of deleted topics for now");
+                    break;
+                }
+            }
         }
     }
 

@@ -155,7 +155,7 @@ impl<'a> AmqpCalls<'a> {
                 let may_claim = self.check_new_queue(new)?;
                 // Volatile queues and streams have no group.
                 if new.volatile_on().is_none() && new.check_readable().is_ok() {
-                    self.session.check_unshared_group(&new.resource)?;
+                    self.session.check_hidden_queues(&new.resource)?;
                 }
                 Ok(may_claim)
             };

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{
-    BrokerError, DeadLetterTarget, DeletionScope, Reason, is_push_setting, is_reserved_label,
-    queue_topics,
+    BrokerError, DeadLetterTarget, DeletionScope, Ownership, Reason, Role, is_push_setting,
+    is_reserved_label, queue_topics,
 };
 use quipu_model::acl::Operation;
 use quipu_queues::{NewQueue, QueueName};
@@ -35,18 +35,45 @@ impl Session {
         Ok(services)
     }
 
-    /// Authorizes the settings of a queue and, if it is missing, the creation of its topic.
-    pub(super) fn authorize_new_queue(
+    /// Authorizes the settings of a queue and, if it is missing, the creation of its topic. The
+    /// queue owns a new topic with the name of its group, whichever request creates it.
+    pub(super) async fn admit_queue(
         &self,
         queue: &QueueName,
-        new: &NewQueue,
+        new: &mut NewQueue,
     ) -> Result<&Opaque<Services>, BrokerError> {
         let services = self.authorize(Operation::AlterConfigs, Resource::Group(&queue.group))?;
-        self.authorize_group_settings(&queue.group, &new.settings, &[])?;
-        if services.node.topic(queue.topic.as_str()).is_err() {
-            self.authorize_new_topic(queue.topic.as_str())?;
+        if !self.is_queue(queue) {
+            // Another node can have created this queue, or another one of its group.
+            services.node.controller()?.catch_up().await?;
         }
+        self.authorize_group_settings(&queue.group, &new.settings, &[])?;
+        let topic = queue.topic.as_str();
+        if services.node.topic(topic).is_err() {
+            self.authorize_new_topic(topic)?;
+        }
+        let owner = new
+            .owner
+            .take()
+            .unwrap_or_else(|| Ownership::new(Role::Queue, topic));
+        new.owner = Some(owner).filter(|_| self.may_create_topic(topic));
         Ok(services)
+    }
+
+    /// Refuses a new AMQP queue whose group has a topic that the client may not describe. The
+    /// controller would refuse it too, but would name that topic.
+    pub(super) fn check_hidden_queues(&self, queue: &QueueName) -> Result<(), BrokerError> {
+        let image = self.unrestricted().node.metadata.image();
+        let topics = image.group_configs.topics_of(&queue.group);
+        let mut names = topics.filter_map(|id| Some(&image.topic_by_id(id)?.name));
+        if names.all(|it| *it == queue.topic || self.may_describe(Resource::Topic(it.as_str()))) {
+            return Ok(());
+        }
+        let message = format!(
+            "group {} has a queue of another topic, whose settings an AMQP queue with this name would change: use another name",
+            queue.group
+        );
+        Err(BrokerError::new(Reason::InvalidConfig, message))
     }
 
     /// Returns what the deletion of a queue may remove, given the client's rights on its topic.

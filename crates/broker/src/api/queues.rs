@@ -14,7 +14,7 @@ use quipu_coordinator::{
     group::MemberId,
     queue::{PendingRecords, Settlement},
 };
-use quipu_metadata::{BrokerError, Ownership, Role, Traffic};
+use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{
     Offset, PartitionId,
     acl::{Operation, ResourceType},
@@ -84,19 +84,7 @@ impl<'a> QueueCalls<'a> {
             {
                 return Ok(());
             }
-            let services = self.session.authorize_new_queue(queue, &new)?;
-            if !self.session.is_queue(queue) {
-                // Another node can have created this queue, or another one of its group.
-                self.catch_up().await?;
-                if !self.session.is_queue(queue) {
-                    self.session.check_shared_settings(queue, &new)?;
-                }
-            }
-            let topic = queue.topic.as_str();
-            new.owner = new
-                .owner
-                .or_else(|| Some(Ownership::new(Role::Queue, topic)))
-                .filter(|_| self.session.may_create_topic(topic));
+            let services = self.session.admit_queue(queue, &mut new).await?;
             let creating = services
                 .queues
                 .create_queue(queue, new, self.session.author());

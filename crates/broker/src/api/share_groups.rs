@@ -8,9 +8,10 @@ use quipu_coordinator::{
     queue::{Acknowledgement, SessionEnd},
 };
 use quipu_metadata::{
-    BrokerError, GroupConfig, GroupRequestError, GroupSetting, Topic, validate_change,
+    BrokerError, GroupConfig, GroupRequestError, GroupSetting, IDENTITY_LEVEL, Topic, check_reader,
+    validate_change,
 };
-use quipu_model::{PartitionId, PartitionKey, acl::Operation};
+use quipu_model::{PartitionId, PartitionKey, TopicId, TopicName, acl::Operation};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 use quipu_queues::{
     ManagedOffsets, QueueAction, QueueProgress, QueueRequestError, Receive, Received,
@@ -48,6 +49,13 @@ impl<'a> ShareGroupCalls<'a> {
                 .authorize(Operation::Read, Resource::Group(&group))?;
             self.session
                 .authorize_subscription(heartbeat.topics.iter().flatten())?;
+            // A client shows the text of this refusal, unlike that of a fetch.
+            let image = services.node.metadata.image();
+            for name in heartbeat.topics.iter().flatten() {
+                if let Some(topic) = TopicName::new(name).ok().and_then(|it| image.topic(&it)) {
+                    check_reader(&image, &group, topic.id)?;
+                }
+            }
             let result =
                 services
                     .groups
@@ -115,14 +123,76 @@ impl<'a> ShareGroupCalls<'a> {
                 .session
                 .authorize(Operation::Read, Resource::Topic(request.topic))?;
             let queue = quipu_queues::QueueName {
-                topic: quipu_model::TopicName::new(request.topic)?,
+                topic: TopicName::new(request.topic)?,
                 group: request.group.clone(),
             };
+            let topic = services
+                .node
+                .metadata
+                .image()
+                .topic(&queue.topic)
+                .map(|it| it.id);
+            if let Some(topic) = topic {
+                self.add_reader(request.group, topic).await?;
+            }
             let received = services.queues.receive(request).await?;
             let messages = received.acquired.iter().map(|it| it.range.len());
             self.session.deliveries(queue).count(messages.sum());
             Ok(received)
         })
+    }
+
+    /// Tells the controller that the settings of a group apply to a topic, unless it knows that.
+    async fn add_reader(self, group: &GroupId, topic: TopicId) -> Result<(), BrokerError> {
+        let image = self.session.unrestricted().node.metadata.image();
+        check_reader(&image, group, topic)?;
+        if image.supports(IDENTITY_LEVEL)
+            && let Some(alter) = image.group_configs.add_reader(group, topic)
+        {
+            Box::pin(self.change_readers(alter)).await?;
+        }
+        Ok(())
+    }
+
+    async fn change_readers(self, alter: AlterGroup) -> Result<(), BrokerError> {
+        let controller = self.session.unrestricted().node.controller()?;
+        controller
+            .change_and_wait(Change::AlterGroup(alter), None)
+            .await
+    }
+
+    /// Carries out authorized actions, and tells the controller which topics the group then has.
+    async fn manage(
+        self,
+        group: &GroupId,
+        actions: &[(PartitionKey, QueueAction)],
+    ) -> Result<Vec<ManagedOffsets>, BrokerError> {
+        let services = self.session.unrestricted();
+        for (key, action) in actions {
+            if matches!(action, QueueAction::Reset(_)) {
+                self.add_reader(group, key.topic).await?;
+            }
+        }
+        let results = services.queues.manage_queues(group, actions).await;
+        let has_left = |topic: TopicId| {
+            let own = actions
+                .iter()
+                .zip(&results)
+                .filter(|it| it.0.0.topic == topic);
+            let deleted =
+                own.map(|(it, result)| matches!(it.1, QueueAction::Delete) && result.is_ok());
+            deleted.reduce(|a, b| a && b).unwrap_or(false)
+        };
+        let left = services
+            .node
+            .metadata
+            .image()
+            .group_configs
+            .remove_readers(group, has_left);
+        if let Some(alter) = left {
+            self.change_readers(alter).await?;
+        }
+        Ok(results)
     }
 
     /// Resolves when [`ShareGroupCalls::receive`] may find records that it did not find before, or
@@ -213,16 +283,11 @@ impl<'a> ShareGroupCalls<'a> {
                     .authorize(on_topic, Resource::TopicId(key.topic))
                     .map(drop)
             });
-            match authorized {
-                Ok(()) => {
-                    self.session
-                        .unrestricted()
-                        .queues
-                        .manage_queues(group, actions)
-                        .await
-                }
-                Err(error) => vec![Err(error); actions.len()],
-            }
+            let managed = match authorized {
+                Ok(()) => self.manage(group, actions).await,
+                Err(error) => Err(error),
+            };
+            managed.unwrap_or_else(|error| vec![Err(error); actions.len()])
         })
     }
 
@@ -243,7 +308,7 @@ impl<'a> ShareGroupCalls<'a> {
                 });
                 actions.extend(keys.map(|key| (key, QueueAction::Delete)));
             }
-            let results = services.queues.manage_queues(group, &actions).await;
+            let results = self.manage(group, &actions).await?;
             results.into_iter().try_for_each(|result| result.map(drop))
         })
     }

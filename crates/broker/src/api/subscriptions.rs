@@ -31,7 +31,7 @@ impl<'a> SubscriptionCalls<'a> {
     pub fn create_subscription(
         self,
         queue: &'a QueueName,
-        new: NewSubscription,
+        mut new: NewSubscription,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
             // A subscription can make the brokers send requests to any address that they can reach.
@@ -40,11 +40,7 @@ impl<'a> SubscriptionCalls<'a> {
                 .authorize(Operation::Alter, Resource::Cluster)?;
             self.session
                 .authorize(Operation::Read, Resource::Topic(queue.topic.as_str()))?;
-            let services = self.session.authorize_new_queue(queue, &new.queue)?;
-            self.session.queues().catch_up().await?;
-            if !self.exists(queue) {
-                self.session.check_shared_settings(queue, &new.queue)?;
-            }
+            let services = self.session.admit_queue(queue, &mut new.queue).await?;
             services
                 .queues
                 .create_subscription(queue, new, self.session.author())

@@ -6,9 +6,9 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
-    AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, Author, BrokerError, DeletionScope,
-    MetadataImage, Outcome, Ownership, Provision, Reason, Role,
+    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
+    AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, Author, BrokerError,
+    DeletionScope, MetadataImage, Outcome, Ownership, Provision, Reason, Role,
 };
 use quipu_model::TopicName;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
@@ -49,7 +49,7 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
     let dead_letters = dead_letter_exchange
         .as_ref()
         .map_or("", |_| "{topic}.{group}.dead");
-    settings([
+    let mut all = settings([
         (AMQP_QUEUE_LABEL, queue.id().to_string()),
         (
             AMQP_SINGLE_LABEL,
@@ -76,7 +76,12 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
             dead_letter_exchange.is_some().to_string(),
         ),
         ("errors.deadletterqueue.topic.name", dead_letters.to_owned()),
-    ])
+    ]);
+    let name = queue.ownership().name;
+    if name != queue.resource.group.as_str() {
+        all.insert(AMQP_NAME_LABEL.to_owned(), name);
+    }
+    all
 }
 
 /// Acknowledged messages stay for a short time only. A stream has the limits of its arguments.

@@ -2,6 +2,7 @@
 
 mod cluster_settings;
 mod deletion;
+mod groups;
 mod guards;
 mod missed;
 mod moves;
@@ -27,6 +28,7 @@ use uuid::Uuid;
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
 pub(crate) use self::deletion::Removal;
+pub use self::groups::check_reader;
 pub use self::missed::with_missed;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
@@ -137,13 +139,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
         Change::ClaimBucket(claim) => Ok(restore::claim_bucket(image, claim)),
-        Change::AlterGroup(alter) => {
-            guards::check_group(image, &alter)?;
-            let alter = image
-                .group_configs
-                .without_leftovers(alter, |id| image.topic_by_id(id).is_some());
-            Ok(image.group_configs.decide(alter)?.into_iter().collect())
-        }
+        Change::AlterGroup(alter) => groups::alter_group(image, alter),
     }
 }
 

@@ -5,6 +5,7 @@ mod deletion;
 mod filter;
 mod losses;
 mod push;
+mod readers;
 mod version;
 
 use std::{
@@ -29,13 +30,19 @@ pub use self::config::{
     SQS_TOPIC_LABEL,
 };
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
-use self::config::{TOPIC_PREFIX, invalid};
+use self::config::{SQS_QUEUE_LABEL, TOPIC_PREFIX, invalid};
 pub use self::deletion::{Deletion, DeletionScope};
 pub(crate) use self::push::is_secret_setting;
 pub use self::push::{PushTarget, is_push_setting};
+pub(crate) use self::readers::read_topic;
 pub use self::version::SettingsVersion;
-use crate::error::{BrokerError, Reason};
+use crate::{
+    error::{BrokerError, Reason},
+    role::{Ownership, Role},
+};
 
+/// The label with the name that a user gave an AMQP queue, if its group has another one.
+pub const AMQP_NAME_LABEL: &str = "quipu.label.amqp.name";
 /// The maximum number of groups with their own settings.
 const MAX_GROUPS: usize = 100_000;
 /// The maximum number of push subscriptions. It bounds their connections and memory.
@@ -87,6 +94,18 @@ pub(crate) fn is_owner_label(name: &str) -> bool {
     name.starts_with("quipu.label.sqs.") || name.starts_with("quipu.label.amqp.")
 }
 
+/// Returns the SQS or AMQP queue that owns a group with these settings. The rules of its protocol
+/// apply to the whole group.
+pub(crate) fn group_owner(group: &GroupId, given: &HashMap<String, String>) -> Option<Ownership> {
+    let roles = [
+        (AMQP_QUEUE_LABEL, Role::AmqpQueue),
+        (SQS_QUEUE_LABEL, Role::SqsQueue),
+    ];
+    let (_, role) = roles.into_iter().find(|it| given.contains_key(it.0))?;
+    let name = given.get(AMQP_NAME_LABEL).map(String::as_str);
+    Some(Ownership::new(role, name.unwrap_or(group.as_str())))
+}
+
 /// Returns whether only the creation and the deletion of a queue may change a label.
 pub fn is_reserved_label(name: &str) -> bool {
     name.starts_with("quipu.label.amqp.") || name == SQS_TOPIC_LABEL || Deletion::is_label(name)
@@ -122,6 +141,11 @@ impl GroupConfigs {
         self.by_topic
             .get(&topic)
             .is_some_and(|groups| groups.contains(group))
+    }
+
+    /// Returns the SQS or AMQP queue that owns a group.
+    pub(crate) fn owner(&self, group: &GroupId) -> Option<Ownership> {
+        group_owner(group, &self.by_group.get(group)?.given)
     }
 
     /// Returns the deletion of a queue that is in progress.
@@ -243,7 +267,11 @@ impl GroupConfigs {
         mut alter: AlterGroup,
         exists: impl Fn(TopicId) -> bool,
     ) -> AlterGroup {
+        // A share group keeps the settings with which it has started, but not those of an owner.
+        let is_of_reader =
+            (alter.set.keys().chain(&alter.reset)).any(|it| read_topic(it).is_some());
         if let Ok(group) = GroupId::new(&alter.group)
+            && (!is_of_reader || self.owner(&group).is_some())
             && self.is_abandoned(&group, &exists)
         {
             alter.reset.extend(self.leftovers(&group, exists));

@@ -43,8 +43,8 @@ pub use balance::{Move, plan_moves};
 pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};
 pub use controller::{Claim, Controller, ControllerChannel, Provision};
 pub use decide::{
-    default_replication_factor, internal_topic_error, shortened_topics, validate_change,
-    with_missed,
+    check_reader, default_replication_factor, internal_topic_error, shortened_topics,
+    validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
@@ -54,11 +54,12 @@ pub use features::{
     USAGE_QUOTAS_LEVEL, level_of,
 };
 pub use group_configs::{
-    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
-    AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, BACKOFF, DeadLetterTarget, Deletion,
-    DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX,
-    OffsetReset, PushTarget, SCHEDULER_GROUP, SQS_TOPIC_LABEL, SettingsVersion,
-    default_dead_letter_topic, is_push_setting, is_reserved_label, queue_setting, queue_topics,
+    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
+    AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, BACKOFF,
+    DeadLetterTarget, Deletion, DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs,
+    GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, SQS_TOPIC_LABEL,
+    SettingsVersion, default_dead_letter_topic, is_push_setting, is_reserved_label, queue_setting,
+    queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note};

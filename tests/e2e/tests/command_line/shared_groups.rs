@@ -38,6 +38,11 @@ fn a_new_queue_never_endangers_another_queue_of_its_group() -> Result<()> {
         }
         assert_eq!(shell.ok(&describe)?, before);
     }
+    for (group, owner) in [("sqs", "SQS queue"), ("amqp", "AMQP queue")] {
+        for command in ["queue create new", "queue create first", &push] {
+            shell.refuses(&format!("{command} --group {group}"), owner)?;
+        }
+    }
     let before = shell.ok("queue describe first --group g --json")?;
     let refused = create_sqs_queue(&sqs, "g").unwrap_err().to_string();
     assert!(refused.contains("topic first"), "{refused}");
@@ -110,4 +115,23 @@ fn a_new_queue_names_the_start_that_it_takes_from_its_group() -> Result<()> {
     shell.prints("queue create second --group g", inherited)?;
     shell.write("f", "[[queue]]\ntopic='third'\ngroup='g'\n")?;
     shell.prints("apply f", inherited)
+}
+
+#[test]
+fn each_way_to_create_a_queue_gives_its_topic_a_role() -> Result<()> {
+    let (shell, broker) = start()?;
+    shell.ok("queue create made")?;
+    shell.ok(&format!(
+        "push create pushed --group pushed --url http://{}/",
+        broker.http()
+    ))?;
+    shell.write("f", "[[queue]]\ntopic='applied'\n")?;
+    shell.ok("apply f")?;
+    for topic in ["made", "pushed", "applied"] {
+        shell.prints(
+            &format!("topic describe {topic} --json"),
+            r#""role":"queue""#,
+        )?;
+    }
+    Ok(())
 }

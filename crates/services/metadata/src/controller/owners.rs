@@ -17,7 +17,7 @@ use crate::{
     MetadataImage, Topic,
     decide::{Removal, find_mutable_topic, validate_change},
     error::{BrokerError, Reason},
-    features::ROLES_LEVEL,
+    features::{IDENTITY_LEVEL, ROLES_LEVEL},
     group_configs::{AMQP_TOPIC_LABEL, SQS_TOPIC_LABEL},
     new_topic::NewTopic,
     records::Author,
@@ -110,6 +110,13 @@ impl Controller {
             token: token.unwrap_or(0),
         });
         if self.has_roles(image).await? {
+            // An older controller does not protect the other queues of a group.
+            if !image.supports(IDENTITY_LEVEL)
+                && let Err(error) = validate_change(image, change.clone())
+                && error.reason == Reason::InvalidConfig
+            {
+                return Err(error);
+            }
             self.change_and_wait(change, author).await?;
         } else {
             // The lack of roles is the only reason for this refusal, and it comes last.

@@ -15,6 +15,7 @@ use crate::{
     error::{BrokerError, Reason},
     group_configs::{
         Deletion, DeletionScope, default_dead_letter_topic, is_owner_label, queue_setting,
+        read_topic,
     },
     image::role_record,
     role::{Ownership, Phase, Role},
@@ -101,8 +102,10 @@ fn end_deletion(image: &MetadataImage, end: &EndDeletion) -> Result<Removal, Bro
     let topic = image.topic_by_id(id);
     let is_namesake = topic.is_some_and(|it| it.is_named_like(&group));
     let mut reset: Vec<_> = configs.given(&group).into_keys().collect();
-    reset
-        .retain(|it| !is_shared || *it == Deletion::label(id) || is_namesake && is_owner_label(it));
+    reset.retain(|it| match read_topic(it) {
+        Some(read) => !is_other(read),
+        None => !is_shared || *it == Deletion::label(id) || is_namesake && is_owner_label(it),
+    });
     let mut removal = Removal {
         group: Some(AlterGroup {
             group: end.group.clone(),

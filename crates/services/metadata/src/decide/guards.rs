@@ -9,7 +9,6 @@ use quipu_proto::{
     peer::v1::{AlterGroup, AlterTopic},
 };
 
-use super::provision::is_fifo_name;
 use crate::{
     MetadataImage, Topic,
     error::{BrokerError, Reason},
@@ -71,6 +70,10 @@ pub(super) fn role_by_settings(
         owner.starts.clone_from(&stored.starts);
     }
     Some(role_record(id, Some(owner)))
+}
+
+pub(super) fn is_fifo_name(name: &TopicName) -> bool {
+    name.as_str().ends_with(".fifo")
 }
 
 pub(super) fn check_growth(image: &MetadataImage, topic: &Topic) -> Result<(), BrokerError> {

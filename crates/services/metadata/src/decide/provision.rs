@@ -9,7 +9,10 @@ use quipu_proto::{
     peer::v1::{AlterGroup, CloseUnclaimed, ProvideTopic},
 };
 
-use super::{Decided, id_of, internal_topic_error, new_topic, parse_id, settings_record};
+use super::{
+    Decided, groups, guards::is_fifo_name, id_of, internal_topic_error, new_topic, parse_id,
+    settings_record,
+};
 use crate::{
     MetadataImage, Topic,
     error::{BrokerError, Reason},
@@ -97,6 +100,7 @@ pub(super) fn provide_topic(
         _ => return Err(retry_error(&name, "was just created or deleted")),
     }
     if let Some(alter) = wanted.group {
+        groups::check_queues(image, &alter, Some(id))?;
         records.extend(image.group_configs.decide(alter)?);
     }
     Ok(records)
@@ -143,10 +147,6 @@ fn check_fifo(image: &MetadataImage, topic: &Topic, owner: &Ownership) -> Result
         ));
     }
     Ok(())
-}
-
-pub(super) fn is_fifo_name(name: &TopicName) -> bool {
-    name.as_str().ends_with(".fifo")
 }
 
 pub(super) fn close_unclaimed(image: &MetadataImage, close: &CloseUnclaimed) -> Vec<Record> {

@@ -1,3 +1,5 @@
+mod rules;
+
 use quipu_model::{NodeId, TopicId};
 use quipu_proto::{
     internal::v1::{MetadataRecord, metadata_record::Record},

@@ -1,0 +1,106 @@
+//! Tests the rules that protect the readers of a topic.
+
+use std::collections::HashMap;
+
+use quipu_coordinator::group::GroupId;
+use quipu_model::{TopicId, TopicName};
+use quipu_proto::peer::v1::{ProvideTopic, change_request::Change};
+
+use super::{apply_change, cluster, new_topic, refusal};
+use crate::{FEATURE_LEVEL, MetadataImage, queue_setting};
+
+const FILTER: &str = "quipu.share.filter.key=eu";
+const AMQP: &str = "quipu.label.amqp.queue=1";
+const SQS: &str = "quipu.label.sqs.CreatedTimestamp=1";
+
+/// Returns a cluster with the topics `a` and `b`, which have one replica.
+fn with_topics(nodes: u64, partitions: u32) -> MetadataImage {
+    let mut image = cluster(nodes);
+    for node in image.nodes.values_mut() {
+        node.feature_level = FEATURE_LEVEL;
+    }
+    for name in ["a", "b"] {
+        apply_change(
+            &mut image,
+            Change::CreateTopic(new_topic(name, partitions, 1)),
+        );
+    }
+    image
+}
+
+fn settings(text: &str) -> HashMap<String, String> {
+    let pairs = text.split(' ').filter_map(|it| it.split_once('='));
+    pairs.map(|it| (it.0.to_owned(), it.1.to_owned())).collect()
+}
+
+fn group() -> GroupId {
+    GroupId::new("g").unwrap()
+}
+
+fn id(image: &MetadataImage, topic: &str) -> TopicId {
+    image.topic(&TopicName::new(topic).unwrap()).unwrap().id
+}
+
+/// Returns the request for a queue of the group, as a node with this image sends it.
+fn queue(image: &MetadataImage, topic: &str, set: &str) -> Change {
+    let (name, id) = (TopicName::new(topic).unwrap(), id(image, topic));
+    let configs = &image.group_configs;
+    let mut alter = configs
+        .change_for_queue((&name, &group()), settings(set), |_| true)
+        .unwrap();
+    alter.set.insert(queue_setting(id), topic.to_owned());
+    Change::ProvideTopic(ProvideTopic {
+        topic: Some(new_topic(topic, 1, 1)),
+        topic_id: id.as_bytes().to_vec().into(),
+        group: Some(alter),
+        ..ProvideTopic::default()
+    })
+}
+
+fn reader(image: &MetadataImage, topic: &str) -> Change {
+    Change::AlterGroup(
+        image
+            .group_configs
+            .add_reader(&group(), id(image, topic))
+            .unwrap(),
+    )
+}
+
+#[test]
+fn the_second_of_two_simultaneous_requests_is_refused() {
+    let seen = &with_topics(1, 1);
+    for (first, second, expected) in [
+        (queue(seen, "a", ""), queue(seen, "b", FILTER), "filter.key"),
+        (queue(seen, "a", ""), queue(seen, "b", AMQP), "AMQP queue"),
+        (queue(seen, "a", ""), queue(seen, "b", SQS), "SQS queue"),
+        (queue(seen, "a", AMQP), queue(seen, "b", ""), "AMQP queue"),
+        (queue(seen, "a", SQS), queue(seen, "b", ""), "SQS queue"),
+        (queue(seen, "a", AMQP), reader(seen, "b"), "AMQP queue"),
+        (reader(seen, "a"), queue(seen, "b", AMQP), "share group"),
+        (reader(seen, "a"), queue(seen, "b", FILTER), "share group"),
+    ] {
+        let mut image = seen.clone();
+        apply_change(&mut image, first.clone());
+        let (_, message) = refusal(&image, second);
+        assert!(message.contains(expected), "{message}");
+        apply_change(&mut image, first);
+    }
+}
+
+#[test]
+fn a_share_group_blocks_only_harmful_queues_until_it_leaves() {
+    let seen = &with_topics(1, 1);
+    let mut image = seen.clone();
+    apply_change(&mut image, reader(seen, "a"));
+    for (topic, set) in [
+        ("b", ""),
+        ("b", "errors.deadletterqueue.topic.name="),
+        ("a", AMQP),
+    ] {
+        apply_change(&mut image.clone(), queue(seen, topic, set));
+    }
+    let left = image.group_configs.remove_readers(&group(), |_| true);
+    apply_change(&mut image, Change::AlterGroup(left.unwrap()));
+    assert!(!image.group_configs.contains(&group()));
+    apply_change(&mut image, queue(seen, "b", AMQP));
+}

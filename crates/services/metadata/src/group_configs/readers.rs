@@ -1,0 +1,59 @@
+//! The topics that a group reads without a queue, as Kafka's share groups do. The settings of the
+//! group apply to them too, so the controller must know them. Each is a label of the group.
+
+use std::collections::HashMap;
+
+use quipu_coordinator::group::GroupId;
+use quipu_model::TopicId;
+use quipu_proto::peer::v1::AlterGroup;
+
+use super::{GroupConfigs, MAX_GROUPS};
+
+const PREFIX: &str = "quipu.label.reader.";
+/// A reader needs no right to change settings, so it must leave room for those who have it.
+const MAX_READER_GROUPS: usize = MAX_GROUPS / 2;
+const MAX_READ_TOPICS: usize = 256;
+
+/// Returns the topic of a reader's label.
+pub(crate) fn read_topic(name: &str) -> Option<TopicId> {
+    TopicId::parse(name.strip_prefix(PREFIX)?)
+}
+
+impl GroupConfigs {
+    /// Returns the topics that a group has read as a share group, including deleted ones.
+    pub(crate) fn read_topics(&self, group: &GroupId) -> impl Iterator<Item = TopicId> {
+        let own = self.by_group.get(group).into_iter();
+        own.flat_map(|own| own.given.keys().filter_map(|name| read_topic(name)))
+    }
+
+    /// Returns the change that notes a reader, unless it is known or a limit is reached.
+    pub fn add_reader(&self, group: &GroupId, topic: TopicId) -> Option<AlterGroup> {
+        if self.is_queue(topic, group) || self.deletion(topic, group).is_some() {
+            return None;
+        }
+        let label = format!("{PREFIX}{topic}");
+        let is_added = self.setting(group, &label).is_none()
+            && (self.contains(group) || self.by_group.size() < MAX_READER_GROUPS)
+            && self.read_topics(group).count() < MAX_READ_TOPICS;
+        is_added.then(|| AlterGroup {
+            group: group.as_str().to_owned(),
+            set: HashMap::from([(label, true.to_string())]),
+            reset: Vec::new(),
+        })
+    }
+
+    /// Returns the change that forgets the topics that a group has left, if there are any.
+    pub fn remove_readers(
+        &self,
+        group: &GroupId,
+        has_left: impl Fn(TopicId) -> bool,
+    ) -> Option<AlterGroup> {
+        let left = self.read_topics(group).filter(|it| has_left(*it));
+        let reset: Vec<_> = left.map(|topic| format!("{PREFIX}{topic}")).collect();
+        (!reset.is_empty()).then(|| AlterGroup {
+            group: group.as_str().to_owned(),
+            set: HashMap::new(),
+            reset,
+        })
+    }
+}
