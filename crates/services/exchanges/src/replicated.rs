@@ -224,9 +224,6 @@ impl Exchanges {
                 return Err(error.into());
             }
         };
-        if topic.config.cleanup.compact && queue.options.kind != Kind::Stream {
-            tracing::warn!(topic = %topic.name, "an AMQP queue reads a compacted topic, which keeps only the last message of each routing key: give a work queue another name");
-        }
         let owns_topic = self.node.metadata.image().owner_of(&topic).is(owner.role);
         let finish = |it: &mut AmqpQueue| {
             it.set_state(State::Live);

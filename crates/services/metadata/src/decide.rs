@@ -8,6 +8,7 @@ mod missed;
 mod moves;
 mod nodes;
 mod provision;
+mod readers;
 mod restore;
 
 use std::{collections::HashMap, sync::Arc};
@@ -134,7 +135,10 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AlterUser(alter) => access::alter_user(&image.policy, alter),
         Change::DeleteUser(delete) => access::delete_user(&image.policy, &delete.name),
         Change::AlterAcls(change) => access::alter_acls(&image.policy, &change),
-        Change::AlterClusterConfig(alter) => alter_cluster_config(image, alter),
+        Change::AlterClusterConfig(alter) => {
+            readers::check_defaults(image, &alter)?;
+            alter_cluster_config(image, alter)
+        }
         Change::SetMaintenance(request) => set_maintenance(image, request),
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
@@ -429,6 +433,9 @@ fn settings_record(
         return Ok(None);
     }
     check_tiered(image, &topic.name, &settings)?;
+    let defaults = &image.cluster_config;
+    let after = defaults.topic_config(&topic.name, topic.stored_role(), &settings)?;
+    readers::check_config(image, topic, &after)?;
     let settings = StoredSettings::new(settings)?;
     Ok(Some(Record::TopicConfigChanged(TopicConfigChanged {
         topic_id: id_of(topic),

@@ -106,6 +106,14 @@ pub(crate) fn group_owner(group: &GroupId, given: &HashMap<String, String>) -> O
     Some(Ownership::new(role, name.unwrap_or(group.as_str())))
 }
 
+/// Returns whether a queue with these settings lets its topic delete unfinished messages.
+pub(crate) fn accepts_compaction(given: &HashMap<String, String>) -> bool {
+    let retains = given.get(config::RETAIN);
+    // SQS gives the setting this value by itself, for the retention period of its queues.
+    retains.is_none_or(|it| it.trim().eq_ignore_ascii_case("false"))
+        && !given.contains_key(SQS_QUEUE_LABEL)
+}
+
 /// Returns whether only the creation and the deletion of a queue may change a label.
 pub fn is_reserved_label(name: &str) -> bool {
     name.starts_with("quipu.label.amqp.") || name == SQS_TOPIC_LABEL || Deletion::is_label(name)
@@ -146,6 +154,12 @@ impl GroupConfigs {
     /// Returns the SQS or AMQP queue that owns a group.
     pub(crate) fn owner(&self, group: &GroupId) -> Option<Ownership> {
         group_owner(group, &self.by_group.get(group)?.given)
+    }
+
+    /// Returns whether a topic has a queue that must lose no message to compaction.
+    pub(crate) fn forbids_compaction(&self, topic: TopicId) -> bool {
+        let mut queues = self.queues_of(topic).filter_map(|it| self.by_group.get(it));
+        queues.any(|own| !accepts_compaction(&own.given))
     }
 
     /// Returns the deletion of a queue that is in progress.

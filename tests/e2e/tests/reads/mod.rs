@@ -184,6 +184,8 @@ async fn no_protocol_gets_the_empty_batches_of_compaction() -> Result<()> {
         ensure!(Instant::now() < deadline, "the topic was not compacted");
         sleep(Duration::from_millis(250)).await;
     }
+    // A compacted topic refuses a queue. The empty batches stay.
+    fronts.kafka_alter(false, "t", "cleanup.policy", Some("delete"))?;
     fronts.amqp()?.declare("t", &[])?;
     let limited = BY_OFFSET
         .into_iter()

@@ -5,6 +5,7 @@ mod expiry;
 pub(crate) mod fronts;
 mod life_cycle;
 mod owners;
+mod rules;
 
 use anyhow::Result;
 use quipu_model::TopicConfig;

@@ -7,11 +7,13 @@ use quipu_coordinator::group::GroupId;
 use quipu_model::TopicId;
 use quipu_proto::peer::v1::AlterGroup;
 
-use super::{Decided, guards, refused};
+use super::{Decided, guards, readers::compaction_error, refused};
 use crate::{
     MetadataImage,
     error::{BrokerError, Reason},
-    group_configs::{GroupConfig, group_owner, is_push_setting, queue_topics, read_topic},
+    group_configs::{
+        GroupConfig, accepts_compaction, group_owner, is_push_setting, queue_topics, read_topic,
+    },
 };
 
 type Settings = HashMap<String, String>;
@@ -74,6 +76,14 @@ pub(super) fn check_queues(
                 .contains_key(&(topic, group.clone()));
         if !is_new && !is_subscribed {
             continue;
+        }
+        if let Some(known) = image
+            .topic_by_id(topic)
+            .filter(|it| it.config.cleanup.compact)
+            && is_new
+            && !accepts_compaction(&after)
+        {
+            return Err(compaction_error(&known.name));
         }
         let Some(other) = other_topic(image, &group, topic) else {
             continue;

@@ -1,0 +1,74 @@
+//! Tests that each API gets the same answer to settings that harm the readers of a topic.
+
+use anyhow::Result;
+use quipu_tests::scratch;
+use serde_json::json;
+
+use super::{Api, fronts::Fronts};
+
+const APIS: [Api; 4] = [Api::Grpc, Api::Http, Api::Kafka, Api::KafkaReplacing];
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T>, expected: &str) {
+    let refusal = result.unwrap_err().to_string();
+    assert!(refusal.contains(expected), "{refusal}");
+}
+
+#[test]
+fn compaction_needs_the_consent_of_each_queue() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    let (expected, policy) = ("both a queue and cleanup.policy", "cleanup.policy");
+    fronts.cli("queue create jobs")?;
+    fronts.cli("queue create log --group g")?;
+    for api in APIS {
+        for topic in ["jobs", "log"] {
+            assert_refused(api.alter(&fronts, topic, policy, Some("compact")), expected);
+        }
+    }
+    fronts.cli("topic create prices --config cleanup.policy=compact,delete")?;
+    assert_refused(fronts.cli("queue create prices --from latest"), expected);
+    assert_refused(fronts.amqp()?.declare("prices", &[]), expected);
+    assert_refused(
+        fronts
+            .amqp()?
+            .declare("other", &[("x-quipu-topic", "prices")]),
+        expected,
+    );
+    assert_refused(
+        fronts.sqs("CreateQueue", "prices", json!({"QueueName": "prices"})),
+        expected,
+    );
+    assert!(!fronts.cli("queue list")?.contains("prices"));
+
+    for topic in ["jobs", "prices"] {
+        fronts.cli(&format!(
+            "queue create {topic} --config quipu.share.retain.unfinished=false"
+        ))?;
+        Api::Kafka.alter(&fronts, topic, policy, Some("compact"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_ids_of_a_log_that_redis_reads_keep_their_time() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    let (expected, kind) = ("Redis clients have used topic", "message.timestamp.type");
+    fronts.cli(&format!("cluster config --set log.{kind}=LogAppendTime"))?;
+    fronts.cli("topic create log --partitions 1")?;
+    fronts.pipe("first", "produce log")?;
+    fronts.redis("XREAD STREAMS log 0")?;
+    for api in APIS {
+        assert_refused(
+            api.alter(&fronts, "log", kind, Some("CreateTime")),
+            expected,
+        );
+    }
+    let reset = format!("cluster config --reset log.{kind}");
+    assert_refused(fronts.cli(&reset), expected);
+    Api::Grpc.alter(&fronts, "log", kind, Some("LogAppendTime"))?;
+    fronts.cli(&reset)?;
+    assert_refused(Api::Grpc.alter(&fronts, "log", kind, None), expected);
+    Ok(())
+}
