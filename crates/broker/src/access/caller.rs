@@ -2,17 +2,17 @@
 
 use std::{
     fmt::Display,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use arc_swap::{ArcSwap, Guard};
-use quipu_auth::{Identity, Policy, Proof, Rights};
+use quipu_auth::{Identity, Policy, Proof, ResourceNames, Rights};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     TimestampMs,
-    acl::{Operation, Principal, ResourceType},
+    acl::{Acl, Operation, Principal, ResourceType},
 };
 
 use super::{
@@ -34,6 +34,8 @@ pub struct Caller {
 struct SecureCaller {
     access: Arc<Access>,
     state: ArcSwap<State>,
+    /// Whether an operator only asks what the ACLs would let this client do.
+    is_assumed: bool,
 }
 
 /// An identity and its rights under one version of the policy.
@@ -109,6 +111,7 @@ impl Caller {
             secure: Some(SecureCaller {
                 access: Arc::clone(access),
                 state: ArcSwap::new(State::new(access, identity, address, expires)),
+                is_assumed: false,
             }),
         };
         caller.audit(
@@ -116,6 +119,28 @@ impl Caller {
             format_args!("the client presented {method}"),
         );
         Arc::new(caller)
+    }
+
+    /// Returns a client for questions about its rights. It leaves no entries in the audit log.
+    pub(crate) fn assumed(
+        access: &Arc<Access>,
+        principal: &Principal,
+        address: Option<IpAddr>,
+    ) -> Arc<Self> {
+        let address = address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let identity = Identity {
+            principal: principal.clone(),
+            proof: Proof::None,
+        };
+        Arc::new(Self {
+            principal: principal.clone(),
+            address,
+            secure: Some(SecureCaller {
+                access: Arc::clone(access),
+                state: ArcSwap::new(State::new(access, identity, address, None)),
+                is_assumed: true,
+            }),
+        })
     }
 
     /// Returns the user. Clients without credentials are `User:ANONYMOUS`.
@@ -127,13 +152,14 @@ impl Caller {
         self.address
     }
 
+    /// Returns `None` unless this is a real client of a secure node.
     pub(super) fn access(&self) -> Option<&Access> {
-        Some(&self.secure.as_ref()?.access)
+        Some(&self.secure.as_ref().filter(|it| !it.is_assumed)?.access)
     }
 
     /// Returns the time until the authentication expires, or `None` if it does not expire.
     pub fn lifetime(&self) -> Option<Duration> {
-        let SecureCaller { access, state } = self.secure.as_ref()?;
+        let SecureCaller { access, state, .. } = self.secure.as_ref()?;
         let remaining_ms = state
             .load()
             .expires?
@@ -178,6 +204,7 @@ impl Caller {
         let Some(SecureCaller {
             access,
             state: stored,
+            ..
         }) = &self.secure
         else {
             return Ok(true);
@@ -211,6 +238,51 @@ impl Caller {
         ))
     }
 
+    fn names<'a>(
+        &self,
+        (kind, name): (ResourceType, &'a str),
+        alias: Option<&str>,
+    ) -> ResourceNames<'a> {
+        let mut names = match &self.secure {
+            Some(secure) => secure.access.metadata.acl_names(kind, name),
+            None => ResourceNames::new(name),
+        };
+        if let Some(alias) = alias.filter(|it| *it != name) {
+            names.alias = Some(alias.to_owned());
+        }
+        names
+    }
+
+    /// Returns whether the ACLs allow an operation. `alias` is the name of an AMQP queue, which the
+    /// metadata lacks if the queue is volatile or new.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Caller::check_authenticated`].
+    pub(crate) fn allows(
+        &self,
+        operation: Operation,
+        named: (ResourceType, &str),
+        alias: Option<&str>,
+    ) -> Result<bool, BrokerError> {
+        self.evaluate(|rights| {
+            rights.allows_resource(operation, named.0, &self.names(named, alias))
+        })
+    }
+
+    /// Returns the ACL that has decided [`Caller::allows`].
+    pub(crate) fn deciding_acl(
+        &self,
+        operation: Operation,
+        named: (ResourceType, &str),
+        alias: Option<&str>,
+    ) -> Option<Acl> {
+        let state = self.secure.as_ref()?.state.load();
+        state
+            .rights
+            .as_ref()?
+            .deciding_acl(operation, named.0, &self.names(named, alias))
+    }
+
     /// Returns the node's setting. An insecure node has nothing to enforce.
     pub(crate) fn enforcement(&self) -> Enforcement {
         self.access()
@@ -225,12 +297,13 @@ impl Caller {
         &self,
         operation: Operation,
         (resource_type, name): (ResourceType, &str),
+        alias: Option<&str>,
         shown: &dyn Display,
         enforcement: Enforcement,
     ) -> Result<(), BrokerError> {
         use Operation::{Alter, AlterConfigs, Create, Delete};
         let audit = |event| self.audit(event, format_args!("{operation:?} on {shown}"));
-        if self.evaluate(|rights| rights.allows(operation, resource_type, name))? {
+        if self.allows(operation, (resource_type, name), alias)? {
             if matches!(operation, Create | Delete | Alter | AlterConfigs) {
                 audit(Event::Allowed);
             }

@@ -23,6 +23,7 @@ impl Grant {
             self.caller.authorize(
                 Operation::Read,
                 resource,
+                None,
                 &format_args!("{resource_type} {name:?}"),
                 enforcement,
             )

@@ -3,6 +3,8 @@
 //! Each fails on an insecure node. The ACLs apply to these requests even if the node only logs
 //! other refusals, so that no client can grant itself rights during a migration.
 
+mod check;
+
 use std::net::IpAddr;
 
 use futures::future::BoxFuture;
@@ -25,7 +27,7 @@ use super::{
     Services,
     session::{Resource, Session},
 };
-use crate::config::Enforcement;
+use crate::{access::Caller, config::Enforcement};
 
 /// A change of a user. The user is created if necessary.
 #[derive(Debug, Default)]
@@ -78,8 +80,13 @@ impl Session {
         let services = self.unrestricted();
         services.access()?;
         let cluster = (ResourceType::Cluster, CLUSTER_NAME);
-        self.caller()
-            .authorize(operation, cluster, &Resource::Cluster, Enforcement::Enforce)?;
+        self.caller().authorize(
+            operation,
+            cluster,
+            None,
+            &Resource::Cluster,
+            Enforcement::Enforce,
+        )?;
         services.node.check_ready().map(|()| services)
     }
 }
@@ -236,10 +243,11 @@ impl<'a> AccessCalls<'a> {
         Ok(acls)
     }
 
-    /// Evaluates the ACLs for another principal. Without `host`, only ACLs for all hosts apply.
+    /// Authorizes an operation of another principal. Without `host`, only ACLs for all hosts apply.
     ///
     /// # Errors
-    /// Returns an error if the client may not describe the cluster.
+    /// Returns an error if the client may not describe the cluster, or if the name stands for
+    /// several resources with different answers.
     pub fn check_access(
         self,
         principal: &Principal,
@@ -248,22 +256,14 @@ impl<'a> AccessCalls<'a> {
         (resource_type, name): (ResourceType, &str),
     ) -> Result<AccessDecision, BrokerError> {
         let services = self.session.authorize_security(Operation::Describe)?;
-        if services.access()?.config.super_users.contains(principal) {
-            return Ok(AccessDecision {
-                is_allowed: true,
-                acl: None,
-            });
-        }
-        let rules = &services.access()?.config.tls.rules.principal_rules;
-        let rights = services
-            .node
-            .metadata
-            .policy()
-            .rights(principal, host, rules);
-        Ok(AccessDecision {
-            is_allowed: rights.allows(operation, resource_type, name),
-            acl: rights.deciding_acl(operation, resource_type, name),
-        })
+        let caller = Caller::assumed(services.access()?, principal, host);
+        let client = Session::new(
+            services.clone(),
+            self.session.listener().clone(),
+            caller,
+            "",
+        );
+        check::decide(&client, operation, (resource_type, name))
     }
 
     /// Returns changes of the cluster metadata from an offset on. An insecure node serves this too.

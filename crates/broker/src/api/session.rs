@@ -7,7 +7,7 @@ use quipu_coordinator::group::GroupId;
 use quipu_metadata::{Author, BrokerError, MetadataImage, Reason, SCHEDULER_GROUP};
 use quipu_model::{
     TopicId, TopicName, TransactionalId,
-    acl::{CLUSTER_NAME, Operation, ResourceType},
+    acl::{Acl, CLUSTER_NAME, Operation, ResourceType},
 };
 use quipu_node::{Reader, TrafficCounters};
 use quipu_queues::scheduled;
@@ -31,6 +31,21 @@ pub enum Resource<'a> {
     Exchange(&'a str),
     /// A value of a Redis client. Its ACLs work like those of an exchange.
     Key(&'a str),
+    /// The topic or the group of an AMQP queue, with the name that its user knows.
+    Queue {
+        kind: ResourceType,
+        name: &'a str,
+        alias: &'a str,
+    },
+}
+
+impl<'a> Resource<'a> {
+    fn alias(self) -> Option<&'a str> {
+        match self {
+            Self::Queue { alias, .. } => Some(alias),
+            _ => None,
+        }
+    }
 }
 
 impl fmt::Display for Resource<'_> {
@@ -40,6 +55,7 @@ impl fmt::Display for Resource<'_> {
             Self::Topic(name) if TopicName::new(name).is_ok() => write!(f, "topic {name:?}"),
             // The client may send a name of any length, and a response may repeat the error.
             Self::Topic(_) => f.write_str("a topic with an invalid name"),
+            Self::Queue { kind, alias, .. } => write!(f, "{kind} {alias:?}"),
             Self::TopicId(id) => write!(f, "topic {id}"),
             Self::Exchange(name) | Self::Key(name) => write!(f, "{name:?}"),
             Self::TransactionalId(id) => write!(f, "transactional id {:?}", id.as_str()),
@@ -141,8 +157,13 @@ impl Session {
         resource: Resource<'_>,
     ) -> Result<&Opaque<Services>, BrokerError> {
         self.with_name(resource, |named| {
-            self.caller
-                .authorize(operation, named, &resource, self.caller.enforcement())?;
+            self.caller.authorize(
+                operation,
+                named,
+                resource.alias(),
+                &resource,
+                self.caller.enforcement(),
+            )?;
             // The ACLs of a topic do not match the name of the topic with its schedules.
             if named.1.starts_with(scheduled::TOPIC_PREFIX)
                 && matches!(operation, Operation::Delete | Operation::Alter)
@@ -169,7 +190,7 @@ impl Session {
         self.with_name(resource, |(resource_type, name)| {
             let allowed = self
                 .caller
-                .evaluate(|rights| rights.allows(operation, resource_type, name));
+                .allows(operation, (resource_type, name), resource.alias());
             allowed
                 .is_ok_and(|is_allowed| is_allowed || self.caller.enforcement() == Enforcement::Log)
                 && check_not_reserved(operation, (resource_type, name)).is_ok()
@@ -180,6 +201,13 @@ impl Session {
     /// Returns whether the client may know that a resource exists.
     pub(super) fn may_describe(&self, resource: Resource<'_>) -> bool {
         self.may(Operation::Describe, resource)
+    }
+
+    /// Returns the ACL that decides about an operation, if any matches.
+    pub(super) fn deciding_acl(&self, operation: Operation, resource: Resource<'_>) -> Option<Acl> {
+        self.with_name(resource, |named| {
+            self.caller.deciding_acl(operation, named, resource.alias())
+        })?
     }
 
     /// Calls `check` with the name that ACLs match. Returns `None` for the id of an unknown topic.
@@ -193,6 +221,7 @@ impl Session {
             Resource::Topic(name) | Resource::Exchange(name) | Resource::Key(name) => {
                 check((ResourceType::Topic, name))
             }
+            Resource::Queue { kind, name, .. } => check((kind, name)),
             Resource::TopicId(id) => check((
                 ResourceType::Topic,
                 self.services.node.topic_name(id)?.as_str(),
@@ -204,15 +233,24 @@ impl Session {
 
     /// Authorizes the creation of a topic. `Create` on the cluster applies to all names.
     pub(super) fn authorize_new_topic(&self, name: &str) -> Result<&Opaque<Services>, BrokerError> {
+        self.authorize_creation(Resource::Topic(name))
+    }
+
+    /// Like [`Session::authorize_new_topic`], also for the topic of an AMQP queue.
+    pub(super) fn authorize_creation(
+        &self,
+        topic: Resource<'_>,
+    ) -> Result<&Opaque<Services>, BrokerError> {
         let create = Operation::Create;
         if self
             .caller
-            .evaluate(|rights| rights.allows(create, ResourceType::Cluster, CLUSTER_NAME))?
+            .allows(create, (ResourceType::Cluster, CLUSTER_NAME), None)?
         {
-            return check_not_reserved(create, (ResourceType::Topic, name))
-                .map(|()| &self.services);
+            self.with_name(topic, |named| check_not_reserved(create, named))
+                .transpose()?;
+            return Ok(&self.services);
         }
-        self.authorize(create, Resource::Topic(name))
+        self.authorize(create, topic)
     }
 
     /// Like [`Session::authorize_new_topic`], without an entry in the audit log. The claim of an

@@ -80,7 +80,7 @@ impl Operations {
 #[group(required = true, multiple = true)]
 #[command(next_help_heading = "Resources")]
 struct Resources {
-    /// A topic, 'PREFIX*' or '*'. The option can be repeated
+    /// A topic, the name of a queue or a stream, 'PREFIX*' or '*'. The option can be repeated
     #[arg(long, value_name = "NAME")]
     topic: Vec<String>,
     /// A group, 'PREFIX*' or '*'. The option can be repeated

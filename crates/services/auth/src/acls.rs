@@ -1,10 +1,13 @@
 //! The ACLs of a cluster, and those of them that apply to one client.
 
-use std::{collections::BTreeMap, net::IpAddr, ops::BitOr, sync::Arc};
+use std::{collections::BTreeMap, iter::successors, net::IpAddr, ops::BitOr, sync::Arc};
 
 use quipu_model::acl::{Acl, Operation, PatternType, Principal, ResourceType, WILDCARD};
 
-use crate::rules::{Masks, Rules};
+use crate::{
+    resource_names::ResourceNames,
+    rules::{Masks, Rules},
+};
 
 /// The fields that the ACLs of one [`Rules`] share.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,10 +140,51 @@ impl Rights {
         of_type.map(|(_, rules)| &**rules)
     }
 
-    /// Returns whether the client may perform an operation on a resource.
+    fn union(&self, resource_type: ResourceType, of: impl Fn(&Rules) -> Masks) -> Masks {
+        self.rules(resource_type)
+            .map(of)
+            .fold(Masks::default(), Masks::bitor)
+    }
+
+    /// Like [`Rights::allows_resource`], for a resource with one name.
     pub fn allows(&self, operation: Operation, resource_type: ResourceType, name: &str) -> bool {
-        let masks = self.rules(resource_type).map(|rules| rules.matching(name));
-        masks.fold(Masks::default(), Masks::bitor).allows(operation)
+        self.allows_resource(operation, resource_type, &ResourceNames::new(name))
+    }
+
+    /// Returns whether the client may perform an operation on a resource.
+    pub fn allows_resource(
+        &self,
+        operation: Operation,
+        resource_type: ResourceType,
+        names: &ResourceNames<'_>,
+    ) -> bool {
+        let names = self.deciding_resource(operation, resource_type, names);
+        self.union(resource_type, |it| it.matching_any(names))
+            .allows(operation)
+    }
+
+    /// Returns the source of dead letters if the client is denied to read it, or else the resource
+    /// itself. An ACL with the exact name of a dead-letter topic is a deliberate exception.
+    fn deciding_resource<'a>(
+        &self,
+        operation: Operation,
+        resource_type: ResourceType,
+        names: &'a ResourceNames<'a>,
+    ) -> &'a ResourceNames<'a> {
+        let source_of = |names: &&'a ResourceNames<'a>| {
+            names.source.as_deref().filter(|_| {
+                operation == Operation::Read
+                    && !self
+                        .union(resource_type, |it| it.literal(names.name))
+                        .allows(operation)
+            })
+        };
+        successors(source_of(&names), source_of)
+            .find(|source| {
+                self.union(resource_type, |it| it.matching_any(source))
+                    .denies(operation)
+            })
+            .unwrap_or(names)
     }
 
     /// Returns whether the client may perform an operation on any resource of a type.
@@ -161,18 +205,20 @@ impl Rights {
         })
     }
 
-    /// Returns an ACL that decides the result of [`Rights::allows`], or `None` if no ACL matches.
+    /// Returns an ACL that decides the result of [`Rights::allows_resource`], if any matches.
     pub fn deciding_acl(
         &self,
         operation: Operation,
         resource_type: ResourceType,
-        name: &str,
+        names: &ResourceNames<'_>,
     ) -> Option<Acl> {
+        let names = self.deciding_resource(operation, resource_type, names);
         let acls = self.0.iter().flat_map(|(scope, rules)| scope.acls(rules));
         let matching = acls.filter(|acl| {
-            let masks = Masks::of(acl.permission, acl.operation);
+            let mut alone = Rules::default();
+            alone.toggle(acl);
+            let masks = alone.matching_any(names);
             acl.resource_type == resource_type
-                && acl.matches_name(name)
                 && (masks.allows(operation) || masks.denies(operation))
         });
         matching.max_by(|a, b| a.permission.cmp(&b.permission).then_with(|| b.cmp(a)))

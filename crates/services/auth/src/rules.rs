@@ -5,6 +5,8 @@ use std::ops::BitOr;
 use foldhash::HashMap;
 use quipu_model::acl::{Acl, Operation, PatternType, Permission, WILDCARD};
 
+use crate::resource_names::{ResourceNames, shortest_denial, shortest_grant};
+
 /// The allowed and the denied operations. Each operation has one bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Masks {
@@ -83,16 +85,35 @@ pub(crate) struct Rules {
 impl Rules {
     /// Returns the union of all ACLs that match a name.
     pub(crate) fn matching(&self, name: &str) -> Masks {
-        let literal = self.literals.get(name).copied().unwrap_or_default();
-        literal | self.covering(name)
+        self.literal(name) | self.covering(name)
+    }
+
+    pub(crate) fn literal(&self, name: &str) -> Masks {
+        self.literals.get(name).copied().unwrap_or_default()
+    }
+
+    /// Returns the union of all ACLs that match the name or the alias of a resource.
+    pub(crate) fn matching_any(&self, names: &ResourceNames<'_>) -> Masks {
+        let mut masks = self.matching(names.name);
+        if let Some(alias) = &names.alias {
+            let from = |shortest| self.literal(alias) | self.prefixes_of(alias, shortest);
+            masks.allow |= shortest_grant(alias).map_or(0, |it| from(it).allow);
+            masks.deny |= from(shortest_denial(alias)).deny;
+        }
+        masks
     }
 
     /// Returns the union of the ACLs that match all names with a prefix.
     pub(crate) fn covering(&self, prefix: &str) -> Masks {
+        self.wildcard | self.prefixes_of(prefix, 0)
+    }
+
+    fn prefixes_of(&self, name: &str, shortest: usize) -> Masks {
         self.prefixes
             .iter()
-            .filter_map(|(length, by_name)| by_name.get(prefix.get(..*length)?).copied())
-            .fold(self.wildcard, Masks::bitor)
+            .filter(|(length, _)| *length >= shortest)
+            .filter_map(|(length, by_name)| by_name.get(name.get(..*length)?).copied())
+            .fold(Masks::default(), Masks::bitor)
     }
 
     fn prefix_index(&self, acl: &Acl) -> Option<usize> {

@@ -51,7 +51,9 @@ pub use error::{ExchangeError, Refusal};
 pub use exchanges::Exchanges;
 pub use lifecycle::Declaration;
 pub use message::{Delivery, Message};
-pub use names::{DEFAULT_VHOST, REPLY_TO, exchange_resource, is_server_named, queue_resource};
+pub use names::{
+    DEFAULT_VHOST, REPLY_TO, exchange_resource, is_server_named, queue_alias, queue_resource,
+};
 pub use options::Options;
 pub use properties::{Properties, Property};
 pub use publish::Publisher;

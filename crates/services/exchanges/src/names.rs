@@ -1,5 +1,7 @@
 //! The names that AMQP gives a meaning, and the topics and ACL resources of its names.
 
+use std::borrow::Cow;
+
 use quipu_metadata::BrokerError;
 use quipu_model::NodeId;
 use quipu_queues::QueueName;
@@ -78,6 +80,14 @@ fn prefix(vhost: &str) -> String {
             "{VHOST_PREFIX}{other}-{:08x}.",
             XxHash3_128::oneshot(vhost.as_bytes()) as u32
         ),
+    }
+}
+
+/// Returns the name of a queue in commands and ACLs: `NAME`, or `VHOST/NAME`.
+pub fn queue_alias<'a>(vhost: &str, name: &'a str) -> Cow<'a, str> {
+    match vhost {
+        DEFAULT_VHOST => name.into(),
+        _ => format!("{vhost}/{name}").into(),
     }
 }
 

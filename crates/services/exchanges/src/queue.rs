@@ -7,7 +7,7 @@ use quipu_queues::QueueName;
 
 use crate::{
     error::{ExchangeError, Refusal},
-    names::{DEFAULT_VHOST, queue_resource},
+    names::{queue_alias, queue_resource},
     options::{Kind, Options},
     table::Table,
 };
@@ -82,10 +82,7 @@ impl Queue {
             Kind::Stream => Role::AmqpStream,
             _ => Role::AmqpQueue,
         };
-        match self.vhost.as_str() {
-            DEFAULT_VHOST => Ownership::new(role, self.name()),
-            vhost => Ownership::new(role, format!("{vhost}/{}", self.name())),
-        }
+        Ownership::new(role, queue_alias(&self.vhost, self.name()))
     }
 
     pub(crate) fn is_live(&self) -> bool {

@@ -1,5 +1,6 @@
 //! The state of the cluster metadata after its records are applied.
 
+mod aliases;
 mod error;
 mod nodes;
 mod renamed;

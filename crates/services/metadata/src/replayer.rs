@@ -7,9 +7,9 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use quipu_auth::Policy;
+use quipu_auth::{Policy, ResourceNames};
 use quipu_coordinator::group::GroupId;
-use quipu_model::{NodeId, Offset, TopicId, batch::split_batches};
+use quipu_model::{NodeId, Offset, TopicId, acl::ResourceType, batch::split_batches};
 use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
 use quipu_replication::{Partition, Watched, blocking};
 use quipu_storage::{PartitionLog, ReadBatches, ReadError, Stores};
@@ -58,6 +58,11 @@ impl Metadata {
     /// Returns the newest users and ACLs.
     pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.image.load().policy)
+    }
+
+    /// Returns all names of a resource for ACLs.
+    pub fn acl_names<'a>(&self, kind: ResourceType, name: &'a str) -> ResourceNames<'a> {
+        self.image.load().acl_names(kind, name)
     }
 
     /// Returns whether a version of the users and ACLs is the newest one.

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use quipu_exchanges::{
-    DEFAULT_VHOST, Definition, Definitions, ExchangeError, Refusal, is_server_named, queue_resource,
+    DEFAULT_VHOST, Definition, Definitions, ExchangeError, Refusal, is_server_named,
 };
 use quipu_metadata::BrokerError;
 use quipu_model::acl::Operation;
@@ -29,8 +29,7 @@ impl<'a> AmqpCalls<'a> {
             let sees_queue = |vhost: &str, name: &str| match is_server_named(name) {
                 // The name lets any client publish to the queue.
                 true => session.may(Operation::Alter, Resource::Cluster),
-                false => queue_resource(vhost, name)
-                    .is_ok_and(|it| session.may_describe(Resource::Topic(it.topic.as_str()))),
+                false => session.amqp(vhost).may_queue(Operation::Describe, name),
             };
             queues.retain(|it| {
                 (only_queue.is_empty() || it.name() == only_queue)

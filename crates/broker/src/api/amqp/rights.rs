@@ -1,10 +1,11 @@
 //! The rights that exchanges and the queues of AMQP need.
 
 use quipu_exchanges::{
-    ExchangeError, Message, Queue, Table, exchange_resource, is_server_named, queue_resource,
+    ExchangeError, Message, Queue, Table, exchange_resource, is_server_named, queue_alias,
+    queue_resource,
 };
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::acl::Operation;
+use quipu_model::acl::{Operation, ResourceType};
 
 use super::{AmqpCalls, Exchange};
 use crate::api::Resource;
@@ -33,23 +34,47 @@ impl AmqpCalls<'_> {
         )
     }
 
+    /// Calls `check` with the topic or the group that has the name of a queue.
+    fn with_queue<T>(
+        self,
+        kind: ResourceType,
+        name: &str,
+        check: impl FnOnce(Resource<'_>) -> T,
+    ) -> Result<T, BrokerError> {
+        let (own, alias) = (
+            queue_resource(self.vhost, name)?,
+            queue_alias(self.vhost, name),
+        );
+        Ok(check(Resource::Queue {
+            kind,
+            name: own.topic.as_str(),
+            alias: &alias,
+        }))
+    }
+
+    pub(super) fn may_queue(self, operation: Operation, name: &str) -> bool {
+        self.with_queue(ResourceType::Topic, name, |it| {
+            self.session.may(operation, it)
+        })
+        .unwrap_or(false)
+    }
+
     /// Checks an operation on the topic of a queue. A server-named queue has its name as a secret.
     pub(super) fn check_queue(self, operation: Operation, name: &str) -> Result<(), BrokerError> {
         match is_server_named(name) {
             true => self.session.caller().check_authenticated(),
-            false => self.session.check(
-                operation,
-                Resource::Topic(queue_resource(self.vhost, name)?.topic.as_str()),
-            ),
+            false => self.with_queue(ResourceType::Topic, name, |it| {
+                self.session.check(operation, it)
+            })?,
         }
     }
 
     fn check_group(self, operation: Operation, queue: &Queue) -> Result<(), BrokerError> {
         match is_server_named(queue.name()) {
             true => Ok(()),
-            false => self
-                .session
-                .check(operation, Resource::Group(&queue.resource.group)),
+            false => self.with_queue(ResourceType::Group, queue.name(), |it| {
+                self.session.check(operation, it)
+            })?,
         }
     }
 
@@ -114,8 +139,9 @@ impl AmqpCalls<'_> {
             && new.options.shared_topic.is_none()
             && (new.owns_topic() || new.volatile_on().is_some())
         {
-            self.session
-                .authorize_new_topic(new.resource.topic.as_str())?;
+            self.with_queue(ResourceType::Topic, new.name(), |it| {
+                self.session.authorize_creation(it).map(drop)
+            })??;
         }
         let (exchange, key) = (
             &new.options.dead_letter_exchange,
@@ -124,7 +150,13 @@ impl AmqpCalls<'_> {
         exchange
             .iter()
             .try_for_each(|it| self.check_target(it, key.as_deref()))?;
-        Ok(self.session.may_create_topic(new.resource.topic.as_str()))
+        Ok(match &new.options.shared_topic {
+            Some(topic) => self.session.may_create_topic(topic.as_str()),
+            None => {
+                self.session.may(Operation::Create, Resource::Cluster)
+                    || self.may_queue(Operation::Create, new.name())
+            }
+        })
     }
 
     pub(super) fn check_publisher(self, message: &Message) -> Result<(), ExchangeError> {

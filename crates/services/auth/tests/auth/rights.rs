@@ -7,7 +7,7 @@ use proptest::{
     prelude::*,
     sample::{Index, select},
 };
-use quipu_auth::{Policy, PrincipalRules, Rights, User};
+use quipu_auth::{Acls, Policy, PrincipalRules, ResourceNames, Rights, User};
 use quipu_model::acl::{
     Acl,
     Operation::{self, All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write},
@@ -93,7 +93,7 @@ fn compare(rights: &Rights, own: &[&Acl], operation: Operation, resource_type: R
         );
         assert_eq!(
             rights
-                .deciding_acl(operation, resource_type, &name)
+                .deciding_acl(operation, resource_type, &ResourceNames::new(&name))
                 .as_ref(),
             find(Deny).or(find(Allow))
         );
@@ -196,4 +196,63 @@ fn acl_for_a_subject_applies_to_its_user_only_without_rules() {
     let kafka = "DEFAULT".parse().unwrap();
     assert!(reads("CN=ada", &kafka));
     assert!(!reads("ada", &kafka));
+}
+
+#[test]
+fn an_alias_gains_no_right_that_is_meant_for_other_resources() {
+    for (pattern, alias, grants, denies) in [
+        ("pay:slips", "pay:slips", true, true),
+        ("pay:*", "pay:a/b", true, true),
+        ("pay:*", "paid:a", false, false),
+        ("é*", "été", true, true),
+        ("shop/*", "shop/jobs", true, true),
+        ("shop*", "shop/jobs", false, false),
+        ("vh-shop.*", "vh-shop.jobs", false, true),
+        ("exchange:*", "exchange:a", false, true),
+        ("key:a", "key:a", false, true),
+        ("__redis_keys", "__redis_keys", false, true),
+    ] {
+        let names = ResourceNames {
+            alias: Some(alias.to_owned()),
+            ..ResourceNames::new("topic")
+        };
+        assert_eq!(may_read(&names, pattern, "other"), grants, "{pattern}");
+        assert_eq!(may_read(&names, "*", pattern), !denies, "{pattern}");
+    }
+}
+
+#[test]
+fn dead_letters_inherit_only_denials() {
+    let names = ResourceNames {
+        source: Some(Box::new(ResourceNames::new("pay"))),
+        ..ResourceNames::new("pay.g.dead")
+    };
+    assert!(may_read(&names, "*", "other"));
+    assert!(!may_read(&names, "*", "pay"));
+    assert!(!may_read(&names, "pay", "other"));
+    assert!(may_read(&names, "pay.g.dead", "pay"));
+}
+
+fn may_read(names: &ResourceNames<'_>, allowed: &str, denied: &str) -> bool {
+    let mut acls = Acls::default();
+    for (pattern, permission) in [(allowed, Allow), (denied, Deny)] {
+        let prefix = pattern.strip_suffix('*').filter(|it| !it.is_empty());
+        acls.insert(&Acl {
+            principal: Principal::all_users(),
+            host: None,
+            resource_type: Topic,
+            pattern_type: prefix.map_or(Literal, |_| Prefixed),
+            name: prefix.unwrap_or(pattern).to_owned(),
+            operation: Read,
+            permission,
+        });
+    }
+    let rights = acls.rights(&[], None);
+    let is_allowed = rights.allows_resource(Read, Topic, names);
+    let deciding = rights.deciding_acl(Read, Topic, names);
+    assert_eq!(
+        deciding.is_some_and(|it| it.permission == Allow),
+        is_allowed
+    );
+    is_allowed
 }

@@ -38,6 +38,12 @@ fn is_renamed(topic: &Topic) -> bool {
     name.starts_with(PREFIX) && name.ends_with(&suffix(topic.id))
 }
 
+/// Returns the name that the ACLs of a renamed topic can have.
+pub(super) fn former_name(topic: &Topic) -> Option<String> {
+    let rest = topic.name.as_str().strip_prefix(PREFIX)?;
+    Some(format!("__{}", rest.strip_suffix(&suffix(topic.id))?))
+}
+
 /// Returns the name under which the image has the topic that a record creates.
 pub(super) fn name_in_image(
     image: &MetadataImage,
@@ -86,7 +92,7 @@ pub fn renaming_note(image: &MetadataImage) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_model::{NodeId, TopicId, TopicName};
+    use quipu_model::{NodeId, TopicId, TopicName, acl::ResourceType};
     use quipu_proto::{
         internal::v1::{
             MetadataRecord, NodeRegistered, PartitionAssignment, TopicCreated,
@@ -164,6 +170,10 @@ mod tests {
                 assert!(!topic.is_hidden());
                 let name = (*name).to_owned();
                 decide(&image, Change::DeleteTopic(DeleteTopic { name })).unwrap();
+            }
+            for (new, old) in expected.iter().zip(&stored).take(3) {
+                let names = image.acl_names(ResourceType::Topic, new);
+                assert_eq!(names.alias.as_deref(), Some(*old));
             }
             let note = renaming_note(&image).unwrap();
             assert!(note.starts_with("5 topic(s)"), "{note}");

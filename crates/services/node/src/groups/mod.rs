@@ -133,7 +133,11 @@ impl Groups {
             let mut is_changed = update_view(&mut view, &image, before.as_deref());
             let has_same_acls = before.is_some_and(|it| Arc::ptr_eq(&it.policy, &image.policy));
             if let Some(rules) = rules.as_ref().filter(|_| !has_same_acls) {
-                let acls = PolicyAcls(Arc::clone(&image.policy), rules.clone());
+                let acls = PolicyAcls(
+                    Arc::clone(&image.policy),
+                    rules.clone(),
+                    Arc::clone(&metadata),
+                );
                 (view, is_changed) = (view.with_acls(Arc::new(acls)), true);
             }
             if is_changed {
@@ -232,14 +236,18 @@ impl Groups {
 
 /// One version of the ACLs, for the coordinators.
 #[derive(Debug)]
-struct PolicyAcls(Arc<Policy>, PrincipalRules);
+struct PolicyAcls(Arc<Policy>, PrincipalRules, Arc<Metadata>);
 
 impl TopicAcls for PolicyAcls {
     fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool> {
         let rights = self
             .0
             .rights(&subscriber.principal, Some(subscriber.address), &self.1);
-        Box::new(move |topic| rights.allows(Operation::Describe, ResourceType::Topic, topic))
+        let metadata = Arc::clone(&self.2);
+        Box::new(move |topic| {
+            let names = metadata.acl_names(ResourceType::Topic, topic);
+            rights.allows_resource(Operation::Describe, ResourceType::Topic, &names)
+        })
     }
 }
 

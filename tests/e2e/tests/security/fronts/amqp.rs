@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 
 use anyhow::{Result, ensure};
 
-use super::{Front, Row, USER};
+use super::{ADMIN, Front, Row, USER};
 
 const CHANNEL_CLOSE: [u8; 4] = [0, 20, 0, 40];
 const CHANNEL_CLOSE_OK: [u8; 4] = [0, 20, 0, 41];
@@ -212,5 +212,33 @@ fn each_method_needs_exactly_its_rights() -> Result<()> {
         })?;
     }
     assert!(has_received);
+    Ok(())
+}
+
+#[test]
+fn an_acl_with_the_name_of_a_queue_applies_to_it() -> Result<()> {
+    let mut front = Front::start("--amqp-listen")?;
+    front.grant_only(vec!["--all --topic pay:* --group pay:*"])?;
+    let mut connection = Connection::open(front.connect()?, &front.password)?;
+    let (durable, exclusive) = (2, 4);
+    for (queue, flags) in [("pay:slips", durable), ("pay:own", exclusive)] {
+        let get = method((60, 70), &[queue], &[0]);
+        for frames in [with_table((50, 10), &[queue], flags), publish("", queue)] {
+            assert_eq!(connection.request(&frames)?.0, 200, "{queue}");
+        }
+        for kind in ["topic", "group"] {
+            let acl = |verb: &str| format!("acl {verb} {USER} --read --{kind} {queue}");
+            assert_eq!(connection.request(&get)?.0, 200, "{queue}");
+            front.site.run(ADMIN, &acl("check"))?;
+            front.site.run(ADMIN, &acl("deny"))?;
+            assert_eq!(connection.request(&get)?.0, 403, "{kind} {queue}");
+            front
+                .site
+                .refused(ADMIN, &acl("check"), "would be refused")?;
+            front.site.run(ADMIN, &acl("remove --deny"))?;
+        }
+    }
+    let other = with_table((50, 10), &["pay slips"], durable);
+    assert_eq!(connection.request(&other)?.0, 403);
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 
 use anyhow::{Result, ensure};
 
-use super::{Front, Row, USER};
+use super::{ADMIN, Front, Row, USER};
 
 const READ: &str = "--read --topic s";
 const WRITE: &str = "--write --topic s";
@@ -116,6 +116,57 @@ fn each_command_needs_exactly_its_rights() -> Result<()> {
     tested.extend(WITHOUT_RIGHTS.split(' '));
     for name in call(wire, "COMMAND LIST")? {
         assert!(tested.contains(&&*name.to_uppercase()), "{name} has no row");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_acl_with_the_key_of_a_stream_applies_to_it() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    front.grant_only(vec!["--all --topic pay:* --group pay:*"])?;
+    let wire = &mut BufReader::new(front.connect()?);
+    call(wire, &format!("AUTH {USER} {}", front.password))?;
+    assert_eq!(call(wire, "XGROUP CREATE pay:s g 0 MKSTREAM")?, ["+OK"]);
+    let acl = |verb: &str, resource: &str| format!("acl {verb} {USER} --read {resource}");
+    for names in [
+        ["--topic pay:s", "--topic pay_._s"],
+        ["--group pay:s.g", "--group pay_._s.g"],
+    ] {
+        for denied in names {
+            assert_eq!(call(wire, "XACK pay:s g 1-1")?, [":0"]);
+            front.site.run(ADMIN, &acl("deny", denied))?;
+            assert!(call(wire, "XACK pay:s g 1-1")?[0].starts_with("-NOPERM"));
+            for checked in names {
+                front
+                    .site
+                    .refused(ADMIN, &acl("check", checked), "would be refused")?;
+            }
+            front.site.run(ADMIN, &acl("remove --deny", denied))?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_check_knows_the_rules_beside_the_acls_of_a_topic() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    front.grant_only(vec!["--read --topic *", "--create --cluster"])?;
+    let site = &front.site;
+    site.run(ADMIN, &format!("acl deny {USER} --read --topic pay"))?;
+    site.run(
+        ADMIN,
+        &format!("acl check {USER} --create --read --topic new"),
+    )?;
+    for asked in [
+        "--read --topic __consumer_offsets",
+        "--read --topic pay.pay.dead",
+        "--create --topic exchange:new",
+    ] {
+        site.refused(
+            ADMIN,
+            &format!("acl check {USER} {asked}"),
+            "would be refused",
+        )?;
     }
     Ok(())
 }

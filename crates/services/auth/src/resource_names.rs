@@ -1,0 +1,47 @@
+//! The names under which ACLs find a resource.
+
+/// The prefixes of the topic resources that stand for AMQP's exchanges and Redis's values.
+const RESERVED_PREFIXES: [&str; 2] = ["exchange:", "key:"];
+
+/// A resource with all its names.
+#[derive(Clone, Debug)]
+pub struct ResourceNames<'a> {
+    /// The name of the topic, the group or the transactional id.
+    pub name: &'a str,
+    /// The name that a user gave the queue or the stream, or the former name of a topic.
+    pub alias: Option<String>,
+    /// The topic whose dead letters this one has. A denial of `Read` on it applies here too.
+    pub source: Option<Box<ResourceNames<'a>>>,
+}
+
+impl<'a> ResourceNames<'a> {
+    /// Returns a resource with one name.
+    pub fn new(name: &'a str) -> Self {
+        Self {
+            name,
+            alias: None,
+            source: None,
+        }
+    }
+}
+
+/// Returns whether a name or a prefix can belong only to a queue or a stream, and not to a topic,
+/// an exchange or a value.
+pub fn is_alias(name: &str) -> bool {
+    shortest_grant(name).is_some()
+}
+
+/// Returns the length of the shortest pattern that allows something through an alias. A shorter one
+/// can be meant for other resources: `shop*` for some topics, and not for the vhost `shop`.
+pub(crate) fn shortest_grant(alias: &str) -> Option<usize> {
+    let is_of_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let first = alias.bytes().position(|it| !is_of_topic(it))?;
+    (!RESERVED_PREFIXES.iter().any(|it| alias.starts_with(it))).then_some(first + 1)
+}
+
+/// Returns the same for a denial, which must only name a vhost in full.
+pub(crate) fn shortest_denial(alias: &str) -> usize {
+    shortest_grant(alias)
+        .filter(|it| alias.as_bytes()[it - 1] == b'/')
+        .unwrap_or(0)
+}
