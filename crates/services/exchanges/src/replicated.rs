@@ -51,6 +51,8 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
         .map_or("", |_| "{topic}.{group}.dead");
     let mut all = settings([
         (AMQP_QUEUE_LABEL, queue.id().to_string()),
+        // The maximum. Celery holds each delayed task as an unacknowledged message.
+        ("share.partition.max.record.locks", "1000000".to_owned()),
         (
             AMQP_SINGLE_LABEL,
             queue.options.has_single_consumer.to_string(),
