@@ -1,5 +1,6 @@
 //! The settings of a cluster, its own activity, and its recovery.
 
+mod bucket_owner;
 mod owners;
 mod resilience;
 
@@ -21,6 +22,7 @@ use quipu_proto::v1::{
 };
 
 pub use self::{
+    bucket_owner::ReclaimOptions,
     owners::TopicOwner,
     resilience::{NodeVerdict, Resilience, Survives},
 };
@@ -175,6 +177,7 @@ impl Operations {
     ///
     /// # Errors
     /// Returns an error if there is no such restore point, or if it does not fit the cluster.
+    /// A take-over waits 12 seconds for the owner of the bucket, and fails if that is alive.
     pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreResponse> {
         self.cluster
             .call_non_idempotent(&operations::RESTORE.with(request))

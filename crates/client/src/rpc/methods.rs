@@ -97,6 +97,8 @@ services! {
         CREATE_RESTORE_POINT = "CreateRestorePoint"(CreateRestorePointRequest) -> RestorePointSummary;
         VERIFY_BUCKET = "VerifyBucket"(VerifyBucketRequest) -> VerifyBucketResponse;
         RESTORE = "Restore"(RestoreRequest) -> RestoreResponse;
+        FORCE_RESTORE = "ForceRestore"(RestoreRequest) -> RestoreResponse;
+        RECLAIM_BUCKET = "ReclaimBucket"(ReclaimBucketRequest) -> ReclaimBucketResponse;
         LIST_TOPIC_OWNERS = "ListTopicOwners"(ListTopicOwnersRequest) -> ListTopicOwnersResponse;
     }
     queue = "Queue" {

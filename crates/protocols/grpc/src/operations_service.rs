@@ -8,9 +8,10 @@ use quipu_proto::v1::{
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
     DescribeResilienceRequest, ListTopicOwnersRequest, ListTopicOwnersResponse,
-    ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, RecoverPartitionsRequest,
-    RecoverPartitionsResponse, ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota,
-    Resilience, RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
+    ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, ReclaimBucketRequest,
+    ReclaimBucketResponse, RecoverPartitionsRequest, RecoverPartitionsResponse,
+    ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota, Resilience,
+    RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
     SetMaintenanceResponse, TopicOwner, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
     operations_server::Operations,
 };
@@ -201,6 +202,24 @@ impl Operations for OperationsService {
     ) -> Result<Response<RestoreResponse>, Status> {
         let (session, request) = accept(request)?;
         Ok(Response::new(session.bucket().restore(request).await?))
+    }
+
+    async fn force_restore(
+        &self,
+        request: Request<RestoreRequest>,
+    ) -> Result<Response<RestoreResponse>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(
+            session.bucket().force_restore(request).await?,
+        ))
+    }
+
+    async fn reclaim_bucket(
+        &self,
+        request: Request<ReclaimBucketRequest>,
+    ) -> Result<Response<ReclaimBucketResponse>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.bucket().reclaim(request).await?))
     }
 
     async fn list_topic_owners(

@@ -201,6 +201,16 @@ fn admin_methods() -> Vec<Method> {
             &[cluster(Alter), cluster(AlterConfigs)],
             (),
         ),
+        method(
+            "Operations/ForceRestore",
+            &[cluster(Alter), cluster(AlterConfigs)],
+            (),
+        ),
+        method(
+            "Operations/ReclaimBucket",
+            &[cluster(Alter), cluster(AlterConfigs)],
+            (),
+        ),
         method("Operations/AlterRequestQuota", &[cluster(AlterConfigs)], ()),
         method(
             "Operations/AlterConnectionQuota",
