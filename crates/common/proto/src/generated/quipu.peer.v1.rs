@@ -819,6 +819,12 @@ pub struct ListMembersResponse {
     /// The host:port of the other nodes, by their ids.
     #[prost(map = "uint64, string", tag = "3")]
     pub others: ::std::collections::HashMap<u64, ::prost::alloc::string::String>,
+    /// The nodes that were removed from the cluster.
+    #[prost(uint64, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<u64>,
+    /// Whether the node is to form a cluster, and cannot rule out yet that one exists.
+    #[prost(bool, tag = "5")]
+    pub is_searching: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNodeIdRequest {

@@ -7415,6 +7415,21 @@ pub struct RestoreResponse {
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReclaimBucketRequest {
+    /// Whether to go on although the owner is alive, or has deleted this cluster's restore points.
+    #[prost(bool, tag = "1")]
+    pub force: bool,
+    /// If true, the call changes nothing, and does not ask the owner.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReclaimBucketResponse {
+    /// The id of the cluster that loses the bucket. Empty if this cluster was the owner.
+    #[prost(string, tag = "1")]
+    pub previous_owner: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTopicOwnersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListTopicOwnersResponse {
@@ -7883,7 +7898,7 @@ pub mod operations_client {
             self.inner.unary(req, path, codec).await
         }
         /// Starts to restore one topic, or to fill a cluster without topics. DescribeBucket shows the
-        /// progress.
+        /// progress. A take-over first waits 12 seconds, and fails if the owner shows a sign of life.
         pub async fn restore(
             &mut self,
             request: impl tonic::IntoRequest<super::RestoreRequest>,
@@ -7906,6 +7921,56 @@ pub mod operations_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Operations", "Restore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like Restore, but a take-over does not ask the owner of the bucket.
+        pub async fn force_restore(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RestoreRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RestoreResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ForceRestore",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ForceRestore"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes this cluster the owner of its bucket again, after another one has taken it over.
+        pub async fn reclaim_bucket(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReclaimBucketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimBucketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ReclaimBucket",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ReclaimBucket"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the owners of the topics that the client may describe. Plain logs and internal topics
@@ -8060,11 +8125,24 @@ pub mod operations_server {
             tonic::Status,
         >;
         /// Starts to restore one topic, or to fill a cluster without topics. DescribeBucket shows the
-        /// progress.
+        /// progress. A take-over first waits 12 seconds, and fails if the owner shows a sign of life.
         async fn restore(
             &self,
             request: tonic::Request<super::RestoreRequest>,
         ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        /// Like Restore, but a take-over does not ask the owner of the bucket.
+        async fn force_restore(
+            &self,
+            request: tonic::Request<super::RestoreRequest>,
+        ) -> std::result::Result<tonic::Response<super::RestoreResponse>, tonic::Status>;
+        /// Makes this cluster the owner of its bucket again, after another one has taken it over.
+        async fn reclaim_bucket(
+            &self,
+            request: tonic::Request<super::ReclaimBucketRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimBucketResponse>,
+            tonic::Status,
+        >;
         /// Returns the owners of the topics that the client may describe. Plain logs and internal topics
         /// are left out.
         async fn list_topic_owners(
@@ -8817,6 +8895,96 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = RestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ForceRestore" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForceRestoreSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::RestoreRequest>
+                    for ForceRestoreSvc<T> {
+                        type Response = super::RestoreResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RestoreRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::force_restore(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForceRestoreSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ReclaimBucket" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReclaimBucketSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ReclaimBucketRequest>
+                    for ReclaimBucketSvc<T> {
+                        type Response = super::ReclaimBucketResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReclaimBucketRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::reclaim_bucket(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReclaimBucketSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
