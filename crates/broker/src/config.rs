@@ -37,6 +37,9 @@ pub struct BrokerConfig {
     /// The cluster to join. After the node has joined, the data directory determines the cluster,
     /// and this setting has no effect.
     pub membership: Membership,
+    /// Further addresses at which an initial voter looks for its cluster. It forms a new one only
+    /// if none of them knows one.
+    pub further_seeds: Vec<String>,
     /// The rack of the node. The replicas of a partition are spread over the racks. Empty if
     /// unknown.
     pub rack: String,
@@ -113,6 +116,7 @@ impl BrokerConfig {
         Self {
             node_id,
             membership: Membership::SingleNode,
+            further_seeds: Vec::new(),
             rack: String::new(),
             data_dir,
             further_data_dirs: Vec::new(),
@@ -139,6 +143,23 @@ impl BrokerConfig {
             commit: None,
             security: None,
         }
+    }
+
+    /// Returns the addresses at which the node looks for its cluster.
+    pub(crate) fn seeds(&self) -> Vec<String> {
+        let mut seeds = self.further_seeds.clone();
+        match &self.membership {
+            Membership::SingleNode => {}
+            Membership::Join(members) => seeds.extend_from_slice(members),
+            Membership::Voters(voters) => {
+                seeds.retain(|seed| voters.iter().all(|it| it.address != *seed));
+                let others = voters.iter().filter(|it| it.id != self.node_id);
+                seeds.extend(others.map(|it| it.address.clone()));
+            }
+        }
+        seeds.sort_unstable();
+        seeds.dedup();
+        seeds
     }
 
     pub(crate) fn data_dirs(&self) -> impl Iterator<Item = &PathBuf> {

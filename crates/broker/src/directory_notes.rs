@@ -12,6 +12,8 @@ use quipu_model::NodeId;
 use quipu_replication::ForcedVoters;
 use quipu_storage::Store;
 
+use crate::identity::Provenance;
+
 /// Two lines: `lost` with node ids, and `survivors` with entries `ID@HOST:PORT`.
 const LOST_NODES: &str = "lost-nodes";
 /// Two lines: `id` with the id of the node, and `replaces` with at most one id.
@@ -28,6 +30,7 @@ pub struct DirectoryNotes {
     /// The id under which the node has rejoined its cluster.
     pub(crate) node_id: Option<NodeId>,
     pub(crate) replaces: Option<NodeId>,
+    pub(crate) provenance: Provenance,
 }
 
 /// A file that cannot be read or written.
@@ -52,6 +55,12 @@ impl DirectoryNotes {
         }
     }
 
+    /// Returns whether a forced recovery has given up a node.
+    pub(crate) fn is_lost(&self, node: NodeId) -> bool {
+        let forced = self.forced_voters.as_ref();
+        forced.is_some_and(|it| it.lost.contains(&node))
+    }
+
     /// `dir` is the path of the store, for errors.
     pub(crate) fn read(store: &Store, dir: &Path) -> Result<Self, NoteError> {
         let [lost, mut survivors] = read(store, dir, LOST_NODES, ["lost", "survivors"])?;
@@ -67,6 +76,7 @@ impl DirectoryNotes {
             survivors,
             node_id: id.first().map(|it| it.id),
             replaces: replaces.first().map(|it| it.id),
+            provenance: Provenance::default(),
         })
     }
 

@@ -16,6 +16,7 @@ mod failure;
 mod feature_level;
 mod health;
 mod http;
+mod identity;
 mod node;
 mod owners;
 mod readers;

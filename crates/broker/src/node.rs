@@ -15,7 +15,7 @@ use quipu_transport::{
 };
 use tokio::{
     net::TcpListener,
-    task::JoinHandle,
+    task::{JoinHandle, spawn_blocking},
     time::{Instant, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
@@ -28,7 +28,7 @@ use crate::{
     failure::NodeFailure,
     feature_level,
     health::not_ready_reason,
-    http,
+    http, identity,
     rejoin::resolve_identity,
     sampler,
     startup::{BootstrapConfig, StartError, Startup},
@@ -107,9 +107,14 @@ impl Broker {
             let security = transport_security(&config, &advertised, &clock, &mut registry)?;
             // A wrong list of voters must not create a data directory.
             BootstrapConfig::new(&config, advertised.clone())?;
+            let (dir, node) = (config.data_dir.clone(), config.node_id);
+            let checking = spawn_blocking(move || identity::check_unopened(&dir, node));
+            checking.await?.map_err(StartError::Refused)?;
             let (stores, recovery) = open_stores(&config, Arc::clone(&clock) as _).await?;
             let connector = Connector::new(security.clone());
-            let notes = resolve_identity(&mut config, &stores, &connector).await?;
+            let dir = config.data_dir.clone();
+            let birthmark = spawn_blocking(move || identity::birthmark(&dir)).await?;
+            let notes = resolve_identity(&mut config, &stores, birthmark, &connector).await?;
             let link_bytes = peer::max_link_bytes(config.memory_bytes);
             let links = PeerLinks::new(config.node_id, link_bytes, connector.clone());
             let environment = Environment {
@@ -309,7 +314,7 @@ impl Broker {
             }
             self.parts.stop().await;
             let stores = self.parts.services.health.stores.clone();
-            let closed = tokio::task::spawn_blocking(move || stores.close()).await;
+            let closed = spawn_blocking(move || stores.close()).await;
             self.http_stop.cancel();
             self.http.abort();
             let _ = self.http.await;

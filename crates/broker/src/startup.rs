@@ -1,5 +1,7 @@
 //! The startup of a node, from the open data directory to a registered member of its cluster.
 
+mod admission;
+
 use std::{
     collections::{HashMap, HashSet},
     io,
@@ -30,10 +32,9 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use crate::{
     access::Access,
     cluster::{
-        BootstrapOutcome, Discovery, GrpcControllerChannel, LeadershipListener, Links,
-        MetadataMembers, NodeHost, ReassignmentController, Registration, RemovalWatcher,
-        Verifications, follow_cluster_nodes, forget_unknown_partitions, renew_revisions, set_peers,
-        stop_older_copies, wait_for_bootstrap,
+        Discovery, GrpcControllerChannel, LeadershipListener, Links, MetadataMembers, NodeHost,
+        ReassignmentController, Registration, RemovalWatcher, Verifications, follow_cluster_nodes,
+        forget_unknown_partitions, renew_revisions, set_peers, stop_older_copies,
     },
     config::{BrokerConfig, ListenerConfig, Membership},
     directory_notes::NoteError,
@@ -109,13 +110,13 @@ impl BootstrapConfig {
     /// Returns an error if the settings contradict each other.
     pub(crate) fn new(config: &BrokerConfig, advertised: String) -> Result<Self, StartError> {
         let node = config.node_id;
-        let (voters, seeds) = match &config.membership {
+        let voters = match &config.membership {
             Membership::SingleNode => {
                 let alone = NodeAddress {
                     id: node,
                     address: advertised.clone(),
                 };
-                (vec![alone], Vec::new())
+                vec![alone]
             }
             Membership::Voters(voters) => {
                 let mut seen = HashSet::new();
@@ -125,10 +126,9 @@ impl BootstrapConfig {
                 if !seen.contains(&node) {
                     return Err(StartError::MissingVoter(node));
                 }
-                let others = voters.iter().filter(|voter| voter.id != node);
-                (voters.clone(), others.map(|v| v.address.clone()).collect())
+                voters.clone()
             }
-            Membership::Join(seeds) => (Vec::new(), seeds.clone()),
+            Membership::Join(_) => Vec::new(),
         };
         let by_name = |listeners: &[ListenerConfig]| {
             listeners
@@ -144,7 +144,7 @@ impl BootstrapConfig {
             advertised_kafka: config.advertised_kafka.clone().unwrap_or_default(),
             rack: config.rack.clone(),
             voters,
-            seeds,
+            seeds: config.seeds(),
             has_grown: false,
             rejoin: config.rejoin,
             feature_level: config.feature_level,
@@ -200,8 +200,6 @@ pub struct Startup {
 
 impl Startup {
     const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
-    /// The time in which the members of a cluster connect to an address that answers again.
-    const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
     /// Starts and replays the metadata partition, starts all partitions that it assigns to this
     /// node, and registers the node.
@@ -215,8 +213,9 @@ impl Startup {
 
     async fn join_cluster(self) -> Result<(), StartError> {
         let node = &self.node;
-        self.wait_for_objections().await?;
-        self.wait_for_voters().await?;
+        let is_alone = self.is_only_voter();
+        self.unless_refused(self.wait_for_admission(is_alone))
+            .await?;
         let partition = self.start_metadata().await?;
         let mut replayer = Replayer::resume(
             partition.clone(),
@@ -232,6 +231,9 @@ impl Startup {
         reconciler.remove_deleted(replayer.deleted()).await;
         reconciler.insert_metadata_partition(partition.clone());
         self.connect_to_members();
+        if is_alone {
+            self.unless_refused(self.wait_for_learners()).await?;
+        }
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {
             dialer: Arc::clone(&node.peers.dialer),
@@ -262,6 +264,7 @@ impl Startup {
             }
             registered => registered?,
         }
+        self.store_identity().await?;
         // A ready node reports topics that its table lacks as unknown.
         let applied = *node.metadata.applied().borrow();
         let mut reconciled = reconciler.reconciled.subscribe();
@@ -286,14 +289,18 @@ impl Startup {
     /// A restarted replica asks the other voters before it supports a candidate, and waits only a
     /// second for a missing link. So the links must not wait for the start of all replicas.
     fn connect_to_members(&self) {
-        let discovery = Discovery {
+        let running = self.discovery().run(self.replicator.agenda());
+        self.spawn("addresses", running.boxed());
+    }
+
+    fn discovery(&self) -> Discovery {
+        Discovery {
             node: Arc::clone(&self.node),
+            host: Arc::clone(&self.host),
             stores: self.stores.clone(),
             links: Arc::clone(&self.links),
             seeds: self.bootstrap.seeds.clone(),
-            agenda: self.replicator.agenda(),
-        };
-        self.spawn("addresses", discovery.run().boxed());
+        }
     }
 
     /// Spawns a task that must run until the node stops or is removed from the cluster.
@@ -310,46 +317,6 @@ impl Startup {
             self.serving.clone(),
         );
         self.background.spawn(stop.run_until_cancelled_owned(task));
-    }
-
-    /// The only voter needs no other node to start. If its directory is empty or an older copy, the
-    /// cluster can have members that it does not know, and only they can stop it.
-    async fn wait_for_objections(&self) -> Result<(), StartError> {
-        let is_alone = self.bootstrap.is_single_node()
-            || self.stores.partition(METADATA_KEY).is_some_and(|log| {
-                let lost = self.host.notes.forced_voters.as_ref().map(|it| &it.lost);
-                let voters = stored_voters(&log);
-                voters
-                    .iter()
-                    .filter(|it| lost.is_none_or(|lost| !lost.contains(it)))
-                    .eq([&self.node.id])
-            });
-        if self.bootstrap.rejoin && is_alone {
-            tokio::time::sleep(Self::RECONNECT_TIMEOUT).await;
-        }
-        match &*self.failure.borrow() {
-            Some(NodeFailure::Start(reason)) => Err(StartError::Refused(reason.clone())),
-            _ => Ok(()),
-        }
-    }
-
-    /// Waits for the other initial voters before the first start of a cluster. See
-    /// [`wait_for_bootstrap`].
-    async fn wait_for_voters(&self) -> Result<(), StartError> {
-        if self.host.forming_with().is_empty() {
-            return Ok(());
-        }
-        match wait_for_bootstrap(&self.host, &self.bootstrap.initial_voters()).await {
-            BootstrapOutcome::Ready => Ok(()),
-            BootstrapOutcome::Refused(reason)
-                if self.bootstrap.rejoin && !self.bootstrap.is_single_node() =>
-            {
-                Err(StartError::Refused(format!(
-                    "the data directory is empty, and no ready node has answered --rejoin: start this node again when the others are ready ({reason})"
-                )))
-            }
-            BootstrapOutcome::Refused(reason) => Err(StartError::Refused(reason)),
-        }
     }
 
     async fn start_metadata(&self) -> Result<Partition, StartError> {
@@ -537,6 +504,7 @@ impl Startup {
                 kafka_listeners: self.bootstrap.kafka_listeners.clone(),
                 replaces: self.host.notes.replaces.map_or(0, NodeId::get),
             },
+            cluster_id: self.host.notes.provenance.cluster(),
             seeds: self.bootstrap.seeds.clone(),
             node_addresses: Arc::clone(&self.node.node_addresses),
             controller_channel,

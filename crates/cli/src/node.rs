@@ -210,6 +210,10 @@ fn broker_config(
     config.security = settings.security_config()?;
     warn_if_open(&config, settings);
     config.membership = membership;
+    // A template can give the initial voters an empty value.
+    if settings.join.as_deref() != Some("") {
+        config.further_seeds = settings.seeds()?;
+    }
     config.events = crate::logging::EVENTS.clone();
     config.commit = Some(crate::COMMIT).filter(|it| !it.is_empty());
     config.rack = settings.rack.clone().unwrap_or_default();

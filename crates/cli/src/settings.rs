@@ -103,8 +103,8 @@ pub(crate) struct NodeSettings {
     /// The initial nodes of a new cluster, including this one. Use the same value on each node
     #[arg(long, env = "QUIPU_VOTERS", value_name = "ID@HOST:PORT,…")]
     pub(crate) voters: Option<String>,
-    /// Nodes of an existing cluster to join. A node that is listed in --voters ignores this, so all
-    /// nodes can have the same settings
+    /// Nodes of an existing cluster to join. A node that is listed in --voters forms a new cluster
+    /// only if none of them knows one
     #[arg(long, env = "QUIPU_JOIN", value_name = "HOST:PORT,…")]
     pub(crate) join: Option<String>,
     /// If the data directory is empty and the cluster knows the node id, join under a new id and
@@ -232,6 +232,15 @@ impl NodeSettings {
         Ok(config)
     }
 
+    /// Returns the addresses of `--join`.
+    pub(crate) fn seeds(&self) -> Result<Vec<String>> {
+        let seeds = self.join.iter().flat_map(|it| it.split(','));
+        seeds
+            .map(address)
+            .collect::<Result<Vec<_>>>()
+            .context("--join")
+    }
+
     /// Returns how `node` becomes a member of the cluster.
     pub(crate) fn membership(&self, node: NodeId) -> Result<Membership> {
         let voters = match &self.voters {
@@ -242,9 +251,8 @@ impl NodeSettings {
             }
         };
         match &self.join {
-            Some(seeds) if !voters.iter().any(|voter| voter.id == node) => {
-                let seeds = seeds.split(',').map(address).collect::<Result<_>>();
-                Ok(Membership::Join(seeds.context("--join")?))
+            Some(_) if !voters.iter().any(|voter| voter.id == node) => {
+                Ok(Membership::Join(self.seeds()?))
             }
             _ if voters.is_empty() => Ok(Membership::SingleNode),
             _ => Ok(Membership::Voters(voters)),

@@ -34,7 +34,8 @@ pub(crate) struct GrpcControllerChannel {
 #[tonic::async_trait]
 impl ControllerChannel for GrpcControllerChannel {
     fn address_of(&self, node: NodeId) -> Option<NodeAddress> {
-        self.node_addresses.address_of(node)
+        // A controller that has moved can be elected before its new address is registered.
+        self.node_addresses.link_address(node)
     }
 
     fn unreachable_nodes(&self) -> Vec<NodeId> {
@@ -92,6 +93,12 @@ impl ControllerService {
         let other = own.is_some_and(|own| request.cluster_id[..] != own.as_bytes()[..]);
         let is_joining = request.cluster_id.is_empty()
             && matches!(request.change, Some(Change::RegisterNode(_)));
+        // After a crash, only the data directory may know the cluster.
+        let noted = self
+            .host
+            .cluster_id()
+            .filter(|_| !request.cluster_id.is_empty());
+        let other = other || noted.is_some_and(|own| request.cluster_id[..] != own.as_bytes()[..]);
         if other && !is_joining {
             return Err(BrokerError::new(
                 Reason::InvalidRequest,
@@ -136,7 +143,7 @@ impl ControllerApi for ControllerService {
         &self,
         _: Request<ListMembersRequest>,
     ) -> Result<Response<ListMembersResponse>, Status> {
-        let cluster_id = self.node.metadata.image().cluster_id;
+        let (cluster_id, image) = (self.host.cluster_id(), self.node.metadata.image());
         let others = self.node.node_addresses.for_links().into_iter();
         Ok(Response::new(ListMembersResponse {
             node_id: self.node.id.get(),
@@ -144,6 +151,8 @@ impl ControllerApi for ControllerService {
                 .map_or_else(Vec::new, |id| id.as_bytes().to_vec())
                 .into(),
             others: others.map(|(id, address)| (id.get(), address)).collect(),
+            removed: image.removed_nodes.iter().map(|it| it.get()).collect(),
+            is_searching: self.host.search.is_open() && !self.host.forming_with().is_empty(),
         }))
     }
 

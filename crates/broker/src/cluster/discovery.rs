@@ -10,63 +10,74 @@ use std::{
     time::Duration,
 };
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use quipu_metadata::{METADATA_KEY, read_addresses};
 use quipu_model::NodeId;
 use quipu_node::Node;
-use quipu_proto::peer::v1::{
-    ListMembersRequest, ListMembersResponse, controller_client::ControllerClient,
-};
 use quipu_replication::{Agenda, blocking};
 use quipu_storage::Stores;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
-use super::links::{Links, set_peers};
+use super::{
+    NodeHost,
+    inquiry::{ANSWER_TIMEOUT, Answer, ask_all},
+    links::{Links, set_peers},
+};
 
-/// A link needs up to three seconds to connect and to exchange hellos.
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The interval while the node has no controller.
+pub(super) const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 
 type Addresses = HashMap<NodeId, String>;
 
 #[derive(Debug)]
 pub(crate) struct Discovery {
     pub(crate) node: Arc<Node>,
+    pub(crate) host: Arc<NodeHost>,
     pub(crate) stores: Stores,
     pub(crate) links: Arc<dyn Links>,
     pub(crate) seeds: Vec<String>,
-    pub(crate) agenda: Agenda,
 }
 
 impl Discovery {
     /// Runs until the node stops.
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, agenda: Agenda) {
+        let waking = async {
+            loop {
+                sleep(ROUND_INTERVAL).await;
+                self.wake_unknown_leaders(&agenda).await;
+            }
+        };
+        let ((), ()) = join(self.follow_addresses(), waking).await;
+    }
+
+    async fn follow_addresses(&self) {
         let (node, addresses) = (&self.node, &self.node.node_addresses);
-        let mut learned = self.unapplied().await;
-        addresses.set_learned(learned.clone());
+        let mut learned = addresses.learned();
         loop {
-            set_peers(node, &*self.links);
-            sleep(ROUND_INTERVAL).await;
-            self.wake_unknown_leaders().await;
             let is_registered = *node.ready.borrow();
             let has_controller = is_registered && node.lost_metadata_quorum().is_none();
             if has_controller {
                 learned.clear();
+                addresses.end_broken_detours();
             }
             learned.extend(self.unapplied().await);
-            if !has_controller {
-                self.ask_others(&mut learned).await;
-            }
             addresses.set_learned(learned.clone());
-            addresses.try_other_addresses(has_controller);
+            set_peers(node, &*self.links);
+            if has_controller {
+                sleep(ROUND_INTERVAL).await;
+            } else {
+                self.search(&mut learned).await;
+                sleep(SEARCH_INTERVAL).await;
+            }
         }
     }
 
-    async fn wake_unknown_leaders(&self) {
-        let due = self.agenda.next_round(self.node.now());
+    async fn wake_unknown_leaders(&self, agenda: &Agenda) {
+        let due = agenda.next_round(self.node.now());
         let (topics, mut waking) = (self.node.table.snapshot(), Vec::new());
         for (_, replica) in topics.replicas(due).filter(|it| !it.1.is_verified()) {
-            self.agenda.keep(replica.key());
+            agenda.keep(replica.key());
             if let Some((leader, _)) = self.node.leaders.leader(replica.key()) {
                 waking.push(replica.wake_unknown_leader(leader));
             }
@@ -87,31 +98,48 @@ impl Discovery {
         reading.await.ok().flatten().unwrap_or_default()
     }
 
-    async fn ask_others(&self, learned: &mut Addresses) {
-        let known = self.node.node_addresses.others().into_values();
-        let all: BTreeSet<_> = known.chain(self.seeds.iter().cloned()).collect();
-        let answers = join_all(all.iter().map(|address| self.ask(address))).await;
-        for (address, answer) in all.into_iter().zip(answers) {
-            let Some(answer) = answer else { continue };
-            for (other, address) in answer.others {
-                learned.entry(NodeId::new(other)).or_insert(address);
-            }
-            // A new address would close a link that works.
-            let node = NodeId::new(answer.node_id);
-            if !self.node.node_addresses.is_reachable(node) {
-                learned.insert(node, address);
+    /// Asks all known addresses, and those that the answers name. Directs each link that is down
+    /// to an address at which its node has answered. Returns the answers of this cluster.
+    pub(super) async fn search(&self, learned: &mut Addresses) -> Vec<Answer> {
+        let addresses = &self.node.node_addresses;
+        let mut known = BTreeSet::from_iter(addresses.others().into_values());
+        known.extend(learned.values().chain(&self.seeds).cloned());
+        let mut answers = self.ask(&known).await;
+        let named = answers.iter().flat_map(|it| it.others.clone());
+        let named: BTreeSet<_> = named
+            .filter(|it| !addresses.is_reachable(it.0))
+            .map(|it| it.1)
+            .collect();
+        let further = &named - &known;
+        answers.extend(self.ask(&further).await);
+
+        // An empty directory can claim the id of a member.
+        let usual = addresses.others();
+        answers.sort_by_key(|it| {
+            (
+                it.cluster.is_some(),
+                usual.get(&it.node) == Some(&it.address),
+            )
+        });
+        let found: Addresses = answers
+            .iter()
+            .map(|it| (it.node, it.address.clone()))
+            .collect();
+        for (node, address) in found.iter().chain(answers.iter().flat_map(|it| &it.others)) {
+            if !usual.contains_key(node) {
+                learned.entry(*node).or_insert_with(|| address.clone());
             }
         }
+        addresses.set_learned(learned.clone());
+        addresses.take_detours(found);
+        set_peers(&self.node, &*self.links);
+        answers
     }
 
-    async fn ask(&self, address: &str) -> Option<ListMembersResponse> {
-        let deadline = Instant::now() + ANSWER_TIMEOUT;
-        let channel = self.node.peers.dialer.dial(address, deadline).await.ok()?;
-        let mut client = ControllerClient::new(channel);
-        let answer = timeout_at(deadline, client.list_members(ListMembersRequest {})).await;
-        let answer = answer.ok()?.ok()?.into_inner();
-        let own = self.node.metadata.image().cluster_id;
-        let is_other = own.is_some_and(|own| answer.cluster_id[..] != own.as_bytes()[..]);
-        (answer.cluster_id.is_empty() || !is_other).then_some(answer)
+    async fn ask(&self, addresses: &BTreeSet<String>) -> Vec<Answer> {
+        let mut answers = ask_all(&*self.node.peers.dialer, addresses, ANSWER_TIMEOUT).await;
+        let own = self.host.cluster_id();
+        answers.retain(|it| own.zip(it.cluster).is_none_or(|(own, other)| own == other));
+        answers
     }
 }

@@ -17,9 +17,13 @@ use quipu_transport::{
     peer::{Host, NodeIdentity, Rejection, Throttle},
 };
 use tokio::sync::watch;
+use uuid::Uuid;
 
-use super::revisions::{DirectoryCheck, OlderCopy};
-use crate::{directory_notes::DirectoryNotes, failure::NodeFailure};
+use super::{
+    revisions::{DirectoryCheck, OlderCopy},
+    search::Search,
+};
+use crate::{directory_notes::DirectoryNotes, failure::NodeFailure, identity::can_run_as};
 
 /// The state of this node that the peer links need.
 #[derive(Debug)]
@@ -41,6 +45,7 @@ pub(crate) struct NodeHost {
     pub(crate) disk_full: watch::Sender<HashSet<NodeId>>,
     /// The rate limit for batches that this node sends to replicas that lack them.
     pub(crate) catch_up_throttle: Throttle,
+    pub(crate) search: Search,
     /// The latest reason with which another node rejected this one.
     pub(crate) refusal: watch::Sender<Option<String>>,
     /// The nodes that this one rejects because of their data directory, with the reasons.
@@ -51,6 +56,14 @@ pub(crate) struct NodeHost {
 }
 
 impl NodeHost {
+    /// Returns the cluster of this node. After a crash, the image can lack it at first.
+    pub(crate) fn cluster_id(&self) -> Option<Uuid> {
+        self.metadata
+            .image()
+            .cluster_id
+            .or(self.notes.provenance.cluster())
+    }
+
     /// Stops this node, because a peer remembers a revision that the local data directory lacks.
     /// The directory is marked first, so that a restart does not connect to the cluster again.
     fn fail_as_older_copy(&self, reason: &str) {
@@ -80,14 +93,6 @@ impl NodeHost {
     /// count this node as one of its voters, and reject the right one afterwards.
     fn check_forming(&self, peer: &NodeIdentity) -> Result<(), String> {
         let (node, own) = (peer.node, self.forming_with());
-        if own == [self.node] && peer.cluster_id.is_some() {
-            let reason = format!(
-                "node {node} knows node {} as a member of its cluster, but the data directory is empty: mount the disk, or start with --rejoin and with --join instead of --voters",
-                self.node
-            );
-            self.refusal.send_replace(Some(reason.clone()));
-            return Err(reason);
-        }
         let is_same_cluster = match own.is_empty() {
             true => {
                 self.initial_voters.contains(&node)
@@ -125,8 +130,11 @@ impl Host for NodeHost {
         NodeIdentity {
             node: self.node,
             directory_id: self.store.directory_id(),
-            cluster_id: self.metadata.image().cluster_id,
-            revisions: self.store.revisions(),
+            cluster_id: self.cluster_id(),
+            revisions: self
+                .store
+                .revisions()
+                .map(|all| self.notes.provenance.shown_revisions(all)),
             forming_with: self.forming_with(),
         }
     }
@@ -147,12 +155,16 @@ impl Host for NodeHost {
         is_connected
     }
 
+    fn on_sought(&self, by: NodeId, cluster: Uuid, target: NodeId) {
+        // An initial voter accepts or rejects the link of this node.
+        if can_run_as(self.node, target) && !self.initial_voters.contains(&by) {
+            self.search.note_caller(by, cluster);
+        }
+    }
+
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
         let (node, image) = (peer.node, self.metadata.image());
-        let forced = self.notes.forced_voters.as_ref();
-        if is_shut_out(&self.metadata, &self.table, node)
-            || forced.is_some_and(|it| it.lost.contains(&node))
-        {
+        if is_shut_out(&self.metadata, &self.table, node) || self.notes.is_lost(node) {
             return Box::pin(ready(Err(node_removed_error(node).message.into())));
         }
         if let Err(reason) = self.check_forming(&peer) {

@@ -10,11 +10,14 @@ use quipu_node::{NodeAddresses, is_nearly_caught_up};
 use quipu_proto::peer::v1::{ChangeRequest, DeclareLost, RegisterNode, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 /// Registers this node with the cluster.
 #[derive(Debug)]
 pub(crate) struct Registration {
     pub(crate) node: RegisterNode,
+    /// The cluster that the data directory names. After a crash, the image can lack it.
+    pub(crate) cluster_id: Option<Uuid>,
     /// Additional addresses to ask while this node does not know the controller.
     pub(crate) seeds: Vec<String>,
     pub(crate) node_addresses: Arc<NodeAddresses>,
@@ -138,7 +141,7 @@ impl Registration {
     }
 
     async fn register_at(&self, address: &str, metadata: &Metadata) -> Result<Offset, BrokerError> {
-        let cluster_id = metadata.image().cluster_id;
+        let cluster_id = metadata.image().cluster_id.or(self.cluster_id);
         let request = ChangeRequest {
             cluster_id: cluster_id
                 .map_or_else(Vec::new, |id| id.as_bytes().to_vec())

@@ -127,11 +127,11 @@ pub(crate) async fn stop_older_copies(
 
 /// Starts a new revision periodically and announces it to the other nodes.
 pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<dyn Links>) {
-    let mut sole = BTreeSet::new();
+    let mut sole = None;
     loop {
         let _ = timeout_at(
             Instant::now() + REVISION_INTERVAL,
-            wait_for_growth(&node, &mut sole),
+            wait_for_sole_change(&node, &mut sole),
         )
         .await;
         if node.node_addresses.others().is_empty() {
@@ -150,9 +150,10 @@ pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<
     }
 }
 
-/// Waits until a group has grown whose only voter was this node. An earlier copy would elect itself
-/// there, so no leader could repair it. `sole` keeps these groups between calls.
-async fn wait_for_growth(node: &Node, sole: &mut BTreeSet<PartitionKey>) {
+/// Waits until this node begins or ceases to be the only voter of a group. An earlier copy would
+/// lack the log or elect itself, so no leader could repair it. `sole` keeps these groups between
+/// calls.
+async fn wait_for_sole_change(node: &Node, sole: &mut Option<BTreeSet<PartitionKey>>) {
     let mut applied = node.metadata.applied();
     loop {
         applied.mark_unchanged();
@@ -167,11 +168,14 @@ async fn wait_for_growth(node: &Node, sole: &mut BTreeSet<PartitionKey>) {
         let keys = own
             .map(|it| it.1)
             .chain(votes_alone.then_some(METADATA_KEY));
-        let before = std::mem::replace(sole, keys.collect());
-        if before
-            .difference(sole)
-            .any(|it| image.topic_by_id(it.topic).is_some())
-        {
+        let now: BTreeSet<_> = keys.collect();
+        let has_changed = sole.as_ref().is_some_and(|before| {
+            before
+                .symmetric_difference(&now)
+                .any(|it| image.topic_by_id(it.topic).is_some())
+        });
+        *sole = Some(now);
+        if has_changed {
             return;
         }
         // A change of the metadata's voters leaves no record.

@@ -186,6 +186,7 @@ impl Appender {
             _ => topic.config.max_message_bytes,
         };
         check_size(size, max_bytes, &topic.name)?;
+        self.node.check_confirmed(&found.running.partition)?;
         admission.admit(&topic.name, &found.running.partition)?;
         let memory = match &request.payload {
             Payload::Reserved(_) => None,

@@ -4,6 +4,7 @@ mod bucket;
 mod config;
 mod cut_off;
 mod healing;
+mod identity;
 mod listeners;
 mod quotas;
 mod racks;

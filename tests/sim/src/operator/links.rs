@@ -237,7 +237,11 @@ impl MachineLinks {
         }
         let boot = link.network.boot(to).ok_or(DialError::NoProcess)?;
         let other = link.network.host(to).ok_or(DialError::Other)?;
-        let answer = accept(&*other, host.identity(), node).await;
+        let own = host.identity();
+        if let Some(cluster) = own.cluster_id {
+            other.on_sought(own.node, cluster, node);
+        }
+        let answer = accept(&*other, own, node).await;
         let open = Open { link, other, boot };
         let received = timeout(CONNECT_TIMEOUT, open.link.transmit_response()).await;
         if received.is_err() || !open.is_alive() {

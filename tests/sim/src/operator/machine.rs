@@ -53,6 +53,8 @@ pub(super) struct Volume {
     pub(super) disk: FaultyDisk,
     /// The node whose data it has. `None` until a rejoin has found an id.
     pub(super) node: Option<NodeId>,
+    /// A copy of the files has another one, and a snapshot the same.
+    pub(super) birthmark: u64,
 }
 
 impl Volume {
@@ -60,6 +62,7 @@ impl Volume {
         Self {
             disk: FaultyDisk::new(site.random()),
             node,
+            birthmark: 0,
         }
     }
 }
@@ -153,10 +156,10 @@ impl Machine {
 
     /// Returns a snapshot of the volume.
     pub(super) fn copy_volume(&self) -> Volume {
-        let Volume { disk, node } = &self.state.lock().volume;
-        let disk = disk.fork(self.site.random());
+        let volume = &self.state.lock().volume;
+        let disk = volume.disk.fork(self.site.random());
         disk.crash();
-        Volume { disk, node: *node }
+        Volume { disk, ..*volume }
     }
 
     /// Stops the service and exchanges the volume.
@@ -279,7 +282,8 @@ impl Machine {
             mutant: None,
             own: own.clone(),
         };
-        let notes = resolve_identity(&mut config, &stores, &dialer).await?;
+        let birthmark = self.state.lock().volume.birthmark;
+        let notes = resolve_identity(&mut config, &stores, birthmark, &dialer).await?;
         let node = config.node_id;
         note!(site.trace, "machine {place} starts as node {node}");
         if node != self.configured {

@@ -97,6 +97,9 @@ pub trait Host: Debug + Send + Sync + 'static {
     fn timing(&self) -> &Timing;
     /// Called for each ping of another node. Returns whether this node is connected to it too.
     fn on_ping(&self, from: NodeId) -> bool;
+    /// Called when a member of a cluster looks for the node `target` at this address, even if its
+    /// hello is rejected.
+    fn on_sought(&self, by: NodeId, cluster: Uuid, target: NodeId);
     /// Checks the identity of a node that connects to this one or accepts its connection. Stores
     /// the identity before the nodes exchange anything else.
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>>;

@@ -18,6 +18,7 @@ use tokio::{task::AbortHandle, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
+use uuid::Uuid;
 
 use super::{
     Host, NodeIdentity, Rejection,
@@ -133,6 +134,15 @@ async fn verify(
     hello: Option<Hello>,
     own: &NodeIdentity,
 ) -> Result<NodeId, Rejection> {
+    if let Some(hello) = &hello
+        && let Some(Ok(cluster)) = hello.cluster_id.as_deref().map(Uuid::from_slice)
+    {
+        host.on_sought(
+            NodeId::new(hello.node_id),
+            cluster,
+            NodeId::new(hello.target_node_id),
+        );
+    }
     let peer = check_hello(hello, own)?;
     let node = peer.node;
     host.verify_peer(peer).await?;

@@ -61,6 +61,8 @@ pub struct Node {
     pub controller: OnceLock<Controller>,
     /// Whether the node is registered and has applied all metadata up to its registration.
     pub ready: watch::Sender<bool>,
+    /// The explanation while the node waits for others to confirm its data directory.
+    pub unconfirmed: watch::Sender<Option<String>>,
     /// Whether the node was removed from the cluster.
     pub removed: watch::Sender<bool>,
     /// Cancelled when the node stops.

@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use quipu_metadata::{METADATA_KEY, QuorumLost};
+use quipu_metadata::{BrokerError, METADATA_KEY, QuorumLost};
+use quipu_replication::Partition;
 
 use super::Node;
 
@@ -26,6 +27,9 @@ impl Node {
 
     /// Explains why the node cannot join its cluster without an operator.
     pub fn obstacle(&self) -> Option<String> {
+        if let Some(reason) = &*self.unconfirmed.borrow() {
+            return Some(reason.clone());
+        }
         // The known leader can be one from before the recovery.
         let is_led = self.metadata_leader().is_some() && self.lost_metadata_quorum().is_none();
         if *self.ready.borrow() || is_led {
@@ -46,6 +50,16 @@ impl Node {
             ids(true),
             ids(false)
         ))
+    }
+
+    /// Checks that a replica may accept records. No follower would notice that a sole voter runs on
+    /// an older copy, so it waits until the cluster has accepted the data directory.
+    pub(crate) fn check_confirmed(&self, replica: &Partition) -> Result<(), BrokerError> {
+        let is_confirmed = *self.ready.borrow() || replica.members().borrow().voters.len() != 1;
+        match is_confirmed {
+            true => Ok(()),
+            false => Err(self.starting_error()),
+        }
     }
 
     /// Returns whether the node answers clients. A stranded node does so only if it has applied all

@@ -132,26 +132,37 @@ impl NodeAddresses {
         *self.learned.lock() = addresses;
     }
 
-    /// Changes the addresses of the links that are down. A node without a controller tries the
-    /// registered, the learned and the configured address in turns: if all nodes have moved, none
-    /// can register its new address until they have found each other.
-    pub fn try_other_addresses(&self, has_controller: bool) {
-        let mut down = self.others();
-        down.retain(|node, _| !self.is_reachable(*node));
-        let (learned, mut detours) = (self.learned.lock(), self.detours.lock());
-        for (node, usual) in down {
-            let tried = detours.remove(&node);
-            let known = learned
-                .get(&node)
-                .into_iter()
-                .chain(self.configured.get(&node));
-            let next = known
-                .filter(|it| **it != usual && Some(*it) > tried.as_ref())
-                .min();
-            detours.extend(
-                next.filter(|_| !has_controller)
-                    .map(|it| (node, it.clone())),
-            );
+    /// Returns the addresses of the last call of [`Self::set_learned`].
+    pub fn learned(&self) -> HashMap<NodeId, String> {
+        self.learned.lock().clone()
+    }
+
+    /// Returns the address that the link to a node uses.
+    pub fn link_address(&self, id: NodeId) -> Option<NodeAddress> {
+        let detour = self.detours.lock().get(&id).cloned();
+        detour
+            .map(|address| NodeAddress { id, address })
+            .or_else(|| self.address_of(id))
+    }
+
+    /// Directs the links that are down to the addresses at which their nodes were found. If all
+    /// nodes have moved, none can register its new address until they have found each other.
+    pub fn take_detours(&self, mut found: HashMap<NodeId, String>) {
+        found.retain(|node, _| !self.is_reachable(*node));
+        let (usual, mut detours) = (self.others(), self.detours.lock());
+        for (node, address) in found {
+            match usual.get(&node) == Some(&address) {
+                true => detours.remove(&node),
+                false => detours.insert(node, address),
+            };
         }
+    }
+
+    /// Directs the links that are down to the registered addresses.
+    pub fn end_broken_detours(&self) {
+        let connected = self.connected_nodes.borrow().clone();
+        self.detours
+            .lock()
+            .retain(|node, _| connected.contains(node));
     }
 }

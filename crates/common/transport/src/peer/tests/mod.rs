@@ -230,6 +230,8 @@ impl Host for TestHost {
         })
     }
 
+    fn on_sought(&self, _: NodeId, _: Uuid, _: NodeId) {}
+
     fn on_rejected(&self, by: NodeId, rejection: &Rejection) {
         self.rejections
             .send_modify(|rejections| rejections.push((by, rejection.clone())));
