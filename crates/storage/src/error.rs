@@ -7,7 +7,7 @@ use quipu_model::PartitionKey;
 /// Acknowledged data of a partition is corrupt or missing.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error(
-    "partition {key} is damaged in {path} at position {position}: {detail}; it is not served until it is repaired from another replica, and nothing was deleted: if there is no other replica, restore the file from a backup"
+    "partition {key} is damaged in {path} at position {position}: {detail}; it is not served until it is repaired from another replica, and nothing was deleted: if there is no other replica, keep a copy of the file and restore it from a backup"
 )]
 pub struct PartitionDamage {
     /// The partition.
@@ -42,7 +42,7 @@ pub enum OpenError {
     },
     /// Data that all partitions need is corrupt or missing.
     #[error(
-        "{path} is damaged at position {position}: {detail}; nothing was changed or deleted: restore the file from a backup of the directory; in a cluster, replace the node"
+        "{path} is damaged at position {position}: {detail}; nothing was changed or deleted: keep this directory; in a cluster, replace the node, and otherwise restore a whole backup beside it"
     )]
     Damaged {
         /// The file.

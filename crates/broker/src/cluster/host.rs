@@ -125,6 +125,15 @@ fn is_shut_out(metadata: &Metadata, table: &PartitionTable, node: NodeId) -> boo
     image.is_removed_for_good(node) || (image.removed_nodes.contains(&node) && is_controller())
 }
 
+fn shut_out_reason(metadata: &Metadata, node: NodeId) -> String {
+    match metadata.image().is_removed_for_good(node) {
+        true => node_removed_error(node).message,
+        false => format!(
+            "node {node} was replaced: leave it running if it has its own data directory, and it takes its place back; otherwise, add --rejoin"
+        ),
+    }
+}
+
 impl Host for NodeHost {
     fn identity(&self) -> NodeIdentity {
         NodeIdentity {
@@ -164,7 +173,10 @@ impl Host for NodeHost {
 
     fn verify_peer(&self, peer: NodeIdentity) -> BoxFuture<'static, Result<(), Rejection>> {
         let (node, image) = (peer.node, self.metadata.image());
-        if is_shut_out(&self.metadata, &self.table, node) || self.notes.is_lost(node) {
+        if is_shut_out(&self.metadata, &self.table, node) {
+            return Box::pin(ready(Err(shut_out_reason(&self.metadata, node).into())));
+        }
+        if self.notes.is_lost(node) {
             return Box::pin(ready(Err(node_removed_error(node).message.into())));
         }
         if let Err(reason) = self.check_forming(&peer) {
@@ -256,7 +268,7 @@ impl Host for NodeHost {
             let _ = applied
                 .wait_for(|_| is_shut_out(&metadata, &table, node))
                 .await;
-            node_removed_error(node).message
+            shut_out_reason(&metadata, node)
         })
     }
 

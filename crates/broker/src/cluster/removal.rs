@@ -47,7 +47,7 @@ impl RemovalWatcher {
         node.removed.send_replace(true);
         tracing::warn!(
             node = %node.id,
-            "this node was removed from the cluster and takes no part in it any more: it may be shut down, and its data directory deleted"
+            "this node was removed from the cluster and takes no part in it any more: it may be shut down; keep its data directory until the cluster is healthy and has all records"
         );
         self.serving.cancel();
         self.links.shutdown().await;

@@ -30,7 +30,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns the error for a node that was started on an older copy of its data directory.
 pub(crate) fn older_copy_error(node: NodeId) -> String {
     format!(
-        "node {node} was started on an older copy of its data directory, which lacks votes and records that the node has acknowledged since: with it, the cluster could lose acknowledged records; bring back the latest directory, or start a node with an empty one and a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
+        "node {node} was started on an older copy of its data directory, which lacks votes and records that the node has acknowledged since: with it, the cluster could lose acknowledged records; bring back the latest directory; only if it is lost, keep this copy and start on a new directory with --rejoin, or add a new node and run `quipu cluster decommission {node}`"
     )
 }
 

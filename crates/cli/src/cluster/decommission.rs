@@ -53,8 +53,16 @@ pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
     wait_until_empty(&client, node).await?;
     progress::show("")?;
     client.admin().remove_node(node).await?;
-    let next = match rejoined {
+    // The disk of a replaced node can have returned to the machine of its successor.
+    let ids = members.iter().map(|it| it.id);
+    let twin = ids
+        .filter(|id| *id != node && id % REJOIN_STEP == node % REJOIN_STEP)
+        .max();
+    let next = match twin {
         Some(new) => format!("node {new} stays, and can be on the same machine"),
+        None if node > REJOIN_STEP => {
+            "stop it, unless its machine has returned to an earlier disk".to_owned()
+        }
         None => "stop it, and do not use its id again".to_owned(),
     };
     writeln!(stdout(), "node {node} is removed from the cluster: {next}")?;

@@ -42,7 +42,7 @@ pub(super) fn run(dir: &Path) -> Result<()> {
     ensure!(
         problems == 0,
         "{problems} corrupt file ranges were found, and nothing was changed. A node of a cluster repairs corrupt segments from other replicas when it starts. \
-         For other files, restore a backup or replace the node"
+         For other files, keep this directory, and replace the node or restore a backup beside it"
     );
     writeln!(out, "no corruption found")?;
     Ok(())

@@ -181,7 +181,7 @@ pub fn node_removed_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::NodeRemoved,
         format!(
-            "node {node} was removed from the cluster: shut it down; to join again, start with an empty data directory and --rejoin or a --node-id that was never used"
+            "node {node} was removed from the cluster: shut it down, and keep its data directory until the cluster is healthy; to join again, start with a new directory and --rejoin or a --node-id that was never used"
         ),
     )
 }
@@ -191,7 +191,7 @@ pub fn directory_mismatch_error(node: NodeId) -> BrokerError {
     BrokerError::new(
         Reason::InvalidRequest,
         format!(
-            "node {node} is known with another data directory: restore that directory, add --rejoin if it is lost, or start this one with a --node-id that was never used, --join the cluster, and `quipu cluster decommission {node}`"
+            "node {node} is known with another data directory: mount that directory, or correct --node-id; only if it is lost, add --rejoin, or add a new node and run `quipu cluster decommission {node}`"
         ),
     )
 }

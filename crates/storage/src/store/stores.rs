@@ -59,7 +59,7 @@ impl Member {
         match super::read_revisions(&*self.store.context.disk)? {
             Some(revisions) if revisions.includes(revision) => Ok(()),
             _ => Err(self.refusal(&format!(
-                "is an older copy than {}: restore all directories of the node from the same time, or replace the node",
+                "is an older copy than {}: mount its latest state; if that is lost, keep the directories, and replace the node or restore all of them from one time elsewhere",
                 other.root.display()
             ))),
         }

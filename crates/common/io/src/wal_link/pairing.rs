@@ -63,7 +63,7 @@ pub(super) fn check(data_dir: &Path, log: &Path) -> io::Result<()> {
     let token: [u8; TOKEN_BYTES] = read(&log.join(TOKEN))?;
     if !accepted.chunks(TOKEN_BYTES).any(|it| it == token) {
         return Err(io::Error::other(format!(
-            "it and its write-ahead log {} are from different times, so one is an older copy: restore both from the same time, or replace the node",
+            "it and its write-ahead log {} are from different times, so one is an older copy: mount the latest state of both; if that is lost, keep them, and replace the node or restore both from one time elsewhere",
             log.display()
         )));
     }

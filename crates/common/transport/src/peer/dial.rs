@@ -22,7 +22,7 @@ use tower::ServiceExt;
 use super::{
     Host, error_chain,
     frame::{Messages, StreamError, status_error},
-    hello::{check_hello, new_hello},
+    hello::{LEADS_BACK, check_hello, new_hello},
     link::Link,
 };
 use crate::connector::Connector;
@@ -266,7 +266,11 @@ impl Peer {
     fn log_link_error(&self, last_error: String) {
         let mut state = self.state.lock();
         if state.last_error.as_ref() != Some(&last_error) {
-            tracing::warn!(node = %self.node, address = %self.address, error = %last_error, "no link to a node");
+            if last_error.contains(LEADS_BACK) {
+                tracing::info!(node = %self.node, address = %self.address, "this node has the former address of another one");
+            } else {
+                tracing::warn!(node = %self.node, address = %self.address, error = %last_error, "no link to a node");
+            }
             state.last_error = Some(last_error);
         }
     }

@@ -14,6 +14,10 @@ use super::NodeIdentity;
 /// handle.
 const PROTOCOL_VERSION: u32 = 1;
 
+/// The end of the reason with which a node rejects its own hello. A node that has rejoined has the
+/// address of its former id.
+pub(super) const LEADS_BACK: &str = "leads back to this node";
+
 pub(super) fn new_hello(own: &NodeIdentity, target: NodeId) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
@@ -49,13 +53,16 @@ pub(super) fn check_hello(
     }
     if hello.target_node_id != here.get() {
         let meant = hello.target_node_id;
+        if node == here {
+            return Err(format!("the address of node {meant} {LEADS_BACK}"));
+        }
         return Err(format!(
-            "this is node {here}, but node {node} looks for node {meant} at this address: correct the address of node {meant}"
+            "this is node {here}, but node {node} looks for node {meant} at this address: unless node {here} has taken its place, correct the address of node {meant}"
         ));
     }
     if node == here {
         return Err(format!(
-            "two nodes have the id {here}: give one of them another --node-id"
+            "two nodes have the id {here}: stop the one that was started by mistake, and correct its --node-id"
         ));
     }
     let cluster_id = hello.cluster_id.as_deref().map(Uuid::from_slice);
@@ -71,7 +78,7 @@ pub(super) fn check_hello(
         && theirs != ours
     {
         return Err(format!(
-            "node {node} belongs to another cluster: its cluster id is {theirs}, but that of node {here} is {ours}; correct the addresses, or start the new node with an empty data directory"
+            "node {node} belongs to another cluster: its cluster id is {theirs}, but that of node {here} is {ours}; correct the addresses, or mount the right data directory"
         ));
     }
     let revisions = hello.revisions.map(|revisions| {
