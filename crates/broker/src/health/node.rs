@@ -252,7 +252,12 @@ fn check_replicas(
                 let is_announced = |(node, announced): (NodeId, LeaderEpoch)| {
                     announced >= epoch && checker.node.node_addresses.is_reachable(node)
                 };
-                if leader.is_none() && !checker.node.leaders.leader(key).is_some_and(is_announced) {
+                let is_known =
+                    leader.is_some() || checker.node.leaders.leader(key).is_some_and(is_announced);
+                // An idle replica remembers a lost leader until its turn for an election.
+                let is_lost = leader.is_none_or(|it| !checker.node.node_addresses.is_reachable(it))
+                    && checker.node.unreached_quorum(replica).is_some();
+                if !is_known || is_lost {
                     let message =
                         format!("the replica on node {} knows no leader", checker.node.id);
                     add(ProblemKind::NoLeader, key.partition, message);
