@@ -224,6 +224,14 @@ pub(crate) enum Mutant {
     DropsEarlyAnnouncements,
     /// A leader does not repair a replica that has less than it had acknowledged.
     LeavesOldCopy,
+    /// A data directory runs under any configured id.
+    ForgetsOwner,
+    /// The refusal of another node's directory advises to start with an empty one.
+    AdvisesErasure,
+    /// Initial voters with empty disks heed only each other.
+    IgnoresSurvivors,
+    /// Copied files start like the original.
+    TrustsCopiedFiles,
 }
 
 impl Mutant {
@@ -241,6 +249,10 @@ impl Mutant {
                 | Self::KeepsDraining
                 | Self::DropsEarlyAnnouncements
                 | Self::LeavesOldCopy
+                | Self::ForgetsOwner
+                | Self::AdvisesErasure
+                | Self::IgnoresSurvivors
+                | Self::TrustsCopiedFiles
         )
     }
 
@@ -518,7 +530,10 @@ impl Mutant {
             Self::EvictsUnconfirmed => &["evicted"],
             Self::IgnoresMissingObjects => &["replaced"],
             Self::DeletesFormerPoints => &["window"],
-            Self::ReadyWhileEmpty => &["kept"],
+            Self::ReadyWhileEmpty | Self::AdvisesErasure => &["kept"],
+            Self::ForgetsOwner => &["owned"],
+            Self::IgnoresSurvivors => &["undivided"],
+            Self::TrustsCopiedFiles => &["kept"],
             Self::ForgetsAddresses | Self::SkipsDrainingLostNodes | Self::KeepsDraining => {
                 &["healthy"]
             }

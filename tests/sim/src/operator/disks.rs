@@ -58,7 +58,11 @@ impl Operator {
                 self.site.trace,
                 "operator: copies the disk of machine {place}"
             );
-            self.copies.insert(place, machine.copy_volume());
+            let copy = match self.rng.per_mille(300) {
+                true => machine.copy_files(),
+                false => machine.copy_volume(),
+            };
+            self.copies.insert(place, copy);
         }
     }
 
@@ -141,7 +145,7 @@ impl Operator {
     }
 
     /// Accounts for the end of a volume. Nothing protects a partition that has no other replica.
-    fn write_off(&mut self, place: Place) {
+    pub(super) fn write_off(&mut self, place: Place) {
         self.copies.remove(&place);
         let log = (SINGLE, PartitionId::new(0));
         let Some(node) = self.fleet.machines[&place]

@@ -88,7 +88,7 @@ impl Fleet {
         machine
     }
 
-    fn seeds(&self, own: Place) -> Membership {
+    pub(super) fn seeds(&self, own: Place) -> Membership {
         Membership::Join(
             self.places()
                 .into_iter()

@@ -238,7 +238,9 @@ impl MachineLinks {
         let boot = link.network.boot(to).ok_or(DialError::NoProcess)?;
         let other = link.network.host(to).ok_or(DialError::Other)?;
         let own = host.identity();
-        if let Some(cluster) = own.cluster_id {
+        if let Some(cluster) = own.cluster_id
+            && self.site.mutant != Some(Mutant::IgnoresSurvivors)
+        {
             other.on_sought(own.node, cluster, node);
         }
         let answer = accept(&*other, own, node).await;

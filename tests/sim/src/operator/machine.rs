@@ -79,6 +79,9 @@ pub(super) struct Machine {
 #[derive(Debug)]
 struct State {
     membership: Membership,
+    further_seeds: Vec<String>,
+    /// The id that the settings have by mistake.
+    mistyped: Option<NodeId>,
     volume: Volume,
     service: Option<AbortHandle>,
     /// The disk as the current process sees it.
@@ -100,6 +103,8 @@ impl Machine {
         let volume = Volume::empty(site, (place == configured).then_some(configured));
         let state = State {
             membership,
+            further_seeds: Vec::new(),
+            mistyped: None,
             volume,
             service: None,
             mounted: None,
@@ -126,6 +131,21 @@ impl Machine {
 
     pub(super) fn set_membership(&self, membership: Membership) {
         self.state.lock().membership = membership;
+    }
+
+    pub(super) fn set_further_seeds(&self, seeds: Vec<String>) {
+        self.state.lock().further_seeds = seeds;
+    }
+
+    /// Stops the service, and gives it a wrong id or the right one.
+    pub(super) fn mistype(&self, id: Option<NodeId>) {
+        self.crash(CrashKind::Kill);
+        self.state.lock().mistyped = id;
+    }
+
+    /// Returns the reason for the last exit since the operator has started the service.
+    pub(super) fn exit(&self) -> Option<String> {
+        Some(self.state.lock().exit.clone()).filter(|it| !it.is_empty())
     }
 
     /// Returns the reason with which `/readyz` fails.
@@ -160,6 +180,15 @@ impl Machine {
         let disk = volume.disk.fork(self.site.random());
         disk.crash();
         Volume { disk, ..*volume }
+    }
+
+    /// Returns a new volume with copies of the files.
+    pub(super) fn copy_files(&self) -> Volume {
+        let mut copy = self.copy_volume();
+        if self.site.mutant != Some(Mutant::TrustsCopiedFiles) {
+            copy.birthmark += 1;
+        }
+        copy
     }
 
     /// Stops the service and exchanges the volume.
@@ -263,11 +292,18 @@ impl Machine {
     async fn boot(&self) -> Result<Arc<Broker>, StartError> {
         let (site, place) = (&self.site, self.place);
         let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let mistyped = self.state.lock().mistyped;
+        let forgets_owner = site.mutant == Some(Mutant::ForgetsOwner);
+        let checked = mistyped
+            .filter(|_| !forgets_owner)
+            .unwrap_or(self.configured);
+        let further_seeds = self.state.lock().further_seeds.clone();
         let mut config = BrokerConfig {
+            further_seeds,
             membership: self.membership(),
             rack: self.zone.to_owned(),
             rejoin: true,
-            ..BrokerConfig::new(self.configured, "simulated".into(), unused, unused)
+            ..BrokerConfig::new(checked, "simulated".into(), unused, unused)
         };
         let stores = self.open_stores()?;
         let own = Link {
@@ -284,6 +320,7 @@ impl Machine {
         };
         let birthmark = self.state.lock().volume.birthmark;
         let notes = resolve_identity(&mut config, &stores, birthmark, &dialer).await?;
+        config.node_id = mistyped.filter(|_| forgets_owner).unwrap_or(config.node_id);
         let node = config.node_id;
         note!(site.trace, "machine {place} starts as node {node}");
         if node != self.configured {

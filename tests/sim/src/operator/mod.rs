@@ -11,6 +11,8 @@
 //! | `leaders` | Each node of a healthy cluster knows all leaders |
 //! | `resilient` | A healthy cluster comes to survive any node, and with three zones any zone |
 //! | `unharmed` | A claim to the id of a running node does not drain or remove it |
+//! | `owned` | A volume under another id is refused, with the id of its owner |
+//! | `undivided` | Founders that have lost their disks form no second cluster |
 
 mod checks;
 mod commands;
@@ -19,6 +21,7 @@ mod disks;
 mod fleet;
 mod links;
 mod machine;
+mod mistakes;
 mod plain;
 mod records;
 mod recovery;
@@ -160,6 +163,7 @@ impl Operator {
         let size = match self.site.mutant {
             // Two lost nodes can be drained only if three others remain.
             Some(Mutant::SkipsDrainingLostNodes) => 6,
+            Some(Mutant::AdvisesErasure | Mutant::TrustsCopiedFiles) => 3,
             _ => *self.rng.pick(&[1, 3, 3, 3, 4, 5, 6]),
         };
         self.fleet.found(size);

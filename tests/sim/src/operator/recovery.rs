@@ -74,7 +74,7 @@ impl Operator {
     }
 
     /// Returns an offset below which a surviving voter certainly has all records.
-    fn surviving_end(&self, log: Log) -> Offset {
+    pub(super) fn surviving_end(&self, log: Log) -> Offset {
         let views = self.assignments(log);
         let ends = self.fleet.machines.values().filter_map(|machine| {
             let (node, key) = (machine.node()?, views.first()?.0);

@@ -19,6 +19,10 @@ pub(super) enum Step {
     Copy,
     RestoreCopy,
     Claim,
+    MistypeId,
+    SwapVolumes,
+    CopyBesideLaggard,
+    WipeFounders,
     Scrap,
     Disaster,
     Drain,
@@ -33,7 +37,7 @@ pub(super) enum Step {
 }
 
 /// The steps with their weights.
-const STEPS: [(Step, usize); 20] = [
+const STEPS: [(Step, usize); 24] = [
     (Step::Join, 3),
     (Step::Interrupt, 5),
     (Step::LoseZone, 2),
@@ -43,6 +47,10 @@ const STEPS: [(Step, usize); 20] = [
     (Step::Copy, 1),
     (Step::RestoreCopy, 2),
     (Step::Claim, 1),
+    (Step::MistypeId, 1),
+    (Step::SwapVolumes, 1),
+    (Step::CopyBesideLaggard, 1),
+    (Step::WipeFounders, 2),
     (Step::Scrap, 1),
     (Step::Disaster, 2),
     (Step::Drain, 2),
@@ -66,6 +74,10 @@ pub(super) fn mix(seed: u64, mutant: Option<Mutant>) -> Vec<Step> {
             Some(Mutant::SkipsDrainingLostNodes) => {
                 matches!(step, Step::Disaster | Step::Join | Step::MakeWhole)
             }
+            Some(Mutant::ForgetsOwner) => matches!(step, Step::MistypeId),
+            Some(Mutant::AdvisesErasure) => matches!(step, Step::SwapVolumes),
+            Some(Mutant::IgnoresSurvivors) => matches!(step, Step::WipeFounders),
+            Some(Mutant::TrustsCopiedFiles) => matches!(step, Step::CopyBesideLaggard),
             _ => seed.is_multiple_of(3) && rng.per_mille(250),
         };
         vec![step; if is_favoured { FAVOURED_WEIGHT } else { weight }]
@@ -138,6 +150,10 @@ impl Operator {
             Step::Copy => self.copy(place),
             Step::RestoreCopy => self.restore_copy().await?,
             Step::Claim => self.claim().await?,
+            Step::MistypeId => self.mistype_id().await?,
+            Step::SwapVolumes => self.swap_volumes().await?,
+            Step::CopyBesideLaggard => self.copy_beside_laggard().await?,
+            Step::WipeFounders => self.wipe_founders().await?,
             Step::Scrap => self.scrap().await?,
             Step::Disaster => self.disaster().await?,
             Step::Drain => drop(self.drain(node).await),
