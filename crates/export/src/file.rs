@@ -100,7 +100,7 @@ impl Footer {
 
 pub(crate) fn invalid(store: &Store, path: &str) -> String {
     format!(
-        "{store}/{path} is corrupt or was not written by this export (stop all exporters and delete it, to export its records again)"
+        "{store}/{path} is corrupt or was not written by this export (stop all exporters and move it elsewhere, to export those of its records again that the topic still has)"
     )
 }
 

@@ -92,7 +92,7 @@ pub enum ReserveError {
     /// The disk is full. Nothing was written, and reads still work. Writes continue once there is
     /// space.
     #[error(
-        "no room for {bytes} more bytes in {path}: {detail}; free space on the disk, or reduce the topics' retention"
+        "no room for {bytes} more bytes in {path}: {detail}; free space on the disk, but delete no file of the data directory; or reduce the topics' retention, which gives up their oldest records"
     )]
     DiskFull {
         /// The directory that needs the space.

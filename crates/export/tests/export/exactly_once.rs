@@ -227,7 +227,7 @@ fn a_corrupt_last_file_stops_the_export_until_it_is_deleted() {
     let file = &fixture.files(0)[0];
     for content in [&b""[..], b"not Parquet", b"PAR1\xff\xff\xff\x7fPAR1"] {
         fs::write(file, content).unwrap();
-        fixture.fails("export t --out out", "delete it");
+        fixture.fails("export t --out out", "move it elsewhere");
     }
     fs::remove_file(file).unwrap();
     fixture.ok("export t --out out");

@@ -86,7 +86,7 @@ pub fn ambiguity_note(image: &MetadataImage) -> Option<String> {
     names.truncate(MAX_LISTED);
     (count > 0).then(|| {
         format!(
-            "{count} topic(s) have an ambiguous role, so none of their records are deleted ({}): if both a stream and a queue use one, delete the queue or reset redis.stream.enable; otherwise, give it another retention.ms and retention.bytes, or delete it",
+            "{count} topic(s) have an ambiguous role, so none of their records are deleted ({}): if both a stream and a queue use one, delete the queue or reset redis.stream.enable; otherwise, give it another retention.ms and retention.bytes, or delete it if nobody needs its records",
             names.join(", ")
         )
     })

@@ -124,7 +124,7 @@ impl Node {
                 || answered.count() < if needs_all { all } else { majority(all) }
             {
                 let message = format!(
-                    "topic {} was created automatically, and too few replicas confirm that it is empty: retry when its nodes run, or delete it",
+                    "topic {} was created automatically, and too few replicas confirm that it is empty: retry when its nodes run, or delete it if nobody needs its records",
                     topic.name
                 );
                 return Err(BrokerError::new(Reason::CoordinatorLoading, message));
