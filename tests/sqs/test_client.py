@@ -269,3 +269,20 @@ def test_wrong_signatures_are_rejected():
     ]:
         with fails(code):
             sender.create_queue(QueueName="signed")
+
+
+def test_quipu_dlq_and_sqs_see_what_the_other_has_handled():
+    dead = create()
+    url = create(RedrivePolicy=json.dumps({"deadLetterTargetArn": attribute(dead, "QueueArn"), "maxReceiveCount": 1}))
+    name = url.rsplit("/")[-1]
+    for body in "deleted", "discarded", "returned":
+        sqs.send_message(QueueUrl=url, MessageBody=body)
+        sqs.change_message_visibility_batch(QueueUrl=url, Entries=receipts(receive(url), VisibilityTimeout=0))
+    assert receive(url, WaitTimeSeconds=0) == []
+    wait_for(lambda: attribute(dead, "ApproximateNumberOfMessages") == "3", "the dead letters")
+    sqs.delete_message_batch(QueueUrl=dead, Entries=receipts(receive(dead, MaxNumberOfMessages=1)))
+    assert [json.loads(it)["value"] for it in quipu("dlq", "list", name, "--json").splitlines()] == ["discarded", "returned"]
+    assert quipu("dlq", "discard", name, "--to=2", "--yes") == b"discarded: 1\n"
+    assert quipu("dlq", "redrive", name) == b"sent back: 1\n"
+    assert bodies(receive(url)) == ["returned"]
+    assert attribute(dead, "ApproximateNumberOfMessages") == "0"

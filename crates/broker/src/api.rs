@@ -9,6 +9,7 @@ mod amqp_metrics;
 mod authenticator;
 mod bucket;
 mod cluster;
+mod finished;
 mod groups;
 mod listener;
 mod monitor;
@@ -106,8 +107,8 @@ pub use quipu_proto::v1::{AlterClusterConfigRequest, ConnectionQuota, RequestQuo
 pub use quipu_queues::{
     Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueConsumer,
     QueueLength, QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress,
-    QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_record,
-    decode_settlement, encode_pending, encode_record,
+    QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_range, decode_record,
+    decode_settlement, encode_pending, encode_range, encode_record,
 };
 pub use quipu_replication::Acks;
 pub use quipu_storage::AbortedTransaction;

@@ -219,12 +219,12 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         eprintln!("no dead letters");
         return Ok(());
     }
-    if is_queue(&client, &topic, &topic).await {
+    let letters = DeadLetterQueue::new(&client, &topic);
+    if is_queue(&client, &topic, &topic).await && !letters.follows_sqs_queue().await? {
         eprintln!(
-            "warning: {topic:?} is also a queue, as in SQS. This command does not see which messages its consumers have deleted, and they still receive those that it discards or sends back"
+            "warning: {topic:?} is also a queue. This command does not see which messages its consumers have deleted, and they still receive those that it discards or sends back"
         );
     }
-    let letters = DeadLetterQueue::new(&client, &topic);
     match args.command {
         DlqCommand::List {
             filter,

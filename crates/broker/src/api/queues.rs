@@ -36,7 +36,7 @@ type Sent = Result<(PartitionId, Offset), BrokerError>;
 /// The requests of a session about queues and schedules.
 #[derive(Clone, Copy, Debug)]
 pub struct QueueCalls<'a> {
-    session: &'a Session,
+    pub(super) session: &'a Session,
 }
 
 impl Session {

@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quipu_metadata::MetadataImage;
+use quipu_coordinator::queue::OffsetRange;
+use quipu_metadata::{MetadataImage, Role};
 use quipu_model::{
     Isolation, Offset, PartitionKey, RedrivenOffsets, TopicName,
     batch::{Record, split_batches},
@@ -51,10 +52,16 @@ impl DeadLetterCounts {
             let key = partition.key();
             let mut counts = known.remove(&key).unwrap_or_default();
             // Without a response of the coordinator, the previous count remains.
-            if let Some(redrive) = redrives.get(topic.as_str()) {
+            if let Some(redrive) = redrives.get(topic.as_str())
+                && let Some(deleted) = deleted_by_sqs(sampler, &image, key).await
+            {
                 let stored = redrive.offsets.get(&key.partition.get());
                 let redriven = stored.map(|it| RedrivenOffsets::decode(it.offset, &it.metadata));
-                counts.skip(redriven.unwrap_or_default(), partition.start_offset());
+                let mut handled = redriven.unwrap_or_default();
+                for range in deleted {
+                    handled.insert(range.first.get()..range.end.get());
+                }
+                counts.skip(handled, partition.start_offset());
                 while Instant::now() < deadline
                     && let Ok(Some(())) = timeout_at(deadline, counts.read(&partition)).await
                 {
@@ -68,6 +75,24 @@ impl DeadLetterCounts {
         }
         all
     }
+}
+
+/// Returns the letters that have left their topic's SQS queue, or `None` if it does not answer.
+async fn deleted_by_sqs(
+    sampler: &Sampler,
+    image: &MetadataImage,
+    key: PartitionKey,
+) -> Option<Vec<OffsetRange>> {
+    let topic = image.topic_by_id(key.topic)?;
+    if !image.owner_of(topic).is(Role::SqsQueue) {
+        return Some(Vec::new());
+    }
+    let (group, queue) = (image.namesake(topic)?, sampler.queues.partition(key)?);
+    let listing = queue.prepare(move |queues, _, _| queues.finished(&group).unwrap_or_default());
+    timeout_at(Instant::now() + READ_TIMEOUT, listing)
+        .await
+        .ok()?
+        .ok()
 }
 
 /// Returns the partitions of dead-letter topics that this node leads and that contain records.

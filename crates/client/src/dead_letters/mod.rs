@@ -3,6 +3,7 @@
 mod discard;
 mod failure_metadata;
 mod redrive;
+mod sqs;
 mod topic_name;
 
 use std::{collections::HashMap, ops::Range};
@@ -15,8 +16,8 @@ use quipu_model::{
     headers,
 };
 
-use self::redrive::PartitionRedrive;
 pub use self::{failure_metadata::FailureMetadata, topic_name::dead_letter_topic};
+use self::{redrive::PartitionRedrive, sqs::SqsPartition};
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, GroupOffset, OffsetSpec,
     ProducerConfig, QueueName, Result, StartOffset, error::Error,
@@ -93,7 +94,8 @@ pub struct RedriveSummary {
 /// name.
 ///
 /// Neither redriving nor discarding deletes dead letters. The offsets of the handled ones are
-/// stored as the committed offsets of the group `<topic>.redrive`.
+/// stored as the committed offsets of the group `<topic>.redrive`. If the topic is an SQS queue,
+/// they also leave that queue, and those that have left it count as handled.
 ///
 /// # Example
 ///
@@ -144,7 +146,13 @@ impl DeadLetterQueue {
         mut visit: impl FnMut(DeadLetter) -> bool,
     ) -> Result<()> {
         for (partition, redriven_offsets) in self.partitions(filter).await? {
-            let mut letters = self.open(filter, partition, &redriven_offsets).await?;
+            let sqs = match SqsPartition::find(&self.client, &self.topic, partition).await {
+                Err(error) if error.is_forbidden() => None,
+                found => found?,
+            };
+            let mut letters = self
+                .open(filter, partition, &redriven_offsets, sqs.as_ref())
+                .await?;
             while let Some((letter, _)) = letters.next().await? {
                 if !visit(letter) {
                     return Ok(());
@@ -175,7 +183,8 @@ impl DeadLetterQueue {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();
         for (partition, redriven_offsets) in self.partitions(filter).await? {
-            PartitionRedrive::new(self, &producer, partition, redriven_offsets)
+            let sqs = self.writable_sqs(partition).await?;
+            PartitionRedrive::new(self, &producer, partition, redriven_offsets, sqs)
                 .run(filter, &mut summary)
                 .await?;
         }
@@ -195,6 +204,24 @@ impl DeadLetterQueue {
             count += discard::discard(self, filter, partition, handled).await?;
         }
         Ok(count)
+    }
+
+    /// Returns whether the topic is an SQS queue whose deletions this client sees.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe that queue, or if it is unavailable.
+    pub async fn follows_sqs_queue(&self) -> Result<bool> {
+        let found = SqsPartition::find(&self.client, &self.topic, 0).await?;
+        Ok(found.is_some())
+    }
+
+    /// Fails before any letter is handled if it would stay in its SQS queue for lack of a right.
+    async fn writable_sqs(&self, partition: u32) -> Result<Option<SqsPartition>> {
+        let found = SqsPartition::find(&self.client, &self.topic, partition).await?;
+        if let Some(sqs) = &found {
+            sqs.remove(&[]).await?;
+        }
+        Ok(found)
     }
 
     async fn commit(&self, partition: u32, handled: &RedrivenOffsets) -> Result<()> {
@@ -262,7 +289,12 @@ impl DeadLetterQueue {
         filter: &'a DeadLetterFilter,
         partition: u32,
         redriven_offsets: &'b RedrivenOffsets,
+        sqs: Option<&SqsPartition>,
     ) -> BoxFuture<'b, Result<DeadLetterReader<'a>>> {
+        let mut redriven_offsets = redriven_offsets.clone();
+        for range in sqs.into_iter().flat_map(|it| &it.finished) {
+            redriven_offsets.insert(range.first_offset..range.end_offset);
+        }
         Box::pin(async move {
             let admin = self.client.admin();
             let first = match filter.include_redriven {
@@ -282,7 +314,7 @@ impl DeadLetterQueue {
                 consumer,
                 filter,
                 partition,
-                redriven_offsets: redriven_offsets.clone(),
+                redriven_offsets,
                 records: Vec::new().into_iter(),
                 span_start: start.get(),
             })

@@ -5,7 +5,10 @@ use std::{collections::HashSet, ops::Range, sync::Arc};
 use futures::future::BoxFuture;
 use quipu_model::headers;
 
-use super::{DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets};
+use super::{
+    DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets,
+    sqs::{SqsPartition, push_span},
+};
 use crate::{
     DeliveryFuture, FailureMetadata, Payload, Producer, Queue, Record, Result, borrow_headers,
     dead_letter_topic, error::Error,
@@ -18,6 +21,7 @@ pub(super) struct PartitionRedrive<'a> {
     queue: &'a DeadLetterQueue,
     producer: &'a Producer,
     partition: u32,
+    sqs: Option<SqsPartition>,
     /// The dead letters whose records are acknowledged.
     redriven: RedrivenOffsets,
     /// The dead letters in `redriven` and in `unacknowledged`.
@@ -33,11 +37,13 @@ impl<'a> PartitionRedrive<'a> {
         producer: &'a Producer,
         partition: u32,
         redriven: RedrivenOffsets,
+        sqs: Option<SqsPartition>,
     ) -> Self {
         Self {
             queue,
             producer,
             partition,
+            sqs,
             sent: redriven.clone(),
             redriven,
             unacknowledged: Vec::new(),
@@ -66,7 +72,9 @@ impl<'a> PartitionRedrive<'a> {
         filter: &DeadLetterFilter,
         summary: &mut RedriveSummary,
     ) -> Result<()> {
-        let opened = self.queue.open(filter, self.partition, &self.redriven);
+        let opened = self
+            .queue
+            .open(filter, self.partition, &self.redriven, self.sqs.as_ref());
         let mut letters = opened.await?;
         while let Some((letter, span)) = letters.next().await? {
             let failure = match &letter.failure {
@@ -151,11 +159,12 @@ impl<'a> PartitionRedrive<'a> {
     /// Waits until each sent record is acknowledged or has failed, and commits the acknowledged
     /// ones. Returns their number, or the first error.
     async fn commit_progress(&mut self) -> Result<u64> {
-        let mut acknowledged = 0;
+        let (mut acknowledged, mut spans) = (0, Vec::new());
         let mut first_failure = Ok(());
         for (span, delivery) in self.unacknowledged.drain(..) {
             match delivery.await {
                 Ok(_) => {
+                    push_span(&mut spans, span.clone());
                     self.redriven.insert(span);
                     acknowledged += 1;
                 }
@@ -164,6 +173,9 @@ impl<'a> PartitionRedrive<'a> {
         }
         if acknowledged > 0 {
             self.queue.commit(self.partition, &self.redriven).await?;
+            if let Some(sqs) = &self.sqs {
+                sqs.remove(&spans).await?;
+            }
         }
         first_failure.map(|()| acknowledged)
     }

@@ -110,6 +110,8 @@ services! {
         SETTLE = "Settle"(SettleRequest) -> SettleResponse;
         LIST_PENDING = "ListPending"(ListPendingRequest) -> ListPendingResponse;
         CLAIM = "Claim"(ClaimRequest) -> QueueMessage;
+        LIST_FINISHED = "ListFinished"(ListFinishedRequest) -> ListFinishedResponse;
+        REMOVE_MESSAGES = "RemoveMessages"(RemoveMessagesRequest) -> RemoveMessagesResponse;
         CREATE_SCHEDULE = "CreateSchedule"(CreateScheduleRequest) -> CreateScheduleResponse;
         LIST_SCHEDULES = "ListSchedules"(ListSchedulesRequest) -> ListSchedulesResponse;
         DELETE_SCHEDULE = "DeleteSchedule"(DeleteScheduleRequest) -> DeleteScheduleResponse;

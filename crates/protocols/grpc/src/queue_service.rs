@@ -5,7 +5,7 @@ use quipu_broker::{
     BrokerError,
     api::{
         Cron, GroupId, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource,
-        decode_record, encode_pending,
+        decode_range, decode_record, encode_pending, encode_range,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -148,6 +148,34 @@ impl Queue for QueueService {
             )
             .await?;
         Ok(Response::new(message.into()))
+    }
+
+    async fn list_finished(
+        &self,
+        request: Request<v1::ListFinishedRequest>,
+    ) -> Reply<v1::ListFinishedResponse> {
+        let (session, request) = accept(request)?;
+        let queue = request.queue.unwrap_or_default().try_into()?;
+        let partition = PartitionId::new(request.partition);
+        let ranges = session.queues().list_finished(&queue, partition).await?;
+        Ok(Response::new(v1::ListFinishedResponse {
+            ranges: ranges.into_iter().map(encode_range).collect(),
+        }))
+    }
+
+    async fn remove_messages(
+        &self,
+        request: Request<v1::RemoveMessagesRequest>,
+    ) -> Reply<v1::RemoveMessagesResponse> {
+        let (session, request) = accept(request)?;
+        let queue = request.queue.unwrap_or_default().try_into()?;
+        let partition = PartitionId::new(request.partition);
+        let ranges: Vec<_> = request.ranges.into_iter().map(decode_range).collect();
+        let removed = session
+            .queues()
+            .remove_messages(&queue, partition, &ranges)
+            .await?;
+        Ok(Response::new(v1::RemoveMessagesResponse { removed }))
     }
 
     async fn create_schedule(

@@ -16,6 +16,7 @@ mod consumers;
 mod dead_letter;
 mod deletion;
 mod demand;
+mod finished;
 mod forward;
 mod forwarder;
 mod gaps;
@@ -55,8 +56,8 @@ mod wire;
 pub use consumers::{Deliveries, QueueConsumer};
 pub use lifecycle::NewQueue;
 pub use messages::{
-    Cron, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember, QueueMessage,
-    QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
+    Cron, Finished, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember,
+    QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
 };
 pub use observe::{QueueFigures, Spared};
 pub use pages::record_bytes;
@@ -66,4 +67,6 @@ pub use receiver::{QueueReceiver, Taken};
 pub use router::{Discarded, Grouping, LetterRouter, RoutedLetters};
 pub use standalone::StandaloneQueues;
 pub use subscriptions::NewSubscription;
-pub use wire::{decode_record, decode_settlement, encode_pending, encode_record};
+pub use wire::{
+    decode_range, decode_record, decode_settlement, encode_pending, encode_range, encode_record,
+};

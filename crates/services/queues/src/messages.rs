@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        AcquireMode, Acquired, QueueError, QueueView, Receipt, Retries, SettleAction, Settlement,
+        AcquireMode, Acquired, OffsetRange, QueueError, QueueView, Receipt, Retries, SettleAction,
+        Settlement,
     },
 };
 use quipu_metadata::{BrokerError, Reason};
@@ -129,6 +130,14 @@ impl QueueLength {
         self.oldest = self.oldest.into_iter().chain(other.oldest).min();
         self.loaded_for = self.loaded_for.into_iter().chain(other.loaded_for).min();
     }
+}
+
+/// The offsets of a partition that a queue does not deliver any more.
+#[derive(Clone, Debug)]
+pub struct Finished {
+    /// In ascending order.
+    pub ranges: Vec<OffsetRange>,
+    pub high_watermark: Offset,
 }
 
 /// A periodic schedule.

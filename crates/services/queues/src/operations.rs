@@ -4,14 +4,14 @@ use std::{sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::{GroupId, MemberId},
-    queue::{PendingRecords, Retries, Settlement},
+    queue::{OffsetRange, PendingRecords, Retries, Settlement},
 };
 use quipu_metadata::{BrokerError, Outcome};
 use quipu_model::Offset;
 
 use crate::{
     led::{LedQueue, loading_error},
-    messages::{Cron, QueueLength, QueueMember, QueueMessage, QueueProgress},
+    messages::{Cron, Finished, QueueLength, QueueMember, QueueMessage, QueueProgress},
     pages::record_bytes,
 };
 
@@ -194,6 +194,32 @@ impl Operation for ListPending<'_> {
             .call(move |queues, now, _| queues.pending(now, &group, from, MAX_PENDING_RANGES));
         // The group does not exist in a partition that no member has read.
         Ok(listing.await?.unwrap_or_default())
+    }
+}
+
+pub(crate) struct ListFinished<'a> {
+    pub group: &'a GroupId,
+}
+
+impl Operation for ListFinished<'_> {
+    type Reply = Finished;
+
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.finished(self.group).await
+    }
+}
+
+/// Finishes some messages. The reply is their number.
+pub(crate) struct Remove<'a> {
+    pub group: &'a GroupId,
+    pub ranges: &'a [OffsetRange],
+}
+
+impl Operation for Remove<'_> {
+    type Reply = u64;
+
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.remove_ranges(self.group, self.ranges).await
     }
 }
 

@@ -64,6 +64,20 @@ impl TryFrom<v1::QueueMember> for QueueMember {
     }
 }
 
+pub fn encode_range(range: OffsetRange) -> v1::MessageRange {
+    v1::MessageRange {
+        first_offset: range.first.get(),
+        end_offset: range.end.get(),
+    }
+}
+
+pub fn decode_range(range: v1::MessageRange) -> OffsetRange {
+    OffsetRange::new(
+        Offset::new(range.first_offset),
+        Offset::new(range.end_offset),
+    )
+}
+
 fn encode_receipt(receipt: Receipt) -> v1::Receipt {
     v1::Receipt {
         partition: receipt.partition.get(),

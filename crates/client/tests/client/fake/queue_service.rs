@@ -132,6 +132,17 @@ impl Queue for Services {
         Err(Status::unimplemented("not needed"))
     }
 
+    async fn list_finished(&self, _: Request<ListFinishedRequest>) -> Reply<ListFinishedResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
+    async fn remove_messages(
+        &self,
+        _: Request<RemoveMessagesRequest>,
+    ) -> Reply<RemoveMessagesResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
     async fn create_schedule(
         &self,
         _: Request<CreateScheduleRequest>,

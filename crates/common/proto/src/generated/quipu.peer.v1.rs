@@ -3827,7 +3827,7 @@ pub struct QueueCall {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "queue_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16"
     )]
     pub operation: ::core::option::Option<queue_call::Operation>,
 }
@@ -3863,6 +3863,11 @@ pub mod queue_call {
         /// Continues a purge whose reply had this resume_offset.
         #[prost(uint64, tag = "14")]
         ResumePurge(u64),
+        /// The value has no meaning.
+        #[prost(bool, tag = "15")]
+        ListFinished(bool),
+        #[prost(message, tag = "16")]
+        Remove(super::super::super::v1::RemoveMessagesRequest),
     }
 }
 /// Creates the group unless it exists.
@@ -3942,6 +3947,11 @@ pub struct QueueReply {
     /// Set if a purge is incomplete: the end of the messages that it removes.
     #[prost(uint64, optional, tag = "11")]
     pub resume_offset: ::core::option::Option<u64>,
+    /// With them, `base_offset` is the high watermark.
+    #[prost(message, repeated, tag = "12")]
+    pub finished: ::prost::alloc::vec::Vec<super::super::v1::MessageRange>,
+    #[prost(uint64, tag = "13")]
+    pub removed: u64,
 }
 /// Generated client implementations.
 pub mod queues_client {

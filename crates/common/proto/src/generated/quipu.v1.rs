@@ -9328,6 +9328,45 @@ pub struct ClaimRequest {
     #[prost(uint64, tag = "3")]
     pub offset: u64,
 }
+/// Consecutive messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MessageRange {
+    #[prost(uint64, tag = "1")]
+    pub first_offset: u64,
+    /// The offset after the last message.
+    #[prost(uint64, tag = "2")]
+    pub end_offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListFinishedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListFinishedResponse {
+    /// In ascending order.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemoveMessagesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// At most 1,000. They are removed in this order. The call fails at a range that follows messages
+    /// which the broker has not inspected yet: see QueueLength.waiting.
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMessagesResponse {
+    /// The number of messages that were unfinished.
+    #[prost(uint64, tag = "1")]
+    pub removed: u64,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateScheduleRequest {
     #[prost(string, tag = "1")]
@@ -9764,6 +9803,57 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Claim"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the offsets of a partition that the queue does not deliver any more. This call and the
+        /// next one fail with UPGRADE_REQUIRED below feature level 11.
+        pub async fn list_finished(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListFinishedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFinishedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListFinished",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListFinished"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like PurgeQueue, for some offsets of a partition.
+        pub async fn remove_messages(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveMessagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMessagesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/RemoveMessages",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "RemoveMessages"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
         pub async fn create_schedule(
             &mut self,
@@ -10000,6 +10090,23 @@ pub mod queue_server {
             &self,
             request: tonic::Request<super::ClaimRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status>;
+        /// Lists the offsets of a partition that the queue does not deliver any more. This call and the
+        /// next one fail with UPGRADE_REQUIRED below feature level 11.
+        async fn list_finished(
+            &self,
+            request: tonic::Request<super::ListFinishedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFinishedResponse>,
+            tonic::Status,
+        >;
+        /// Like PurgeQueue, for some offsets of a partition.
+        async fn remove_messages(
+            &self,
+            request: tonic::Request<super::RemoveMessagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMessagesResponse>,
+            tonic::Status,
+        >;
         /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
         async fn create_schedule(
             &self,
@@ -10499,6 +10606,96 @@ pub mod queue_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ClaimSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Queue/ListFinished" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListFinishedSvc<T: Queue>(pub Arc<T>);
+                    impl<
+                        T: Queue,
+                    > tonic::server::UnaryService<super::ListFinishedRequest>
+                    for ListFinishedSvc<T> {
+                        type Response = super::ListFinishedResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListFinishedRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queue>::list_finished(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListFinishedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Queue/RemoveMessages" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveMessagesSvc<T: Queue>(pub Arc<T>);
+                    impl<
+                        T: Queue,
+                    > tonic::server::UnaryService<super::RemoveMessagesRequest>
+                    for RemoveMessagesSvc<T> {
+                        type Response = super::RemoveMessagesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveMessagesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queue>::remove_messages(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveMessagesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -313,6 +313,22 @@ fn queue_methods() -> Vec<Method> {
                 ..Default::default()
             },
         ),
+        method(
+            "Queue/ListFinished",
+            &[group(Describe), topic(Describe)],
+            v1::ListFinishedRequest {
+                queue: Some(queue()),
+                partition: 0,
+            },
+        ),
+        method(
+            "Queue/RemoveMessages",
+            &[group(Read), topic(Read)],
+            v1::RemoveMessagesRequest {
+                queue: Some(queue()),
+                ..Default::default()
+            },
+        ),
         method("Queue/PurgeQueue", &[group(Read), topic(Read)], queue()),
         method("Queue/DeleteQueue", &[group(Delete), topic(Read)], queue()),
         method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),

@@ -8,7 +8,7 @@ use super::{
     coordinator::QueueCoordinator,
     error::QueueError,
     group::{Group, Outcomes},
-    range::{OffsetRange, first_offsets},
+    range::{OffsetRange, first_offsets, push_range, sort_ranges},
 };
 use crate::{
     Now,
@@ -143,6 +143,27 @@ impl QueueCoordinator {
         runs.extend(known.locks.overlapping(all).take(count).map(|it| it.0));
         runs.extend(known.waiting.overlapping(all).take(count).map(|it| it.0));
         Ok(first_offsets(runs, count))
+    }
+
+    /// Returns the offsets that are finished or dead, in ascending order.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn finished(&self, group: &GroupId) -> Result<Vec<OffsetRange>, QueueError> {
+        let (known, all) = (self.find(group)?, OffsetRange::ALL);
+        let mut open = vec![all.starting_at(known.next)];
+        open.extend(known.locks.overlapping(all).map(|it| it.0));
+        open.extend(known.waiting.overlapping(all).map(|it| it.0));
+        open.extend(known.delays.runs().overlapping(all).map(|it| it.0));
+        for (offset, _) in known.soon.within(all).chain(known.later.within(all)) {
+            push_range(&mut open, offset.into());
+        }
+        let (mut finished, mut first) = (Vec::new(), Offset::ZERO);
+        for range in sort_ranges(open) {
+            push_range(&mut finished, OffsetRange::new(first, range.first));
+            first = range.end;
+        }
+        Ok(finished)
     }
 
     /// Describes a group.

@@ -17,13 +17,13 @@ use quipu_proto::{
 };
 
 use crate::{
-    messages::{Cron, QueueLength, QueueMessage, QueueProgress},
+    messages::{Cron, Finished, QueueLength, QueueMessage, QueueProgress},
     operations::{
-        Claim, Delete, Delivery, Describe, ListPending, Open, Operation, Purge, Settle, Take,
-        UpdateSchedules, Wait,
+        Claim, Delete, Delivery, Describe, ListFinished, ListPending, Open, Operation, Purge,
+        Remove, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
-    wire::{decode_pending, encode_pending, encode_settlement},
+    wire::{decode_pending, decode_range, encode_pending, encode_range, encode_settlement},
 };
 
 /// An operation that a node can send to another one.
@@ -189,6 +189,22 @@ impl Remote for ListPending<'_> {
     }
 }
 
+impl Remote for ListFinished<'_> {
+    fn encode(&self) -> (Option<&GroupId>, Call) {
+        (Some(self.group), Call::ListFinished(true))
+    }
+}
+
+impl Remote for Remove<'_> {
+    fn encode(&self) -> (Option<&GroupId>, Call) {
+        let remove = v1::RemoveMessagesRequest {
+            ranges: self.ranges.iter().copied().map(encode_range).collect(),
+            ..v1::RemoveMessagesRequest::default()
+        };
+        (Some(self.group), Call::Remove(remove))
+    }
+}
+
 impl Remote for Describe<'_> {
     fn encode(&self) -> (Option<&GroupId>, Call) {
         (self.only, Call::Describe(self.only.is_none()))
@@ -241,6 +257,30 @@ impl WireReply for Option<Offset> {
 
     fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
         Ok(reply.resume_offset.map(Offset::new))
+    }
+}
+
+impl WireReply for u64 {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.removed = self;
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(reply.removed)
+    }
+}
+
+impl WireReply for Finished {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.base_offset = self.high_watermark.get();
+        reply.finished = self.ranges.into_iter().map(encode_range).collect();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        Ok(Self {
+            ranges: reply.finished.into_iter().map(decode_range).collect(),
+            high_watermark: Offset::new(reply.base_offset),
+        })
     }
 }
 

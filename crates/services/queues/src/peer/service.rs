@@ -22,10 +22,11 @@ use super::calls::{Append, QueueCall, Remote, WireReply, decode_progress};
 use crate::{
     messages::{ManagedOffsets, QueueAction, QueueName},
     operations::{
-        Claim, Delete, Describe, ListPending, Open, Purge, Settle, Take, UpdateSchedules, Wait,
+        Claim, Delete, Describe, ListFinished, ListPending, Open, Purge, Remove, Settle, Take,
+        UpdateSchedules, Wait,
     },
     queues::Queues,
-    wire::decode_settlement,
+    wire::{decode_range, decode_settlement},
 };
 
 fn unknown_action_error() -> BrokerError {
@@ -100,6 +101,11 @@ impl QueuesService {
             Call::ListPending(from) => {
                 let from = Offset::new(from);
                 self.reply(at, ListPending { group, from }).await
+            }
+            Call::ListFinished(_) => self.reply(at, ListFinished { group }).await,
+            Call::Remove(remove) => {
+                let ranges = &Vec::from_iter(remove.ranges.into_iter().map(decode_range));
+                self.reply(at, Remove { group, ranges }).await
             }
             Call::Describe(all) => {
                 let only = Some(group).filter(|_| !all);
