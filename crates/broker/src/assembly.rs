@@ -347,6 +347,7 @@ fn services(
         &writer,
         config.memory_bytes,
         cluster_ca,
+        registry,
     ));
     let exchanges = Exchanges::new(&queues, config.memory_bytes);
     let streams = Streams::new(

@@ -7,12 +7,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
-use quipu_client::{Cron, Record, Scheduler, TimestampMs};
+use quipu_client::{Cron, ErrorKind, ErrorReason, OneTimeSchedule, Record, Scheduler, TimestampMs};
 use serde_json::{Value, json};
 
 use crate::{
     confirm::name_cluster,
     connect::ConnectArgs,
+    dlq::printable,
     existing::{self, IfNotExists},
     table,
     units::parse_duration,
@@ -29,23 +30,28 @@ pub(crate) struct ScheduleArgs {
 enum ScheduleCommand {
     /// Store a record that the cluster appends to a topic later, once or periodically
     Create(CreateArgs),
-    /// List the periodic schedules of a topic
-    #[command(after_help = "Examples:\n  quipu schedule list jobs")]
+    /// List the schedules of a topic
+    #[command(
+        after_help = "Examples:\n  quipu schedule list jobs\n  quipu schedule list jobs --once --json"
+    )]
     List {
         /// The topic
         topic: String,
-        /// Print JSON
+        /// List all one-time schedules, and no periodic ones
+        #[arg(long)]
+        once: bool,
+        /// Print JSON: an array of the periodic schedules, or with --once one object on each line
         #[arg(long)]
         json: bool,
         #[command(flatten)]
         connect: ConnectArgs,
     },
-    /// Delete a periodic schedule
+    /// Delete a periodic schedule, or a one-time schedule that is not due yet
     #[command(after_help = "Examples:\n  quipu schedule delete jobs nightly")]
     Delete {
         /// The topic
         topic: String,
-        /// The name of the schedule
+        /// The name or the id of the schedule
         name: String,
         #[command(flatten)]
         connect: ConnectArgs,
@@ -92,12 +98,20 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
         ScheduleCommand::Create(args) => create(args).await,
         ScheduleCommand::List {
             topic,
+            once,
             json,
             connect,
         } => {
             let (client, topic) = connect.connect_to(&topic).await?;
             let scheduler = Scheduler::new(&client);
-            print(scheduler.list(&topic).await?, json)
+            if once {
+                return list_one_time(&scheduler, &topic, json).await;
+            }
+            print(scheduler.list(&topic).await?, json)?;
+            match json {
+                true => Ok(()),
+                false => preview_one_time(&scheduler, &topic).await,
+            }
         }
         ScheduleCommand::Delete {
             topic,
@@ -109,7 +123,7 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
             name_cluster();
             ensure!(
                 scheduler.delete(&topic, &name).await?,
-                "topic {topic} has no schedule {name:?}: quipu schedule list shows its schedules"
+                "topic {topic} has no schedule {name:?}, or it is due: quipu schedule list shows its schedules"
             );
             Ok(writeln!(stdout(), "deleted schedule {name}")?)
         }
@@ -166,4 +180,78 @@ fn print(schedules: Vec<Cron>, json: bool) -> Result<()> {
     }
     let rows: Vec<_> = schedules.map(|it| [it.name, it.expression]).collect();
     Ok(table::write(&mut stdout(), ["NAME", "CRON"], &rows)?)
+}
+
+/// Prints the first one-time schedules. A topic can have millions.
+async fn preview_one_time(scheduler: &Scheduler, topic: &str) -> Result<()> {
+    let page = match scheduler.list_one_time(topic, None).await {
+        Err(error)
+            if error.kind() == ErrorKind::Malformed || error.is(ErrorReason::UpgradeRequired) =>
+        {
+            eprintln!("warning: the cluster lists one-time schedules only after its upgrade");
+            return Ok(());
+        }
+        listed => listed?,
+    };
+    if let Some(last) = page.last() {
+        writeln!(stdout())?;
+        write_one_time(&page)?;
+        if !scheduler
+            .list_one_time(topic, Some(&last.id))
+            .await?
+            .is_empty()
+        {
+            writeln!(stdout(), "There are more: use --once")?;
+        }
+    }
+    Ok(())
+}
+
+async fn list_one_time(scheduler: &Scheduler, topic: &str, json: bool) -> Result<()> {
+    let mut page = scheduler.list_one_time(topic, None).await?;
+    if page.is_empty() {
+        eprintln!("no one-time schedules");
+    }
+    while let Some(last) = page.last().map(|it| it.id.clone()) {
+        match json {
+            true => page.iter().try_for_each(write_json)?,
+            false => write_one_time(&page)?,
+        }
+        page = scheduler.list_one_time(topic, Some(&last)).await?;
+    }
+    Ok(())
+}
+
+fn write_one_time(schedules: &[OneTimeSchedule]) -> Result<()> {
+    let text = |bytes: Option<&[u8]>| bytes.map_or_else(|| "-".to_owned(), |it| printable(it, 40));
+    let row = |it: &OneTimeSchedule| {
+        [
+            it.id.clone(),
+            it.at
+                .to_rfc3339()
+                .unwrap_or_else(|| it.at.get().to_string()),
+            text(it.record.as_ref().and_then(|it| it.key.as_deref())),
+            text(it.record.as_ref().and_then(|it| it.value.as_deref())),
+        ]
+    };
+    let rows: Vec<_> = schedules.iter().map(row).collect();
+    Ok(table::write(
+        &mut stdout(),
+        ["ID", "TIME", "KEY", "VALUE"],
+        &rows,
+    )?)
+}
+
+/// Prints the record in the format of `quipu consume`, with the id and the time for its position.
+fn write_json(schedule: &OneTimeSchedule) -> Result<()> {
+    let mut fields = serde_json::Map::new();
+    if let Some(record) = &schedule.record {
+        let mut text = Vec::new();
+        crate::json::write(&mut text, "", 0, record)?;
+        fields = serde_json::from_slice(&text)?;
+        fields.retain(|name, _| !["topic", "partition", "offset"].contains(&name.as_str()));
+    }
+    fields.insert("id".to_owned(), schedule.id.as_str().into());
+    fields.insert("at".to_owned(), schedule.at.get().into());
+    Ok(writeln!(stdout(), "{}", Value::Object(fields))?)
 }

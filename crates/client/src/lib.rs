@@ -211,7 +211,7 @@ pub use quipu_model::{
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};
-pub use schedule::{Cron, Scheduler};
+pub use schedule::{Cron, OneTimeSchedule, Scheduler};
 pub use secrecy::{ExposeSecret, SecretString};
 pub use tls::{TlsConfig, TlsIdentity};
 pub use transactions::{

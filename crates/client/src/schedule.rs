@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_model::TimestampMs;
+use quipu_model::{
+    Offset, TimestampMs,
+    batch::{Record as StoredRecord, RecordHeader},
+};
 pub use quipu_proto::v1::Cron;
 use quipu_proto::v1::{self, create_schedule_request::When};
 
@@ -14,6 +17,19 @@ use crate::{
     producer::now,
     rpc,
 };
+
+/// A record that waits to be published once.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct OneTimeSchedule {
+    /// The id for [`Scheduler::delete`].
+    pub id: String,
+    /// The time of publication.
+    pub at: TimestampMs,
+    /// The record, if the client has Read and Alter on the topic. Its timestamp is the time of the
+    /// schedule's creation, and its offset is 0.
+    pub record: Option<StoredRecord>,
+}
 
 /// Stores records that the cluster publishes later, exactly once for each due time.
 ///
@@ -61,6 +77,15 @@ impl Scheduler {
     /// 1,020 KiB. Repeating the call after an [indefinite](Error::outcome) error may create a
     /// second schedule.
     pub async fn send_at(&self, record: Record<'_>, time: TimestampMs) -> Result<()> {
+        self.create_one_time(record, time).await.map(drop)
+    }
+
+    /// Like [`Scheduler::send_at`], but returns the id for [`Scheduler::delete`]. The id is empty
+    /// if the broker runs 0.4.0 or earlier.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Scheduler::send_at`].
+    pub async fn create_one_time(&self, record: Record<'_>, time: TimestampMs) -> Result<String> {
         self.create(record, When::AtMs(time.get())).await
     }
 
@@ -88,7 +113,7 @@ impl Scheduler {
             name: name.to_owned(),
             expression: expression.to_owned(),
         };
-        self.create(record, When::Cron(cron)).await
+        self.create(record, When::Cron(cron)).await.map(drop)
     }
 
     /// Returns the periodic schedules of a topic, sorted by name.
@@ -106,7 +131,32 @@ impl Scheduler {
             .schedules)
     }
 
-    /// Deletes a periodic schedule. Returns whether it existed.
+    /// Returns up to 1,000 one-time schedules of a topic, in the order of their creation. For more,
+    /// pass the last id as `after`, until the result is empty.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Scheduler::list`], and one if a node runs 0.4.0 or earlier.
+    pub async fn list_one_time(
+        &self,
+        topic: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<OneTimeSchedule>> {
+        let request = v1::ListOneTimeSchedulesRequest {
+            topic: topic.to_owned(),
+            after_id: after.unwrap_or_default().to_owned(),
+        };
+        let call = rpc::queue::LIST_ONE_TIME_SCHEDULES.with(&request);
+        let listed = self.cluster.call_where_known(&call).await?.schedules;
+        let schedules = listed.into_iter().map(|it| OneTimeSchedule {
+            id: it.id,
+            at: TimestampMs::new(it.at_ms),
+            record: it.record.map(stored_record),
+        });
+        Ok(schedules.collect())
+    }
+
+    /// Deletes a periodic schedule by its name, or a one-time schedule that is not due yet by its
+    /// id. Returns whether there was one.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
@@ -122,7 +172,7 @@ impl Scheduler {
             .deleted)
     }
 
-    async fn create(&self, record: Record<'_>, when: When) -> Result<()> {
+    async fn create(&self, record: Record<'_>, when: When) -> Result<String> {
         let request = v1::CreateScheduleRequest {
             topic: record.topic.to_owned(),
             record: Some(plain_record(&record)?),
@@ -139,10 +189,26 @@ impl Scheduler {
                 self.cluster
                     .call_non_idempotent(&rpc::queue::CREATE_SCHEDULE.with(&request))
                     .await
-                    .map(drop)
+                    .map(|it| it.id)
             }
-            created => created.map(drop),
+            created => created.map(|it| it.id),
         }
+    }
+}
+
+fn stored_record(record: v1::PlainRecord) -> StoredRecord {
+    let headers = record.headers.into_iter().map(|it| RecordHeader {
+        key: it.key.into(),
+        value: it.value,
+    });
+    StoredRecord {
+        offset: Offset::ZERO,
+        timestamp: record
+            .timestamp_ms
+            .map_or(TimestampMs::NONE, TimestampMs::new),
+        key: record.key,
+        value: record.value,
+        headers: headers.collect(),
     }
 }
 

@@ -124,6 +124,16 @@ fn schedules_are_created_listed_and_deleted() {
     assert_eq!(shell.json("schedule list jobs")[0]["name"], "clock");
     shell.run("schedule delete jobs clock");
     assert_eq!(shell.json("schedule list jobs"), json!([]));
+    shell.run("schedule create jobs kept --at 2999-01-02T00:00:00Z");
+    let listed = shell.run("schedule list jobs");
+    let future = listed.lines().find(|it| it.contains("future")).unwrap();
+    let id = future.split_whitespace().next().unwrap();
+    shell.run(&format!("schedule delete jobs {id}"));
+    let listed = shell.run("schedule list jobs --once --json");
+    assert!(
+        listed.contains("kept") && !listed.contains("future"),
+        "{listed}"
+    );
 }
 
 #[test]

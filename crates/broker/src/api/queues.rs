@@ -22,7 +22,8 @@ use quipu_model::{
     partition_for_key,
 };
 use quipu_queues::{
-    Cron, NewQueue, PublishTime, QueueLength, QueueMember, QueueMessage, QueueName, record_bytes,
+    Cron, NewQueue, OneTimeSchedule, PublishTime, QueueLength, QueueMember, QueueMessage,
+    QueueName, record_bytes,
 };
 
 use super::{
@@ -333,7 +334,8 @@ impl<'a> QueueCalls<'a> {
         })
     }
 
-    /// Stores a record of at most 1 MiB that the cluster appends to a topic later.
+    /// Stores a record of at most 1 MiB that the cluster appends to a topic later. Returns the id
+    /// or the name of its schedule.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown, or if the record or its schedule is invalid.
@@ -342,7 +344,7 @@ impl<'a> QueueCalls<'a> {
         topic: &'a str,
         record: Record,
         time: PublishTime,
-    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+    ) -> BoxFuture<'a, Result<String, BrokerError>> {
         Box::pin(async move {
             let services = self
                 .session
@@ -364,9 +366,9 @@ impl<'a> QueueCalls<'a> {
                     .check(Operation::Alter, Resource::Topic(topic))?;
             }
             let description = format!("stored schedule {name:?} of {topic}: {expression:?}");
-            services.queues.create_schedule(topic, record, time).await?;
+            let name = services.queues.create_schedule(topic, record, time).await?;
             self.session.caller().audit_change(description);
-            Ok(())
+            Ok(name)
         })
     }
 
@@ -379,12 +381,38 @@ impl<'a> QueueCalls<'a> {
             self.session
                 .authorize(Operation::Describe, Resource::Topic(topic))?
                 .queues
-                .update_schedules(topic, None)
+                .list_schedules(topic)
                 .await
         })
     }
 
-    /// Deletes a periodic schedule. Returns whether it existed.
+    /// Returns up to 1,000 one-time schedules after the one with an id. An empty list is the last.
+    ///
+    /// # Errors
+    /// Returns an error if the topic is unknown or its schedules are unavailable.
+    pub fn list_one_time_schedules(
+        self,
+        topic: &'a str,
+        after: Option<&'a str>,
+    ) -> BoxFuture<'a, Result<Vec<OneTimeSchedule>, BrokerError>> {
+        Box::pin(async move {
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Topic(topic))?;
+            let mut schedules = services
+                .queues
+                .list_one_time_schedules(topic, after)
+                .await?;
+            // A mere reader must not see a record before it is due.
+            let may = |operation| self.session.may(operation, Resource::Topic(topic));
+            if !(may(Operation::Read) && may(Operation::Alter)) {
+                schedules.iter_mut().for_each(|it| it.record = None);
+            }
+            Ok(schedules)
+        })
+    }
+
+    /// Deletes a schedule by its name, or by its id unless it is due. Returns whether it existed.
     ///
     /// # Errors
     /// Returns an error if the topic is unknown or its schedules are unavailable.
@@ -397,11 +425,7 @@ impl<'a> QueueCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Write, Resource::Topic(topic))?;
-            let before = services
-                .queues
-                .update_schedules(topic, Some(name.to_owned()))
-                .await?;
-            let existed = before.iter().any(|schedule| schedule.name == name);
+            let existed = services.queues.delete_schedule(topic, name).await?;
             if existed {
                 self.session
                     .caller()

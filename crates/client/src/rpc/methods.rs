@@ -114,6 +114,7 @@ services! {
         REMOVE_MESSAGES = "RemoveMessages"(RemoveMessagesRequest) -> RemoveMessagesResponse;
         CREATE_SCHEDULE = "CreateSchedule"(CreateScheduleRequest) -> CreateScheduleResponse;
         LIST_SCHEDULES = "ListSchedules"(ListSchedulesRequest) -> ListSchedulesResponse;
+        LIST_ONE_TIME_SCHEDULES = "ListOneTimeSchedules"(ListOneTimeSchedulesRequest) -> ListOneTimeSchedulesResponse;
         DELETE_SCHEDULE = "DeleteSchedule"(DeleteScheduleRequest) -> DeleteScheduleResponse;
         CREATE_SUBSCRIPTION = "CreateSubscription"(CreateSubscriptionRequest) -> CreateSubscriptionResponse;
         LIST_SUBSCRIPTIONS = "ListSubscriptions"(ListSubscriptionsRequest) -> ListSubscriptionsResponse;

@@ -5,7 +5,7 @@ use quipu_broker::{
     BrokerError,
     api::{
         Cron, GroupId, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource,
-        decode_range, decode_record, encode_pending, encode_range,
+        decode_range, decode_record, encode_pending, encode_range, encode_record,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -194,11 +194,11 @@ impl Queue for QueueService {
             }
         };
         let record = decode_record(request.record.unwrap_or_default(), Offset::ZERO);
-        session
+        let id = session
             .queues()
             .create_schedule(&request.topic, record, time)
             .await?;
-        Ok(Response::new(v1::CreateScheduleResponse {}))
+        Ok(Response::new(v1::CreateScheduleResponse { id }))
     }
 
     async fn list_schedules(
@@ -213,6 +213,25 @@ impl Queue for QueueService {
             .into_iter();
         let schedules = schedules.map(|Cron { name, expression }| v1::Cron { name, expression });
         Ok(Response::new(v1::ListSchedulesResponse {
+            schedules: schedules.collect(),
+        }))
+    }
+
+    async fn list_one_time_schedules(
+        &self,
+        request: Request<v1::ListOneTimeSchedulesRequest>,
+    ) -> Reply<v1::ListOneTimeSchedulesResponse> {
+        let (session, request) = accept(request)?;
+        let after = Some(request.after_id.as_str()).filter(|it| !it.is_empty());
+        let listing = session
+            .queues()
+            .list_one_time_schedules(&request.topic, after);
+        let schedules = listing.await?.into_iter().map(|it| v1::OneTimeSchedule {
+            id: it.id,
+            at_ms: it.at.get(),
+            record: it.record.map(encode_record),
+        });
+        Ok(Response::new(v1::ListOneTimeSchedulesResponse {
             schedules: schedules.collect(),
         }))
     }

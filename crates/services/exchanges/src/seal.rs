@@ -83,7 +83,8 @@ fn not_empty(queue: &Queue) -> ExchangeError {
 }
 
 impl Exchanges {
-    /// Like [`Exchanges::delete_queue`], unless a message waits for a consumer or for its time.
+    /// Like [`Exchanges::delete_queue`], unless a message waits for a consumer or for its time, or
+    /// a schedule would end with the queue.
     ///
     /// # Errors
     /// Also returns an error if the queue is not empty.
@@ -102,9 +103,7 @@ impl Exchanges {
             }
             return Ok(self.topology.remove_volatile_entry(queue).await?);
         }
-        if self.has_unread(queue).await? {
-            return Err(not_empty(queue));
-        }
+        self.check_empty(queue).await?;
         // An older node would drop the seal.
         if !self.node.metadata.image().supports(AUTO_DELETE_LEVEL) {
             return self.delete_queue(queue, author).await;
@@ -123,28 +122,39 @@ impl Exchanges {
                 continue;
             }
             self.topology.propagate().await;
-            let has_unread = self.has_unread(queue).await;
-            let is_empty = matches!(has_unread, Ok(false));
+            let checked = self.check_empty(queue).await;
+            let is_empty = checked.is_ok();
             let deciding = self.topology.store_entry(&current, |it| match is_empty {
                 true => it.set_state(State::Deleting),
                 false => it.is_sealed = false,
             });
             let is_decided = deciding.await?;
-            if has_unread? {
-                return Err(not_empty(queue));
-            } else if is_decided {
+            checked?;
+            if is_decided {
                 return self.delete_queue(queue, author).await;
             }
         }
         Err(ExchangeError::contended(queue.name()))
     }
 
-    async fn has_unread(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+    async fn check_empty(&self, queue: &Queue) -> Result<(), ExchangeError> {
+        // They come first, because a schedule that is published meanwhile becomes a message.
+        if queue.owns_topic() {
+            let counted = self.queues.count_schedules(&queue.resource.topic).await;
+            if counted.map_err(|error| queue.explain(error))? > 0 {
+                return Err(Refusal::Precondition.error(format!(
+                    "{queue} not empty: it has schedules, which `quipu schedule list` shows"
+                )));
+            }
+        }
         if queue.check_readable().is_err() {
-            return Ok(false);
+            return Ok(());
         }
         let length = self.queues.queue_length(&queue.resource).await;
         let length = length.map_err(|error| queue.explain(error))?;
-        Ok(length.waiting + length.delayed > 0)
+        match length.waiting + length.delayed {
+            0 => Ok(()),
+            _ => Err(not_empty(queue)),
+        }
     }
 }

@@ -17,9 +17,9 @@ use quipu_proto::{
     internal::v1::TopicRole,
     peer::v1::{BeginDeletion, DeleteOwnedTopic, EndDeletion, change_request::Change},
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
-use crate::{messages::QueueName, operations::Delete, queues::Queues};
+use crate::{messages::QueueName, operations::Delete, queues::Queues, scheduled};
 
 /// How long a request waits for the dead letters of its queue. The HTTP API waits for 10 s.
 const TIMEOUT: Duration = Duration::from_secs(7);
@@ -178,7 +178,20 @@ impl Queues {
     ) -> Deleting<'a> {
         Box::pin(async move {
             let delete = self.deletion_of(topic, by).await?;
-            self.carry_out(delete, author).await
+            let Some(target) = scheduled::target_of(&topic.name) else {
+                return self.carry_out(delete, author).await;
+            };
+            // An operator must be able to delete a schedule topic that has no leader.
+            let counted = timeout(STUCK_TIMEOUT, self.inventory(target)).await;
+            self.carry_out(delete, author).await?;
+            let name = self.node.topic_name(target);
+            match counted {
+                Ok(Ok(all)) => self.note_discarded((target, name.as_ref()), &all),
+                _ => {
+                    tracing::warn!(topic = %topic.name, "schedules were deleted while they were unavailable, so their number is unknown")
+                }
+            }
+            Ok(())
         })
     }
 

@@ -41,23 +41,9 @@ impl LedQueue<'_> {
         let (mut is_busy, mut failure) = (false, Ok(()));
         let target = scheduled::target_of(&self.topic.name);
         if let Some(target) = target {
-            if self.queues.node.topic_name(target).is_none() {
-                return self
-                    .queues
-                    .node
-                    .controller()?
-                    .delete_topic(self.topic.name.as_str(), None)
-                    .await
-                    .map(|()| None);
-            }
-            if self
-                .queues
-                .node
-                .metadata
-                .image()
-                .cluster_config
-                .bucket
-                .is_delivery_paused
+            let image = self.queues.node.metadata.image();
+            // The leader of the periodic schedules discards all those of a deleted topic.
+            if image.cluster_config.bucket.is_delivery_paused || image.topic_by_id(target).is_none()
             {
                 sleep(PAUSE_POLL_INTERVAL).await;
                 return Ok(None);
@@ -175,8 +161,13 @@ impl LedQueue<'_> {
             return Err(error);
         }
         let Shipment {
-            repeats, others, ..
+            mut repeats,
+            others,
+            ..
         } = shipment;
+        if !repeats.is_empty() {
+            Box::pin(self.end_replaced(&group, &mut repeats)).await?;
+        }
         if let Some(others) = others.into_inner() {
             others.await;
         }

@@ -4,11 +4,11 @@ use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, PartitionKey};
+use quipu_model::{Offset, PartitionKey, TopicName};
 use quipu_replication::{Job, Watched};
 use tokio::time::sleep;
 
-use crate::{forward::Unsent, idle::Idle, partition::QueuePartition, queues::Queues};
+use crate::{forward::Unsent, idle::Idle, partition::QueuePartition, queues::Queues, scheduled};
 
 const MIN_RETRY_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_RETRY_BACKOFF: Duration = Duration::from_secs(5);
@@ -18,7 +18,12 @@ impl Queues {
     pub async fn forward_queues(self: Arc<Self>) {
         loop {
             for (key, queue, state) in self.started_partitions().await {
+                let target = self
+                    .node
+                    .topic_name(key.topic)
+                    .and_then(|it| scheduled::target_of(&it));
                 let forwarder = Forwarder {
+                    target_name: target.and_then(|it| self.node.topic_name(it)),
                     queues: Arc::clone(&self),
                     key,
                     due: queue.forwarding_due(),
@@ -37,6 +42,8 @@ struct Forwarder {
     queues: Arc<Queues>,
     key: PartitionKey,
     queue: Arc<QueuePartition>,
+    /// The topic to which a schedule topic publishes. The metadata forgets a deleted name.
+    target_name: Option<TopicName>,
     due: Watched<()>,
     settled: Offset,
     unsent: Unsent,
@@ -91,6 +98,13 @@ impl Forwarder {
 
     async fn forward(&mut self) -> Result<(), BrokerError> {
         let led = self.queues.led_queue(self.key).await?;
+        if self.key.partition == scheduled::CRON_PARTITION
+            && let Some(target) = scheduled::target_of(&led.topic.name)
+            && self.queues.node.topic_name(target).is_none()
+        {
+            let target = (target, self.target_name.as_ref());
+            return Box::pin(self.queues.discard_schedules(target)).await;
+        }
         self.idle = led.forward(&mut self.settled, &mut self.unsent).await?;
         Ok(())
     }

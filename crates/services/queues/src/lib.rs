@@ -41,6 +41,8 @@ mod receiver;
 mod route;
 
 mod router;
+mod schedule_discards;
+mod schedule_leader;
 pub mod scheduled;
 mod schedules;
 mod send;
@@ -56,8 +58,9 @@ mod wire;
 pub use consumers::{Deliveries, QueueConsumer};
 pub use lifecycle::NewQueue;
 pub use messages::{
-    Cron, Finished, ManagedOffsets, PublishTime, QueueAction, QueueLength, QueueMember,
-    QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive, Received,
+    Cron, Finished, ManagedOffsets, OneTimeSchedule, PublishTime, QueueAction, QueueLength,
+    QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive,
+    Received,
 };
 pub use observe::{QueueFigures, Spared};
 pub use pages::record_bytes;

@@ -148,6 +148,23 @@ pub struct Cron {
     pub expression: String,
 }
 
+/// A periodic schedule, as its leader has it.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredCron {
+    pub(crate) cron: Cron,
+    /// A hash of its record. `None` if the leader runs an older version.
+    pub(crate) digest: Option<u64>,
+}
+
+/// A record that waits to be published once.
+#[derive(Clone, Debug)]
+pub struct OneTimeSchedule {
+    pub id: String,
+    pub at: TimestampMs,
+    /// `None` if the client may not see it.
+    pub record: Option<Record>,
+}
+
 /// The times at which a scheduled record is published.
 #[derive(Clone, Debug)]
 pub enum PublishTime {

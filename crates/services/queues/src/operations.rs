@@ -7,11 +7,11 @@ use quipu_coordinator::{
     queue::{OffsetRange, PendingRecords, Retries, Settlement},
 };
 use quipu_metadata::{BrokerError, Outcome};
-use quipu_model::Offset;
+use quipu_model::{Offset, batch::Record};
 
 use crate::{
     led::{LedQueue, loading_error},
-    messages::{Cron, Finished, QueueLength, QueueMember, QueueMessage, QueueProgress},
+    messages::{Finished, QueueLength, QueueMember, QueueMessage, QueueProgress, StoredCron},
     pages::record_bytes,
 };
 
@@ -274,10 +274,40 @@ pub(crate) struct UpdateSchedules<'a> {
 }
 
 impl Operation for UpdateSchedules<'_> {
-    type Reply = Vec<Cron>;
+    type Reply = Vec<StoredCron>;
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
         led.update_schedules(self.group, self.delete.clone()).await
+    }
+}
+
+/// Lists the unpublished records of a schedule topic from an offset on.
+pub(crate) struct ListScheduled<'a> {
+    pub group: &'a GroupId,
+    pub from: Offset,
+}
+
+impl Operation for ListScheduled<'_> {
+    type Reply = Vec<Record>;
+
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.list_scheduled(self.group, self.from).await
+    }
+}
+
+/// Removes a scheduled record that is not due. The reply is the number of removed records.
+pub(crate) struct CancelScheduled<'a> {
+    pub group: &'a GroupId,
+    pub offset: Offset,
+}
+
+impl Operation for CancelScheduled<'_> {
+    type Reply = u64;
+    /// A repetition would report that the record is published.
+    const IS_IDEMPOTENT: bool = false;
+
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.cancel_scheduled(self.group, self.offset).await
     }
 }
 

@@ -12,6 +12,7 @@ use futures::{
     future::{BoxFuture, WeakShared},
 };
 use parking_lot::{Mutex, RwLock};
+use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use quipu_coordinator::queue::{QueueCoordinator, QueueLimits};
 use quipu_metadata::queue_data_key;
 use quipu_model::PartitionKey;
@@ -49,6 +50,7 @@ pub struct Queues {
     pub consumers: QueueConsumers,
     pub(crate) router: OnceLock<Weak<dyn LetterRouter>>,
     pub waits: Mutex<HashMap<PartitionKey, SharedWait>>,
+    pub(crate) discarded_schedules: Counter,
     /// The tasks of push subscriptions.
     pub(crate) push_tasks: TaskTracker,
     /// Cancelled when push subscriptions must take no more messages.
@@ -71,7 +73,14 @@ impl Queues {
         writer: &Arc<Writer>,
         memory_bytes: usize,
         cluster_ca: Option<PathBuf>,
+        registry: &mut Registry,
     ) -> Self {
+        let discarded_schedules: Counter = Counter::default();
+        registry.register(
+            "schedules_discarded",
+            "Periodic and one-time schedules that were deleted with their topic",
+            discarded_schedules.clone(),
+        );
         Self {
             node: Arc::clone(&appender.node),
             lanes: Lanes::new(writer),
@@ -90,6 +99,7 @@ impl Queues {
             consumers: QueueConsumers::default(),
             router: OnceLock::new(),
             waits: Mutex::default(),
+            discarded_schedules,
             push_tasks: TaskTracker::new(),
             push_stop: CancellationToken::new(),
         }

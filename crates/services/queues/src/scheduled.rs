@@ -8,8 +8,10 @@
 use std::str::FromStr;
 
 use chrono::DateTime;
+use quipu_coordinator::queue::Stamp;
 use quipu_metadata::{BrokerError, Reason, SCHEDULER_GROUP};
-use quipu_model::{PartitionId, TimestampMs, TopicId, TopicName, batch::Record, headers};
+use quipu_model::{Offset, PartitionId, TimestampMs, TopicId, TopicName, batch::Record, headers};
+use twox_hash::XxHash3_64;
 
 use crate::messages::{Cron, QueueName};
 
@@ -30,6 +32,36 @@ pub(crate) fn queue_of(target: TopicId) -> Result<QueueName, BrokerError> {
 /// Returns the topic to which a schedule topic publishes, or `None` for any other topic.
 pub fn target_of(topic: &TopicName) -> Option<TopicId> {
     TopicId::parse(topic.as_str().strip_prefix(TOPIC_PREFIX)?)
+}
+
+/// Returns the id of a one-time schedule. It matches no record of another schedule topic.
+pub(crate) fn id_of(topic: TopicId, offset: Offset) -> String {
+    format!("{:016x}-{offset}", Stamp::of(topic).get())
+}
+
+/// Returns `None` if a schedule topic cannot have issued an id.
+pub(crate) fn offset_of(topic: TopicId, id: &str) -> Option<Offset> {
+    let number: i64 = id.split_once('-')?.1.parse().ok()?;
+    Some(Offset::new(number.try_into().ok()?)).filter(|it| id_of(topic, *it) == id)
+}
+
+/// Hashes a periodic record without the parts that differ for each request.
+pub(crate) fn digest(record: &Record) -> u64 {
+    let varying = [
+        headers::DELIVER_AT,
+        headers::TRACE_PARENT,
+        headers::TRACE_STATE,
+    ];
+    let lasting = record
+        .headers
+        .iter()
+        .filter(|it| !varying.contains(&it.key_str()));
+    let parts = lasting.flat_map(|it| [Some(&it.key[..]), it.value.as_deref()]);
+    let mut hashes = Vec::new();
+    for part in parts.chain([record.key.as_deref(), record.value.as_deref()]) {
+        hashes.extend(part.map_or(0, XxHash3_64::oneshot).to_le_bytes());
+    }
+    XxHash3_64::oneshot(&hashes)
 }
 
 impl Cron {

@@ -1,18 +1,18 @@
 //! Creates, lists and deletes the schedules of a topic.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use quipu_coordinator::group::GroupId;
-use quipu_metadata::{BrokerError, Ownership, Provision, Reason, internal_topic_error};
+use quipu_metadata::{BrokerError, Ownership, Provision, Reason, Topic, internal_topic_error};
 use quipu_model::{
+    Offset, TopicId,
     batch::{BatchBuilder, Compression, Record},
     headers,
 };
 
 use crate::{
-    led::LedQueue,
-    messages::{Cron, PublishTime},
-    operations::UpdateSchedules,
+    inspect::delivery_time,
+    messages::{Cron, OneTimeSchedule, PublishTime, QueueName, StoredCron},
+    operations::{CancelScheduled, ListScheduled, UpdateSchedules},
     queues::Queues,
     scheduled,
 };
@@ -21,13 +21,14 @@ use crate::{
 const MAX_SCHEDULES: usize = 1000;
 
 impl Queues {
-    /// Stores a record that is published to a topic later.
+    /// Stores a record that is published to a topic later. Returns the id or the name of its
+    /// schedule.
     pub async fn create_schedule(
         self: &Arc<Self>,
         topic: &str,
         mut record: Record,
         time: PublishTime,
-    ) -> Result<(), BrokerError> {
+    ) -> Result<String, BrokerError> {
         let target = Arc::clone(&self.node.topic(topic)?.topic);
         if target.name.is_internal() {
             return Err(internal_topic_error(&target.name));
@@ -36,13 +37,13 @@ impl Queues {
         record.headers.retain(|it| {
             ![scheduled::NAME_HEADER, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
         });
-        let (partition, first) = match time {
-            PublishTime::At(at) => (scheduled::ONCE_PARTITION, at),
+        let (partition, first, name) = match time {
+            PublishTime::At(at) => (scheduled::ONCE_PARTITION, at, None),
             PublishTime::Cron(cron) => {
-                let others = self.update_schedules(topic, None).await?;
+                let others = self.update_schedules(target.id, None).await?;
                 if others
                     .iter()
-                    .filter(|other| other.name != cron.name)
+                    .filter(|other| other.cron.name != cron.name)
                     .count()
                     >= MAX_SCHEDULES
                 {
@@ -56,11 +57,16 @@ impl Queues {
                 let first = cron.next_time(self.node.now())?;
                 record
                     .headers
-                    .push(headers::new(scheduled::NAME_HEADER, cron.name));
+                    .push(headers::new(scheduled::NAME_HEADER, cron.name.clone()));
                 record
                     .headers
                     .push(headers::new(scheduled::EXPRESSION_HEADER, cron.expression));
-                (scheduled::CRON_PARTITION, first)
+                // A new record would count from now, and could skip or repeat a run.
+                let digest = Some(scheduled::digest(&record));
+                if others.iter().any(|it| it.digest == digest) {
+                    return Ok(cron.name);
+                }
+                (scheduled::CRON_PARTITION, first, Some(cron.name))
             }
         };
         record.headers.insert(
@@ -85,69 +91,107 @@ impl Queues {
         let key = self
             .node
             .partition_key(queue.topic.as_str(), partition.get())?;
-        self.send(key, vec![record]).await?;
-        if partition == scheduled::CRON_PARTITION {
-            self.update_schedules(topic, None).await?;
+        let offset = self.send(key, vec![record]).await?;
+        if name.is_some() {
+            self.update_schedules(target.id, None).await?;
         }
-        Ok(())
+        // The schedules of a deleted topic can have been counted without this one.
+        if self.node.topic_name(target.id).is_none() {
+            return Err(BrokerError::unknown_topic(topic));
+        }
+        Ok(name.unwrap_or_else(|| scheduled::id_of(key.topic, offset)))
+    }
+
+    /// Returns the periodic schedules of a topic, sorted by name.
+    pub async fn list_schedules(self: &Arc<Self>, topic: &str) -> Result<Vec<Cron>, BrokerError> {
+        let stored = self.update_schedules(self.id_of(topic)?, None).await?;
+        Ok(stored.into_iter().map(|it| it.cron).collect())
+    }
+
+    /// Returns the next one-time schedules of a topic, in the order of their creation.
+    pub async fn list_one_time_schedules(
+        self: &Arc<Self>,
+        topic: &str,
+        after: Option<&str>,
+    ) -> Result<Vec<OneTimeSchedule>, BrokerError> {
+        let Some((queue, store)) = self.schedule_queue(self.id_of(topic)?)? else {
+            return Ok(Vec::new());
+        };
+        self.check_leaders_can("list one-time schedules")?;
+        let from = match after.map(|id| scheduled::offset_of(store.id, id)) {
+            None => Offset::ZERO,
+            Some(Some(last)) => last.plus(1),
+            Some(None) => {
+                let message = format!(
+                    "topic {topic} has not issued this id: list its schedules from the start"
+                );
+                return Err(BrokerError::new(Reason::InvalidRequest, message));
+            }
+        };
+        let (key, group) = (store.key(scheduled::ONCE_PARTITION), &queue.group);
+        let records = self.on_leader(key, ListScheduled { group, from }).await?;
+        let schedules = records.into_iter().map(|mut record| {
+            let at = delivery_time(&record).unwrap_or(record.timestamp);
+            record.headers.retain(|it| it.key != headers::DELIVER_AT);
+            OneTimeSchedule {
+                id: scheduled::id_of(store.id, record.offset),
+                at,
+                record: Some(record),
+            }
+        });
+        Ok(schedules.collect())
+    }
+
+    /// Deletes the periodic schedule with a name, or else the one-time schedule with that id unless
+    /// it is due. Returns whether there was one.
+    pub async fn delete_schedule(
+        self: &Arc<Self>,
+        topic: &str,
+        name: &str,
+    ) -> Result<bool, BrokerError> {
+        let target = self.id_of(topic)?;
+        let before = self.update_schedules(target, Some(name.to_owned())).await?;
+        if before.iter().any(|it| it.cron.name == name) {
+            return Ok(true);
+        }
+        if let Some((queue, store)) = self.schedule_queue(target)?
+            && let Some(offset) = scheduled::offset_of(store.id, name)
+        {
+            self.check_leaders_can("delete one-time schedules")?;
+            let (key, group) = (store.key(scheduled::ONCE_PARTITION), &queue.group);
+            let removed = self
+                .on_leader(key, CancelScheduled { group, offset })
+                .await?;
+            return Ok(removed > 0);
+        }
+        Ok(false)
+    }
+
+    pub(crate) fn id_of(&self, topic: &str) -> Result<TopicId, BrokerError> {
+        self.node.check_ready()?;
+        Ok(self.node.topic(topic)?.topic.id)
+    }
+
+    /// Returns the queue and the topic with the schedules of a topic, if it has ever had one.
+    pub(crate) fn schedule_queue(
+        &self,
+        target: TopicId,
+    ) -> Result<Option<(QueueName, Arc<Topic>)>, BrokerError> {
+        self.node.check_ready()?;
+        let queue = scheduled::queue_of(target)?;
+        Ok(self.queue_topic(&queue).ok().map(|topic| (queue, topic)))
     }
 
     /// Returns the periodic schedules of a topic, and deletes the one with the given name.
-    pub async fn update_schedules(
-        self: &Arc<Self>,
-        topic: &str,
-        delete: Option<String>,
-    ) -> Result<Vec<Cron>, BrokerError> {
-        self.node.check_ready()?;
-        let queue = scheduled::queue_of(self.node.topic(topic)?.topic.id)?;
-        if self.queue_topic(&queue).is_err() {
-            return Ok(Vec::new());
-        }
-        let update = UpdateSchedules {
-            group: &queue.group,
-            delete,
-        };
-        self.on_leader_of(&queue.topic, scheduled::CRON_PARTITION, update)
-            .await
-    }
-}
-
-impl LedQueue<'_> {
-    /// Returns the newest schedule of each name. Removes the older ones, and the one to delete.
     pub(crate) async fn update_schedules(
-        &self,
-        group: &GroupId,
+        self: &Arc<Self>,
+        target: TopicId,
         delete: Option<String>,
-    ) -> Result<Vec<Cron>, BrokerError> {
-        self.open(group, None).await?;
-        self.catch_up(group).await?;
-        let own = group.clone();
-        let (mut newest, mut obsolete) = (BTreeMap::new(), Vec::new());
-        for offset in self
-            .queue
-            .call(move |queues, _, _| queues.undelivered(&own))
-            .await??
-        {
-            let record = self.queues.pages.record(&self.data, offset).await?;
-            if let Some(cron) = record.as_ref().and_then(Cron::of) {
-                obsolete.extend(
-                    newest
-                        .insert(cron.name, (offset, cron.expression))
-                        .map(|older| older.0),
-                );
-            }
-        }
-        obsolete.extend(delete.and_then(|name| Some(newest.get(&name)?.0)));
-        let own = group.clone();
-        let purging = self.queue.call(move |queues, now, effects| {
-            obsolete
-                .into_iter()
-                .try_for_each(|offset| queues.purge(now, &own, offset.into(), effects))
-        });
-        purging.await??;
-        Ok(newest
-            .into_iter()
-            .map(|(name, (_, expression))| Cron { name, expression })
-            .collect())
+    ) -> Result<Vec<StoredCron>, BrokerError> {
+        let Some((queue, store)) = self.schedule_queue(target)? else {
+            return Ok(Vec::new());
+        };
+        let (key, group) = (store.key(scheduled::CRON_PARTITION), &queue.group);
+        self.on_leader(key, UpdateSchedules { group, delete }).await
     }
 }

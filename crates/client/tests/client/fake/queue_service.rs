@@ -157,6 +157,13 @@ impl Queue for Services {
         Err(Status::unimplemented("not needed"))
     }
 
+    async fn list_one_time_schedules(
+        &self,
+        _: Request<ListOneTimeSchedulesRequest>,
+    ) -> Reply<ListOneTimeSchedulesResponse> {
+        Err(Status::unimplemented("not needed"))
+    }
+
     async fn delete_schedule(
         &self,
         _: Request<DeleteScheduleRequest>,

@@ -3827,7 +3827,7 @@ pub struct QueueCall {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "queue_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16, 17, 18"
     )]
     pub operation: ::core::option::Option<queue_call::Operation>,
 }
@@ -3868,6 +3868,12 @@ pub mod queue_call {
         ListFinished(bool),
         #[prost(message, tag = "16")]
         Remove(super::super::super::v1::RemoveMessagesRequest),
+        /// Returns the unpublished records from this offset on, as `messages`.
+        #[prost(uint64, tag = "17")]
+        ListScheduled(u64),
+        /// Removes the scheduled record at this offset, unless it is due.
+        #[prost(uint64, tag = "18")]
+        CancelScheduled(u64),
     }
 }
 /// Creates the group unless it exists.
@@ -3952,6 +3958,12 @@ pub struct QueueReply {
     pub finished: ::prost::alloc::vec::Vec<super::super::v1::MessageRange>,
     #[prost(uint64, tag = "13")]
     pub removed: u64,
+    /// The hashes of the records of `schedules`, by name. Earlier versions send none.
+    #[prost(map = "string, fixed64", tag = "14")]
+    pub schedule_digests: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 /// Generated client implementations.
 pub mod queues_client {

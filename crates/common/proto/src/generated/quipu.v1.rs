@@ -9398,8 +9398,12 @@ pub struct Cron {
     #[prost(string, tag = "2")]
     pub expression: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateScheduleResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateScheduleResponse {
+    /// The id of a one-time schedule, or the name of a periodic one.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSchedulesRequest {
     #[prost(string, tag = "1")]
@@ -9411,9 +9415,35 @@ pub struct ListSchedulesResponse {
     pub schedules: ::prost::alloc::vec::Vec<Cron>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOneTimeSchedulesRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The last id of the previous response, or empty.
+    #[prost(string, tag = "2")]
+    pub after_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOneTimeSchedulesResponse {
+    /// At most 1,000, in the order of their creation. The list ends with an empty response.
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<OneTimeSchedule>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OneTimeSchedule {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The time of publication, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub at_ms: i64,
+    /// Set only for a client with Read and Alter on the topic, because it is not published yet.
+    #[prost(message, optional, tag = "3")]
+    pub record: ::core::option::Option<PlainRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteScheduleRequest {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
+    /// The name of a periodic schedule, or the id of a one-time schedule that is not due yet.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
 }
@@ -9904,6 +9934,31 @@ pub mod queue_client {
                 .insert(GrpcMethod::new("quipu.v1.Queue", "ListSchedules"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lists the records that wait to be published once. Needs feature level 11.
+        pub async fn list_one_time_schedules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOneTimeSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOneTimeSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListOneTimeSchedules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListOneTimeSchedules"));
+            self.inner.unary(req, path, codec).await
+        }
         pub async fn delete_schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
@@ -10121,6 +10176,14 @@ pub mod queue_server {
             request: tonic::Request<super::ListSchedulesRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        >;
+        /// Lists the records that wait to be published once. Needs feature level 11.
+        async fn list_one_time_schedules(
+            &self,
+            request: tonic::Request<super::ListOneTimeSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOneTimeSchedulesResponse>,
             tonic::Status,
         >;
         async fn delete_schedule(
@@ -10786,6 +10849,51 @@ pub mod queue_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSchedulesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Queue/ListOneTimeSchedules" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListOneTimeSchedulesSvc<T: Queue>(pub Arc<T>);
+                    impl<
+                        T: Queue,
+                    > tonic::server::UnaryService<super::ListOneTimeSchedulesRequest>
+                    for ListOneTimeSchedulesSvc<T> {
+                        type Response = super::ListOneTimeSchedulesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListOneTimeSchedulesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queue>::list_one_time_schedules(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListOneTimeSchedulesSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -1,6 +1,7 @@
 //! Queues.
 
 pub(crate) mod client;
+mod schedules;
 
 use std::time::Duration;
 

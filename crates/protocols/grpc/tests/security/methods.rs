@@ -333,6 +333,11 @@ fn queue_methods() -> Vec<Method> {
         method("Queue/DeleteQueue", &[group(Delete), topic(Read)], queue()),
         method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),
         method("Queue/ListSchedules", &[topic(Describe)], named(TOPIC)),
+        method(
+            "Queue/ListOneTimeSchedules",
+            &[topic(Describe)],
+            named(TOPIC),
+        ),
         method("Queue/DeleteSchedule", &[topic(Write)], named(TOPIC)),
         method(
             "Queue/CreateSubscription",

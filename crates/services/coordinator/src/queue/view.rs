@@ -103,29 +103,34 @@ impl QueueCoordinator {
             .collect()
     }
 
-    /// Returns all records that are waiting, delayed or scheduled, in ascending order.
+    /// Returns the first `count` offsets of a range that are waiting, delayed, scheduled or new.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
-    pub fn undelivered(&self, group: &GroupId) -> Result<Vec<Offset>, QueueError> {
-        let (known, all) = (self.find(group)?, OffsetRange::ALL);
-        let scheduled = known.soon.within(all).chain(known.later.within(all));
-        let mut offsets: Vec<_> = scheduled.map(|(offset, _)| offset).collect();
-        offsets.extend(
-            known
-                .waiting
-                .overlapping(all)
-                .flat_map(|(run, _)| run.offsets()),
-        );
-        offsets.extend(
-            known
-                .delays
-                .runs()
-                .overlapping(all)
-                .flat_map(|(run, _)| run.offsets()),
-        );
-        offsets.sort_unstable();
-        Ok(offsets)
+    pub fn undelivered(
+        &self,
+        group: &GroupId,
+        within: OffsetRange,
+        count: usize,
+    ) -> Result<Vec<OffsetRange>, QueueError> {
+        let (known, mut runs) = (self.find(group)?, Vec::new());
+        push_range(&mut runs, within.starting_at(known.next));
+        for schedule in [&known.soon, &known.later] {
+            let scheduled = schedule.within(within).take(count);
+            runs.extend(scheduled.map(|it| OffsetRange::from(it.0)));
+        }
+        runs.extend(known.waiting.overlapping(within).take(count).map(|it| it.0));
+        let delayed = known.delays.runs().overlapping(within);
+        runs.extend(delayed.take(count).map(|it| it.0));
+        Ok(first_offsets(runs, count))
+    }
+
+    /// Returns whether a record is waiting, or has reached the end of its delay.
+    pub fn is_due(&self, now: Now, group: &GroupId, offset: Offset) -> bool {
+        self.find(group).is_ok_and(|known| {
+            let delay = known.delays.runs().get(offset);
+            known.waiting.get(offset).is_some() || delay.is_some_and(|it| it.1 <= now.wall)
+        })
     }
 
     /// Returns the first `count` offsets before `end` that are locked, waiting or new.

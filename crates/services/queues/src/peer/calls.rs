@@ -7,7 +7,7 @@ use quipu_coordinator::{
     queue::{PendingRecords, Retries},
 };
 use quipu_metadata::BrokerError;
-use quipu_model::{Offset, PartitionKey, RecordBatch};
+use quipu_model::{Offset, PartitionKey, RecordBatch, batch::Record};
 use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
 use quipu_proto::{
     peer::v1::{
@@ -17,13 +17,16 @@ use quipu_proto::{
 };
 
 use crate::{
-    messages::{Cron, Finished, QueueLength, QueueMessage, QueueProgress},
+    messages::{Cron, Finished, QueueLength, QueueMessage, QueueProgress, StoredCron},
     operations::{
-        Claim, Delete, Delivery, Describe, ListFinished, ListPending, Open, Operation, Purge,
-        Remove, Settle, Take, UpdateSchedules, Wait,
+        CancelScheduled, Claim, Delete, Delivery, Describe, ListFinished, ListPending,
+        ListScheduled, Open, Operation, Purge, Remove, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
-    wire::{decode_pending, decode_range, encode_pending, encode_range, encode_settlement},
+    wire::{
+        decode_pending, decode_range, encode_pending, encode_range, encode_record,
+        encode_settlement,
+    },
 };
 
 /// An operation that a node can send to another one.
@@ -232,6 +235,18 @@ impl Remote for UpdateSchedules<'_> {
     }
 }
 
+impl Remote for ListScheduled<'_> {
+    fn encode(&self) -> (Option<&GroupId>, Call) {
+        (Some(self.group), Call::ListScheduled(self.from.get()))
+    }
+}
+
+impl Remote for CancelScheduled<'_> {
+    fn encode(&self) -> (Option<&GroupId>, Call) {
+        (Some(self.group), Call::CancelScheduled(self.offset.get()))
+    }
+}
+
 impl WireReply for () {
     fn encode(self, _: &mut QueueReply) {}
 
@@ -356,14 +371,41 @@ impl WireReply for Vec<(GroupId, QueueLength)> {
     }
 }
 
-impl WireReply for Vec<Cron> {
+impl WireReply for Vec<StoredCron> {
     fn encode(self, reply: &mut QueueReply) {
-        let encode = |Cron { name, expression }| v1::Cron { name, expression };
-        reply.schedules = self.into_iter().map(encode).collect();
+        for StoredCron { cron, digest } in self {
+            let Cron { name, expression } = cron;
+            reply
+                .schedule_digests
+                .extend(digest.map(|it| (name.clone(), it)));
+            reply.schedules.push(v1::Cron { name, expression });
+        }
     }
 
     fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
-        let decode = |v1::Cron { name, expression }| Cron { name, expression };
+        let decode = |v1::Cron { name, expression }| StoredCron {
+            digest: reply.schedule_digests.get(&name).copied(),
+            cron: Cron { name, expression },
+        };
         Ok(reply.schedules.into_iter().map(decode).collect())
+    }
+}
+
+impl WireReply for Vec<Record> {
+    fn encode(self, reply: &mut QueueReply) {
+        let encode = |record: Record| v1::QueueMessage {
+            receipt: Some(v1::Receipt {
+                offset: record.offset.get(),
+                ..v1::Receipt::default()
+            }),
+            record: Some(encode_record(record)),
+            ..v1::QueueMessage::default()
+        };
+        reply.messages = self.into_iter().map(encode).collect();
+    }
+
+    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+        let messages = reply.messages.into_iter();
+        Ok(messages.map(|it| QueueMessage::from(it).record).collect())
     }
 }

@@ -22,8 +22,8 @@ use super::calls::{Append, QueueCall, Remote, WireReply, decode_progress};
 use crate::{
     messages::{ManagedOffsets, QueueAction, QueueName},
     operations::{
-        Claim, Delete, Describe, ListFinished, ListPending, Open, Purge, Remove, Settle, Take,
-        UpdateSchedules, Wait,
+        CancelScheduled, Claim, Delete, Describe, ListFinished, ListPending, ListScheduled, Open,
+        Purge, Remove, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::{decode_range, decode_settlement},
@@ -127,6 +127,14 @@ impl QueuesService {
                     base_offset: append.perform(at).await?.get(),
                     ..v1::QueueReply::default()
                 })
+            }
+            Call::ListScheduled(from) => {
+                let from = Offset::new(from);
+                self.reply(at, ListScheduled { group, from }).await
+            }
+            Call::CancelScheduled(offset) => {
+                let offset = Offset::new(offset);
+                self.reply(at, CancelScheduled { group, offset }).await
             }
             Call::UpdateSchedules(v1::UpdateSchedules { delete }) => {
                 self.reply(at, UpdateSchedules { group, delete }).await

@@ -56,6 +56,8 @@ pub(super) async fn schedules(visit: Visit, TopicPath(topic): TopicPath<String>)
         } @else {
             (table::paged(&visit.params, "Schedules", &[text("Name"), text("Times in UTC")], rows.collect()))
         }
+        p { "This command lists the one-time schedules:" }
+        (layout::commands(&format!("quipu schedule list {topic} --once")))
     };
     with_tabs(&visit, &topic, "/schedules", content)
 }
