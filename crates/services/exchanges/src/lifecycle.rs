@@ -334,7 +334,8 @@ impl Exchanges {
             _ => self.queues.queue_length(&queue.resource).await,
         };
         let length = length.map_err(|error| queue.explain(error))?;
-        let consumers = self.topology.read().count_consumers(queue) as u32;
+        let pushers = u32::from(self.queues.has_subscription(&queue.resource));
+        let consumers = self.topology.read().count_consumers(queue) as u32 + pushers;
         Ok(Counts {
             waiting: length.waiting,
             locked: length.locked,

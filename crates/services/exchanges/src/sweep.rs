@@ -125,8 +125,11 @@ impl Exchanges {
             && self.queues.queue_length(&queue.resource).await?.dead > 0)
     }
 
-    /// A consumer of another protocol has no entry, but its locks show it.
-    async fn has_foreign_locks(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+    /// A consumer of another protocol has no entry, but its locks or its subscription show it.
+    async fn has_foreign_consumer(&self, queue: &Queue) -> Result<bool, ExchangeError> {
+        if self.queues.has_subscription(&queue.resource) {
+            return Ok(true);
+        }
         if self.counts(queue, false).await?.locked == 0 {
             return Ok(false);
         }
@@ -184,7 +187,7 @@ impl Exchanges {
                 // The condition of the change protects a queue that was used a moment ago.
                 let is_unused = queue.options.expires.is_some()
                     && self.topology.read().count_consumers(&queue) == 0;
-                if is_unused && self.has_foreign_locks(&queue).await? {
+                if is_unused && self.has_foreign_consumer(&queue).await? {
                     self.topology.store_entry(&queue, |_| ()).await?;
                 } else if is_unused
                     && !self.owes_letters(&queue).await?

@@ -47,7 +47,7 @@ pub(crate) struct Pusher {
     queues: Arc<Queues>,
     /// Only its name and its id are used, so it may be outdated.
     topic: Arc<Topic>,
-    queue: QueueName,
+    pub(crate) queue: QueueName,
     member: MemberId,
     pub target: Arc<PushTarget>,
     endpoint: HttpEndpoint,

@@ -57,6 +57,14 @@ impl Queues {
         creating.await.map(drop)
     }
 
+    /// Returns whether the brokers deliver the messages of a queue to an endpoint.
+    pub fn has_subscription(&self, name: &QueueName) -> bool {
+        let image = self.node.metadata.image();
+        image
+            .subscriptions()
+            .any(|(topic, group, _)| topic.name == name.topic && *group == name.group)
+    }
+
     /// Delivers the messages of all subscriptions until the future is dropped.
     pub async fn push_subscriptions(self: Arc<Self>) {
         // Until the node is ready, its metadata may contain deleted subscriptions.
@@ -110,6 +118,11 @@ impl Queues {
                 }
             }
             now.insert(key, running);
+        }
+        for ((topic, group), ended) in before {
+            if image.topic_by_id(topic).is_none() && !ended.partitions.is_empty() {
+                tracing::warn!(topic = %ended.pusher.queue.topic, group = group.as_str(), "a push subscription has ended with its topic: create it again if it is still needed");
+            }
         }
         now
     }
