@@ -10,6 +10,7 @@ import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
+import pika
 import pytest
 
 import brokers
@@ -157,9 +158,14 @@ def test_volatile_queues_appear_beside_the_other_groups(tmp_path):
     with started(tmp_path, "--memory", "64MiB") as (node, port), Client(port, volatile=True) as client:
         secret, _ = client.temporary(), client.queue("idle")
         client.publish(secret, *range(3))
-        client.publish(client.queue("full"), *["x" * 100_000] * 100)
+        client.queue("full")
+        publisher = client.channel.connection.channel()
+        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="no memory"):
+            for _ in range(100):
+                publisher.basic_publish("", "full", "x" * 100_000)
+                publisher.queue_declare("full", passive=True)
         kept = client.status("full").message_count
-        expected = [("amq.gen", 3, 0), ("full", kept, 100 - kept)]
+        expected = [("amq.gen", 3, 0), ("full", kept, 1)]
 
         def rows(found):
             return sorted((it["group"], it["lag"], it["lost"]) for it in found)
@@ -168,7 +174,7 @@ def test_volatile_queues_appear_beside_the_other_groups(tmp_path):
         assert kept < 100 and rows(json.loads(read(node, "/api/v1/queues"))["items"]) == expected
         assert "volatile" in read(node, "/queues") and "full" in quipu(node, "top", "--once").stdout
         metrics = read(node, "/metrics")
-        assert f'quipu_messages_lost_total{{topic="full",group="full"}} {100 - kept}' in metrics and secret not in metrics
+        assert 'quipu_messages_lost_total{topic="full",group="full"} 1\n' in metrics and secret not in metrics
 
 
 def test_each_end_of_a_replicated_queue_counts_its_messages(tmp_path):
@@ -268,7 +274,15 @@ def test_each_discarded_message_is_counted_with_its_reason(tmp_path, volatile):
 def test_a_full_volatile_queue_leaves_room_for_replies(tmp_path):
     with started(tmp_path, "--memory", "128MiB") as (node, port), Client(port) as client:
         full = client.temporary()
-        client.publish(full, *["x" * 100_000] * 200, *["x"] * 500)
+        client.channel.confirm_delivery()
+        for body in ["x" * 100_000] * 200 + ["x"] * 499:
+            with contextlib.suppress(pika.exceptions.NackError):
+                client.publish(full, body)
+        client.channel = client.connection.channel()
+        with client.refused(406, "no memory for the message"):
+            client.publish(full, "x" * 100_000)
+            # This waits for the outcomes of the earlier messages.
+            client.channel.confirm_delivery()
         reply = client.temporary()
         client.publish(reply, "r" * 100_000)
         assert len(client.get(reply).body) == 100_000

@@ -63,6 +63,7 @@ impl Publisher {
                         .owners
                         .enqueue(node, parcel.to_call(), move |reply| {
                             share.end(match reply {
+                                Ok(reply) if reply.lacks_memory => Err(out_of_memory()),
                                 Ok(reply) if reply.is_refused => Err(full(&parcel.queue).into()),
                                 Ok(reply) if reply.is_missing => parcel.without_queue(),
                                 Ok(_) => Ok(()),
@@ -159,6 +160,14 @@ impl Publisher {
 
 fn full(queue: &Queue) -> BrokerError {
     BrokerError::new(Reason::QueueFull, format!("{queue} is full"))
+}
+
+/// No program has asked for this limit, so a publisher without confirms must get an error too. The
+/// text omits the queue, whose name can be a secret.
+fn out_of_memory() -> ExchangeError {
+    Refusal::Precondition.error(
+        "a temporary queue has no memory for the message: consume it faster, give it an x-max-length, or raise --memory",
+    )
 }
 
 /// A message for a replicated queue, with the part of that queue in its ticket.

@@ -6,13 +6,13 @@ use quipu_metadata::BrokerError;
 use quipu_node::MemoryPermit;
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::error::ExchangeError;
+use crate::error::{ExchangeError, Refusal};
 
 /// The outcome of a publish.
 #[derive(Debug)]
 pub struct Confirm {
     pub number: u64,
-    /// The first error of any queue. Other queues may have stored the message.
+    /// An error of any queue. Other queues may have stored the message.
     pub failure: Option<ExchangeError>,
 }
 
@@ -23,6 +23,8 @@ pub struct Ticket {
     /// `None` for a dead letter of a volatile queue.
     confirms: Option<UnboundedSender<Confirm>>,
     failure: OnceLock<ExchangeError>,
+    /// An error that only confirms report. It must not hide the failure of another queue.
+    refusal: OnceLock<ExchangeError>,
     _memory: MemoryPermit,
 }
 
@@ -32,6 +34,7 @@ impl Ticket {
             number,
             confirms: Some(confirms),
             failure: OnceLock::new(),
+            refusal: OnceLock::new(),
             _memory: memory,
         }
     }
@@ -41,6 +44,7 @@ impl Ticket {
             number: 0,
             confirms: None,
             failure: OnceLock::new(),
+            refusal: OnceLock::new(),
             _memory: memory,
         }
     }
@@ -52,7 +56,7 @@ impl Drop for Ticket {
             // The channel may have closed.
             drop(confirms.send(Confirm {
                 number: self.number,
-                failure: self.failure.take(),
+                failure: self.failure.take().or_else(|| self.refusal.take()),
             }));
         }
     }
@@ -70,7 +74,11 @@ impl Share {
 
     pub(crate) fn end(mut self, result: Result<(), ExchangeError>) {
         if let (Some(ticket), Err(error)) = (self.0.take(), result) {
-            ticket.failure.get_or_init(|| error);
+            let slot = match error.refusal {
+                Refusal::Full | Refusal::NotFound => &ticket.refusal,
+                _ => &ticket.failure,
+            };
+            slot.get_or_init(|| error);
         }
     }
 }

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 pub(crate) use self::state::{LEASE, message_of};
-use self::state::{Letter, State};
+use self::state::{Lack, Letter, State};
 use crate::{
     discards::{Discard, Discards},
     entries::queue_key,
@@ -289,7 +289,14 @@ fn perform(
             }
             queue = Some(state.queue.stored.clone());
         }
-        Some(Operation::Publish(message)) => is_accepted = state.publish(message, room, now),
+        Some(Operation::Publish(message)) => {
+            let lack = state.publish(message, room, now).err();
+            return VolatileReply {
+                is_refused: lack.is_some(),
+                lacks_memory: lack == Some(Lack::Memory),
+                ..state.describe()
+            };
+        }
         Some(Operation::Take(max)) => messages = state.take(max, now),
         Some(Operation::Settle(settle)) => state.settle(&settle, now),
         Some(Operation::Consume(consumer)) => is_accepted = state.consume(consumer, now),

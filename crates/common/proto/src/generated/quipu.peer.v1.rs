@@ -2115,6 +2115,9 @@ pub struct VolatileReply {
     /// The id of the oldest consumer.
     #[prost(fixed64, tag = "8")]
     pub first_consumer: u64,
+    /// With `is_refused`: the cause is the memory of the node, not a limit of the queue.
+    #[prost(bool, tag = "9")]
+    pub lacks_memory: bool,
 }
 /// Generated client implementations.
 pub mod exchanges_client {

@@ -35,6 +35,14 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) type Letter = (Arc<Queue>, Message, Death);
 
+/// The reason why a queue refuses a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lack {
+    Memory,
+    /// Its arguments limit its length.
+    Place,
+}
+
 #[derive(Debug)]
 struct Held {
     message: Message,
@@ -194,8 +202,13 @@ impl State {
                 .is_some_and(|max| self.waiting_bytes + bytes > max)
     }
 
-    /// Returns `false` if the queue refuses the message. `room` is the free memory of the node.
-    pub(super) fn publish(&mut self, given: VolatileMessage, room: usize, now: Instant) -> bool {
+    /// `room` is the free memory of the node.
+    pub(super) fn publish(
+        &mut self,
+        given: VolatileMessage,
+        room: usize,
+        now: Instant,
+    ) -> Result<(), Lack> {
         let due = now + Duration::from_millis(given.delay_ms);
         let (message, queue) = (message_of(given).detached(), Arc::clone(&self.queue));
         let options = &queue.options;
@@ -203,7 +216,7 @@ impl State {
         if self.bytes + size > room.saturating_sub(size).saturating_mul(MAX_SHARE) {
             self.discard(Discard::Memory, 1);
             (self.lost, self.has_lost) = (self.lost + 1, true);
-            return false;
+            return Err(Lack::Memory);
         }
         if options.overflow != Overflow::DropHead
             && self.exceeds_limits(1, message.body.len() as u64)
@@ -212,7 +225,7 @@ impl State {
                 self.letters
                     .push((Arc::clone(&queue), message, Death::TooLong));
             }
-            return false;
+            return Err(Lack::Place);
         }
         let ttl = message.expiration().into_iter().chain(options.ttl).min();
         let min_ttl = match now < self.wanted_until {
@@ -236,7 +249,7 @@ impl State {
         if self.consumers.is_empty() {
             self.drop_overflow();
         }
-        true
+        Ok(())
     }
 
     fn enqueue(&mut self, id: u64, held: Held) {
@@ -439,14 +452,16 @@ mod tests {
     use crate::table::Value;
 
     fn publish(state: &mut State, body: &'static str, now: Instant) -> bool {
-        state.publish(
-            VolatileMessage {
-                body: body.into(),
-                ..VolatileMessage::default()
-            },
-            usize::MAX,
-            now,
-        )
+        state
+            .publish(
+                VolatileMessage {
+                    body: body.into(),
+                    ..VolatileMessage::default()
+                },
+                usize::MAX,
+                now,
+            )
+            .is_ok()
     }
 
     fn deaths(state: &mut State) -> Vec<(bytes::Bytes, Death)> {
@@ -519,7 +534,10 @@ mod tests {
         let (now, mut room) = (Instant::now(), 1 << 20);
         for least in [700 << 10, 170 << 10, 40 << 10] {
             let mut state = State::new(Arc::new(Queue::example("q", &[])), Arc::default(), now);
-            while state.publish(VolatileMessage::default(), room - state.bytes, now) {}
+            while state
+                .publish(VolatileMessage::default(), room - state.bytes, now)
+                .is_ok()
+            {}
             assert!((least..room).contains(&state.bytes));
             room -= state.bytes;
         }
