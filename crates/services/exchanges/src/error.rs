@@ -2,6 +2,8 @@
 
 use quipu_metadata::{BrokerError, Reason};
 
+const NO_QUORUM: &str = "no leader with a quorum has answered, so a majority of the nodes may be unreachable: retry, and check `quipu cluster status`";
+
 /// The kind of an error. Each has its own reply code in AMQP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
@@ -56,6 +58,8 @@ impl From<BrokerError> for ExchangeError {
             }
             Reason::Unauthenticated => Refusal::Unauthenticated,
             Reason::QueueFull => Refusal::Full,
+            // The node has already looked for the coordinator, which an AMQP client cannot do.
+            Reason::NotCoordinator => return Refusal::Unavailable.error(NO_QUORUM),
             Reason::Internal
             | Reason::PartitionDamaged
             | Reason::NodeRemoved
