@@ -93,9 +93,10 @@ impl TopologyCopy {
         Queue::new(vhost, stored, 0).ok().map(Arc::new)
     }
 
-    /// Returns the entry that a queue without one has got since, which has its lasting key.
+    /// Returns the present entry of a queue that had none or no key. It has the lasting key.
     pub fn later_entry(&self, queue: &Queue) -> Option<Arc<Queue>> {
-        let current = (queue.number == 0).then(|| self.read().queue(&queue.vhost, queue.name()));
+        let lacks_key = queue.number == 0 || queue.stored.user_key.is_empty();
+        let current = lacks_key.then(|| self.read().queue(&queue.vhost, queue.name()));
         current.flatten().filter(|it| it.id() == queue.id())
     }
 

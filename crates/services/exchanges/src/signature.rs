@@ -44,7 +44,8 @@ pub(crate) fn take_signature(record: &mut Record, queue: &Queue) -> bool {
         .then(|| record.headers.remove(0));
     let is_right =
         |given: Bytes| verify_slices_are_equal(&given, signature(record, key).as_ref()).is_ok();
-    key.is_empty() || given.and_then(|it| it.value).is_some_and(is_right)
+    let predates_key = key.is_empty() || record.offset.get() < queue.stored.unsigned_end;
+    predates_key || given.and_then(|it| it.value).is_some_and(is_right)
 }
 
 #[cfg(test)]
@@ -55,6 +56,17 @@ mod tests {
 
     use super::*;
     use crate::{message::Message, properties::Property, table::Value};
+
+    #[test]
+    fn a_late_key_spares_only_the_records_from_before() {
+        let mut queue = Queue::example("a", &[]);
+        let mut record = Message::default().to_record(&queue, Duration::ZERO, TimestampMs::new(1));
+        (queue.stored.user_key, queue.stored.unsigned_end) = (new_key(), 5);
+        for (offset, is_trusted) in [(4, true), (5, false)] {
+            record.offset = quipu_model::Offset::new(offset);
+            assert_eq!(take_signature(&mut record, &queue), is_trusted);
+        }
+    }
 
     #[test]
     fn only_an_unchanged_record_of_the_same_queue_has_its_user_id() {

@@ -78,6 +78,9 @@ pub struct AmqpQueue {
     /// when that is decided.
     #[prost(bool, tag = "21")]
     pub is_sealed: bool,
+    /// If the queue has got its key after its creation: the end of its records at that time.
+    #[prost(uint64, tag = "22")]
+    pub unsigned_end: u64,
 }
 /// Nested message and enum types in `AmqpQueue`.
 pub mod amqp_queue {
