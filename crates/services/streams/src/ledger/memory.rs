@@ -9,6 +9,10 @@ use quipu_metadata::BrokerError;
 
 use super::full;
 
+/// A ledger may have this multiple of the memory that it leaves free, so that one stream with many
+/// pending entries does not stop the others.
+const MAX_SHARE: usize = 15;
+
 #[derive(Debug)]
 pub(crate) struct LedgerMemory {
     used: AtomicUsize,
@@ -42,7 +46,8 @@ impl Share {
     }
 
     pub(super) fn check_room(&self) -> Result<(), BrokerError> {
-        match self.node.used.load(Relaxed) < self.node.limit {
+        let free = self.node.limit.saturating_sub(self.node.used.load(Relaxed));
+        match self.bytes < free.saturating_mul(MAX_SHARE) {
             true => Ok(()),
             false => Err(full(
                 "the groups of streams use an eighth of the node's memory: acknowledge pending entries with XACK, remove unused groups, or raise --memory",
@@ -54,5 +59,21 @@ impl Share {
 impl Drop for Share {
     fn drop(&mut self) {
         self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_ledger_leaves_room_for_another() {
+        let memory = LedgerMemory::new(1600);
+        let mut full = Share::new(Arc::clone(&memory));
+        while full.check_room().is_ok() {
+            full.set(full.bytes + 10);
+        }
+        assert_eq!(full.bytes, 1500);
+        assert!(Share::new(memory).check_room().is_ok());
     }
 }
