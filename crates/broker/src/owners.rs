@@ -168,5 +168,6 @@ pub(crate) fn notes(image: &MetadataImage) -> Vec<String> {
     let ambiguity = quipu_metadata::ambiguity_note(image);
     let notes = deletions.take(MAX_LISTED).chain(ambiguity);
     let notes = notes.chain(quipu_metadata::renaming_note(image));
+    let notes = notes.chain(quipu_metadata::warning_notes(image));
     notes.chain(crate::feature_level::note(image)).collect()
 }

@@ -13,7 +13,7 @@ use quipu_client::{
     Client, ErrorReason, NewTopic, PartitionDescription, PartitionExtent, Topic, TopicDescription,
 };
 use quipu_console::Owners;
-use quipu_model::{IgnoredSetting, Offset, RemoteConfig};
+use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
 
 use crate::{
@@ -207,6 +207,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         TopicCommand::Describe { name, shared } => {
             let (client, name) = shared.connect.connect_to(&name).await?;
             let described = figures::describe(&shared.connect, &client, &name).await?;
+            print_warnings(&client, &name, HashMap::new()).await;
             describe(
                 &described.description,
                 &Owners::read(&client).await?,
@@ -235,7 +236,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             let altered = altered.context(
                 "nothing to change: use --config NAME=VALUE, --reset NAME or --partitions N",
             )?;
-            warn_without_bucket(&client, &altered.name, &altered.config).await;
+            print_warnings(&client, &altered.name, HashMap::new()).await;
             shared.print(&altered, &owners, "altered")
         }
         TopicCommand::DeleteRecords {
@@ -294,7 +295,7 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
         Err(error) if existing.keeps && error.is(ErrorReason::TopicAlreadyExists) => {}
         created => {
             let created = created?;
-            warn_without_bucket(&client, &created.name, &created.config).await;
+            print_warnings(&client, &created.name, HashMap::new()).await;
             return shared.print(&created, &Owners::default(), "created");
         }
     }
@@ -313,19 +314,11 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
     }
 }
 
-/// The setting is no error, because it takes effect once the cluster has a bucket.
-pub(crate) async fn warn_without_bucket(
-    client: &Client,
-    topic: &str,
-    config: &HashMap<String, String>,
-) {
-    // A user who may not describe the cluster gets no warning.
-    if RemoteConfig::is_enabled(config)
-        && (client.operations().bucket().await).is_ok_and(|it| it.url.is_empty())
-    {
-        eprintln!(
-            "warning: the cluster has no bucket, so topic {topic} keeps all records on the disks: run `quipu cluster config --set quipu.bucket.url=URL`"
-        );
+/// `set` has the planned changes. An older broker or a missing right only leaves the warnings out.
+pub(crate) async fn print_warnings(client: &Client, topic: &str, set: HashMap<String, String>) {
+    let reviewed = client.operations().review_topic(topic, set).await;
+    for warning in reviewed.unwrap_or_default() {
+        eprintln!("warning: {warning}");
     }
 }
 

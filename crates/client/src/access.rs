@@ -177,10 +177,21 @@ impl Access {
         listed.acls.into_iter().map(decode_acl).collect()
     }
 
+    /// Returns warnings for the first 100 of these ACLs that have no effect at present. They can
+    /// have up to 1 MB, and need not be stored.
+    ///
+    /// # Errors
+    /// Returns an error if an ACL is invalid, the call is forbidden or the broker too old.
+    pub async fn review_acls(&self, acls: &[Acl]) -> Result<Vec<String>> {
+        let call = rpc::access::REVIEW_ACLS.with(&encode_acls(acls));
+        Ok(self.cluster.call_idempotent(&call).await?.warnings)
+    }
+
     /// Evaluates the ACLs for a principal. Without `host`, only ACLs for all hosts apply.
     ///
     /// # Errors
-    /// Returns an error if the name is invalid, the call is forbidden or no broker responds.
+    /// Returns an error if the name is invalid, the call is forbidden or no broker responds. Also
+    /// fails if the name stands for two queues or streams with different answers.
     pub async fn check(
         &self,
         principal: &Principal,

@@ -3,6 +3,7 @@
 mod bucket_owner;
 mod owners;
 mod resilience;
+mod topics;
 
 use std::sync::Arc;
 

@@ -4,6 +4,7 @@ mod audit;
 mod caller;
 mod failures;
 mod grant;
+mod review;
 mod token_keys;
 mod verify;
 

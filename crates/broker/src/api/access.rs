@@ -187,6 +187,28 @@ impl<'a> AccessCalls<'a> {
             .list())
     }
 
+    /// Returns warnings for the first 100 of these ACLs that have no effect at present.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the cluster.
+    pub fn review_acls(self, acls: &[Acl]) -> Result<Vec<String>, BrokerError> {
+        let services = self.session.authorize_security(Operation::Describe)?;
+        Ok(services.access()?.review_acls(acls))
+    }
+
+    /// Returns the lines for the status of the cluster, if the client may list the ACLs.
+    pub(super) fn notes(self) -> Vec<String> {
+        let cluster = (ResourceType::Cluster, CLUSTER_NAME);
+        let is_allowed = self
+            .session
+            .caller()
+            .allows(Operation::Describe, cluster, None);
+        match (&self.session.unrestricted().access, is_allowed) {
+            (Some(access), Ok(true)) => access.notes(),
+            _ => Vec::new(),
+        }
+    }
+
     /// Creates all ACLs or, after an error, none. Existing ACLs are not an error.
     ///
     /// # Errors
@@ -203,6 +225,10 @@ impl<'a> AccessCalls<'a> {
                     );
                     return Err(BrokerError::new(Reason::InvalidRequest, message));
                 }
+            }
+            // Kafka's responses have no place for a warning.
+            for warning in services.access()?.review_acls(acls) {
+                tracing::warn!("{warning}");
             }
             let change = AclsChanged {
                 created: acls.iter().map(encode_acl).collect(),

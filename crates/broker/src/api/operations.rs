@@ -221,6 +221,7 @@ impl<'a> OperationCalls<'a> {
             };
             notes.extend(crate::remote::delivery_note(&image));
             notes.extend(crate::owners::notes(&image));
+            notes.extend(self.session.access().notes());
             Ok(Activity {
                 moves,
                 notes,

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_metadata::{
     BrokerError, DeletionScope, NewTopic, Outcome, Ownership, Phase, Reason, Role, Topic,
-    default_replication_factor, validate_change,
+    default_replication_factor, topic_warnings, validate_change,
 };
 use quipu_model::{NodeId, TopicId, TopicName, acl::Operation};
 use quipu_node::PartitionDescription;
@@ -176,8 +176,37 @@ impl<'a> TopicCalls<'a> {
     fn create(self, new: CreateTopic) -> BoxFuture<'a, Result<Arc<Topic>, BrokerError>> {
         Box::pin(async move {
             let services = self.session.authorize_new_topic(&new.name)?;
-            services.node.create_topic(new, self.session.author()).await
+            let creating = services.node.create_topic(new, self.session.author());
+            creating.await.inspect(|it| self.log_warnings(it))
         })
+    }
+
+    /// Kafka's responses have no place for a warning.
+    fn log_warnings(self, topic: &Topic) {
+        let image = self.session.unrestricted().node.metadata.image();
+        for warning in topic_warnings(&image, &topic.name, HashMap::new()) {
+            tracing::warn!(topic = %topic.name, "{warning}");
+        }
+    }
+
+    /// Returns the warnings that a topic would have with the settings in `set`. It need not exist.
+    ///
+    /// # Errors
+    /// Returns an error if the name is invalid, or if the client may not describe the settings.
+    pub fn review(
+        self,
+        name: &str,
+        set: HashMap<String, String>,
+    ) -> Result<Vec<String>, BrokerError> {
+        let services = self
+            .session
+            .authorize(Operation::DescribeConfigs, Resource::Topic(name))?;
+        services.node.check_ready()?;
+        Ok(topic_warnings(
+            &services.node.metadata.image(),
+            &TopicName::new(name)?,
+            set,
+        ))
     }
 
     /// Returns the role and the owner of a topic.
@@ -271,6 +300,7 @@ impl<'a> TopicCalls<'a> {
             controller
                 .alter_topic(name, set, reset, self.session.author())
                 .await
+                .inspect(|it| self.log_warnings(it))
         })
     }
 

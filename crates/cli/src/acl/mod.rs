@@ -6,6 +6,7 @@ use std::io::{Write, stdout};
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
+use quipu_client::Access;
 use quipu_model::acl::{
     Acl, Operation, PatternType, Permission, Principal, ResourceType, WILDCARD,
 };
@@ -17,6 +18,9 @@ use crate::{
     confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table,
     values::parse_principal,
 };
+
+/// So many ACLs always fit into a request.
+const MAX_REVIEWED_ACLS: usize = 1000;
 
 #[derive(Debug, Args)]
 pub(crate) struct AclArgs {
@@ -105,9 +109,20 @@ pub(crate) async fn run(args: AclArgs) -> Result<()> {
             json,
             connect,
         } => {
-            let mut acls = connect.connect().await?.access().list_acls().await?;
+            let access = connect.connect().await?.access();
+            let mut acls = access.list_acls().await?;
             acls.retain(|acl| principal.as_ref().is_none_or(|it| *it == acl.principal));
+            print_warnings(&access, &acls).await;
             print_acls(&acls, json)
+        }
+    }
+}
+
+/// An older broker only leaves the warnings out.
+pub(crate) async fn print_warnings(access: &Access, acls: &[Acl]) {
+    for part in acls.chunks(MAX_REVIEWED_ACLS) {
+        for warning in access.review_acls(part).await.unwrap_or_default() {
+            eprintln!("warning: {warning}");
         }
     }
 }
@@ -116,6 +131,7 @@ async fn create(request: &Request, permission: Permission) -> Result<()> {
     let acls = request.selection.acls(permission)?;
     let access = request.connect.connect().await?.access();
     access.create_acls(&acls).await?;
+    print_warnings(&access, &acls).await;
     for acl in acls {
         writeln!(stdout(), "created: {acl}")?;
     }

@@ -9,7 +9,7 @@ use quipu_client::{
     operations::{ConnectionQuota, RequestQuota},
 };
 
-use crate::{confirm::SeenTopic, table::escape, topic::warn_without_bucket};
+use crate::{acl, confirm::SeenTopic, table::escape, topic::print_warnings};
 
 /// So many ACLs fit into one request.
 const MAX_BATCH_ACLS: usize = 1000;
@@ -92,14 +92,20 @@ impl Plan {
 
     /// Gives the warnings of the steps without taking them.
     pub(super) async fn warn(&self, client: &Client) {
+        let mut acls = Vec::new();
         for step in &self.steps {
             let (topic, config) = match &step.action {
                 Action::CreateTopic(topic) => (&topic.name, &topic.config),
                 Action::AlterTopic(topic, set) => (topic, set),
+                Action::CreateAcl(acl) => {
+                    acls.push(acl.clone());
+                    continue;
+                }
                 _ => continue,
             };
-            warn_without_bucket(client, topic, config).await;
+            print_warnings(client, topic, config.clone()).await;
         }
+        acl::print_warnings(&client.access(), &acls).await;
     }
 
     /// Takes the steps in their order, and stops at the first failure.
@@ -120,6 +126,7 @@ impl Plan {
             })?;
             done += count_shown(batch);
         }
+        self.warn(client).await;
         Ok(())
     }
 }
@@ -141,15 +148,10 @@ async fn send(client: &Client, batch: &[Step]) -> Result<()> {
     let (admin, operations) = (client.admin(), client.operations());
     let sent = match &batch[0].action {
         Action::CreateAcl(_) => client.access().create_acls(&acls).await,
-        Action::CreateTopic(topic) => {
-            let created = admin.create_topic(topic.clone()).await?;
-            warn_without_bucket(client, &created.name, &created.config).await;
-            Ok(())
-        }
+        Action::CreateTopic(topic) => admin.create_topic(topic.clone()).await.map(drop),
         Action::AlterTopic(topic, set) => {
             let altering = admin.alter_topic_config(topic, set.clone(), Vec::new());
-            warn_without_bucket(client, topic, &altering.await?.config).await;
-            Ok(())
+            altering.await.map(drop)
         }
         Action::AddPartitions(topic, count) => admin.add_partitions(topic, *count).await.map(drop),
         Action::SetQueue(topic, group, config) => {

@@ -36,6 +36,7 @@ services! {
         CREATE_ACLS = "CreateAcls"(AclList) -> CreateAclsResponse;
         DELETE_ACLS = "DeleteAcls"(AclList) -> AclList;
         LIST_ACLS = "ListAcls"(ListAclsRequest) -> AclList;
+        REVIEW_ACLS = "ReviewAcls"(AclList) -> ReviewAclsResponse;
         CHECK_ACCESS = "CheckAccess"(CheckAccessRequest) -> CheckAccessResponse;
         LIST_HISTORY = "ListHistory"(ListHistoryRequest) -> ListHistoryResponse;
     }
@@ -99,6 +100,7 @@ services! {
         RESTORE = "Restore"(RestoreRequest) -> RestoreResponse;
         FORCE_RESTORE = "ForceRestore"(RestoreRequest) -> RestoreResponse;
         RECLAIM_BUCKET = "ReclaimBucket"(ReclaimBucketRequest) -> ReclaimBucketResponse;
+        REVIEW_TOPIC = "ReviewTopic"(ReviewTopicRequest) -> ReviewTopicResponse;
         LIST_TOPIC_OWNERS = "ListTopicOwners"(ListTopicOwnersRequest) -> ListTopicOwnersResponse;
     }
     queue = "Queue" {

@@ -89,6 +89,16 @@ impl Access for AccessService {
         Ok(acl_list(&session.access().acls()?))
     }
 
+    async fn review_acls(&self, request: Request<v1::AclList>) -> Reply<v1::ReviewAclsResponse> {
+        let (session, request) = accept(request)?;
+        session.access().check_security_admin(Operation::Describe)?;
+        let acls: Result<Vec<_>, _> = request.acls.iter().map(decode_acl).collect();
+        let warnings = session
+            .access()
+            .review_acls(&acls.map_err(BrokerError::from)?)?;
+        Ok(Response::new(v1::ReviewAclsResponse { warnings }))
+    }
+
     async fn check_access(
         &self,
         request: Request<v1::CheckAccessRequest>,

@@ -11,9 +11,9 @@ use quipu_proto::v1::{
     ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, ReclaimBucketRequest,
     ReclaimBucketResponse, RecoverPartitionsRequest, RecoverPartitionsResponse,
     ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota, Resilience,
-    RestorePointSummary, RestoreRequest, RestoreResponse, SetMaintenanceRequest,
-    SetMaintenanceResponse, TopicOwner, UsageQuotas, VerifyBucketRequest, VerifyBucketResponse,
-    operations_server::Operations,
+    RestorePointSummary, RestoreRequest, RestoreResponse, ReviewTopicRequest, ReviewTopicResponse,
+    SetMaintenanceRequest, SetMaintenanceResponse, TopicOwner, UsageQuotas, VerifyBucketRequest,
+    VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -220,6 +220,15 @@ impl Operations for OperationsService {
     ) -> Result<Response<ReclaimBucketResponse>, Status> {
         let (session, request) = accept(request)?;
         Ok(Response::new(session.bucket().reclaim(request).await?))
+    }
+
+    async fn review_topic(
+        &self,
+        request: Request<ReviewTopicRequest>,
+    ) -> Result<Response<ReviewTopicResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let warnings = session.topics().review(&request.topic, request.set)?;
+        Ok(Response::new(ReviewTopicResponse { warnings }))
     }
 
     async fn list_topic_owners(

@@ -36,6 +36,7 @@ mod state_topics;
 pub mod stream_names;
 mod upkeep;
 mod voters;
+mod warnings;
 
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
 pub use assignment::Assignment;
@@ -80,3 +81,4 @@ pub use state_topics::{
 };
 pub use upkeep::{DiskReport, NodeReport, Observations, ReplicaReport, UpkeepPlan, plan_upkeep};
 pub use voters::target_voters;
+pub use warnings::{topic_warnings, warning_notes};

@@ -80,6 +80,13 @@ impl Visit {
         self.client().admin()
     }
 
+    /// An older broker or a missing right only leaves the warnings out.
+    pub(crate) async fn warnings(&self, topic: &str) -> Vec<String> {
+        let operations = self.client().operations();
+        let reviewed = operations.review_topic(topic, [].into()).await;
+        reviewed.unwrap_or_default()
+    }
+
     pub(crate) async fn owners(&self) -> Result<Owners> {
         Ok(Owners::read(self.client()).await?)
     }

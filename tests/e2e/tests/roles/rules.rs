@@ -72,3 +72,26 @@ fn the_ids_of_a_log_that_redis_reads_keep_their_time() -> Result<()> {
     assert_refused(Api::Grpc.alter(&fronts, "log", kind, None), expected);
     Ok(())
 }
+
+#[test]
+fn tiering_without_an_effect_is_reported_whichever_api_has_set_it() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    for api in APIS {
+        let topic = format!("{api:?}");
+        fronts.cli(&format!("topic create {topic}"))?;
+        api.alter(&fronts, &topic, "remote.storage.enable", Some("true"))?;
+        let described = fronts.http(&format!("GET /api/v1/topics/{topic}"), &json!(null))?;
+        let warning = described["warnings"][0].as_str().unwrap();
+        assert!(
+            warning.contains(&format!("no bucket, so topic {topic} ")),
+            "{warning}"
+        );
+        assert!(fronts.cli("cluster status --wait 60s")?.contains(warning));
+        let page = fronts
+            .broker
+            .get(&format!("/topics/{topic}/settings"), None)?;
+        assert!(page.contains("has no bucket"), "{page}");
+    }
+    Ok(())
+}

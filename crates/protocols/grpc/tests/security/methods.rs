@@ -224,6 +224,11 @@ fn admin_methods() -> Vec<Method> {
         ),
         method("Operations/DescribeActivity", &[cluster(Describe)], ()),
         method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
+        method(
+            "Operations/ReviewTopic",
+            &[topic(DescribeConfigs)],
+            named(TOPIC),
+        ),
         method("Operations/ListTopicOwners", &[], ()),
         method("Amqp/DescribeAmqp", &[], ()),
         method("Amqp/ImportAmqp", &[cluster(AlterConfigs)], ()),
@@ -402,6 +407,7 @@ fn access_methods() -> Vec<Method> {
         method("Access/DeleteAcls", &[cluster(Alter)], invalid_acls()),
         method("Access/ListUsers", &[cluster(Describe)], ()),
         method("Access/ListAcls", &[cluster(Describe)], ()),
+        method("Access/ReviewAcls", &[cluster(Describe)], ()),
         method("Access/CheckAccess", &[cluster(Describe)], ()),
         method("Access/ListHistory", &[cluster(Describe)], ()),
     ]

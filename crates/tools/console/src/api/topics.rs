@@ -44,7 +44,7 @@ pub(super) async fn describe(
     TopicPath(topic): TopicPath<String>,
 ) -> Result<Response> {
     let view = views::topic(&visit, &topic).await?;
-    let mut object = topic_json(&view.topic, &visit.owners().await?);
+    let mut object = topic_json(&visit, &view.topic, &visit.owners().await?).await;
     object["partition_states"] = json!(view.partitions);
     object["groups"] = json!(view.groups);
     object["missing_nodes"] = json!(view.statistics.missing_nodes);
@@ -61,7 +61,7 @@ pub(super) async fn create(visit: Visit, body: Bytes) -> Result<Response> {
         config: settings(request.config)?,
     };
     let created = visit.admin().create_topic(topic).await?;
-    reply(topic_json(&created, &Owners::default()))
+    reply(topic_json(&visit, &created, &Owners::default()).await)
 }
 
 pub(super) async fn alter(
@@ -76,7 +76,7 @@ pub(super) async fn alter(
     let set = settings(config)?;
     let owners = visit.owners().await?;
     let altered = visit.admin().alter_topic_config(&topic, set, reset).await?;
-    reply(topic_json(&altered, &owners))
+    reply(topic_json(&visit, &altered, &owners).await)
 }
 
 pub(super) async fn delete(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
@@ -111,13 +111,15 @@ fn scalar_text(value: &Value) -> Option<String> {
     }
 }
 
-fn topic_json(topic: &Topic, owners: &Owners) -> Value {
+async fn topic_json(visit: &Visit, topic: &Topic, owners: &Owners) -> Value {
+    let warnings = visit.warnings(&topic.name).await;
     let object = json!({
         "name": topic.name,
         "partitions": topic.partitions,
         "replication_factor": topic.replication_factor,
         "config": topic.config,
         "ignored_config": IgnoredSetting::among(&topic.config),
+        "warnings": warnings,
     });
     owners.add_to(&topic.name, object)
 }

@@ -170,3 +170,30 @@ fn a_check_knows_the_rules_beside_the_acls_of_a_topic() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn an_acl_that_matches_nothing_is_reported() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    front.grant_only(vec!["--all --topic * --topic key:* --topic later"])?;
+    let warnings = |line: &str| front.site.run_logged(ADMIN, line).map(|it| it.1);
+    assert!(!warnings("acl list")?.contains("warning"));
+    for (denied, expected) in [
+        ("--read --topic pay:*", "matches no topic"),
+        ("--write --cluster", "no request needs"),
+        ("--read --group a*b", "ordinary character"),
+    ] {
+        assert!(warnings(&format!("acl deny {USER} {denied}"))?.contains(expected));
+        assert!(warnings("acl list")?.contains(expected));
+        assert!(
+            front
+                .site
+                .run(ADMIN, "cluster status --wait 60s")?
+                .contains(expected)
+        );
+    }
+    let wire = &mut BufReader::new(front.connect()?);
+    call(wire, &format!("AUTH {USER} {}", front.password))?;
+    call(wire, "XADD pay:s * a b")?;
+    assert!(!warnings("acl list")?.contains("matches no topic"));
+    Ok(())
+}

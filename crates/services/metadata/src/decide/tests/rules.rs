@@ -4,10 +4,13 @@ use std::collections::HashMap;
 
 use quipu_coordinator::group::GroupId;
 use quipu_model::{TopicId, TopicName};
-use quipu_proto::peer::v1::{ProvideTopic, change_request::Change};
+use quipu_proto::{
+    peer::v1::{AlterTopic, ProvideTopic, change_request::Change},
+    v1::AlterClusterConfigRequest,
+};
 
-use super::{apply_change, cluster, new_topic, refusal};
-use crate::{FEATURE_LEVEL, MetadataImage, queue_setting};
+use super::{apply_change, apply_records, cluster, new_topic, refusal};
+use crate::{FEATURE_LEVEL, MetadataImage, queue_setting, topic_warnings, warning_notes};
 
 const FILTER: &str = "quipu.share.filter.key=eu";
 const AMQP: &str = "quipu.label.amqp.queue=1";
@@ -103,4 +106,77 @@ fn a_share_group_blocks_only_harmful_queues_until_it_leaves() {
     apply_change(&mut image, Change::AlterGroup(left.unwrap()));
     assert!(!image.group_configs.contains(&group()));
     apply_change(&mut image, queue(seen, "b", AMQP));
+}
+
+#[test]
+fn harmful_queues_of_an_older_release_are_reported_and_keep_working() {
+    let mut image = with_topics(1, 1);
+    let (name, set) = ("b".to_owned(), settings("cleanup.policy=compact"));
+    apply_change(
+        &mut image,
+        Change::AlterTopic(AlterTopic {
+            name,
+            set,
+            reset: Vec::new(),
+        }),
+    );
+    let owner = queue(&image, "a", AMQP);
+    apply_change(&mut image, owner);
+    assert_eq!(warning_notes(&image), [""; 0]);
+
+    let harmful = queue(&image, "b", "");
+    let Change::ProvideTopic(wanted) = harmful.clone() else {
+        unreachable!()
+    };
+    let unchecked = image.group_configs.decide(wanted.group.unwrap()).unwrap();
+    apply_records(&mut image, Vec::from_iter(unchecked));
+    apply_change(&mut image, harmful);
+    let notes = warning_notes(&image).join("\n");
+    for expected in ["topic b is compacted", "topic b shares its group"] {
+        assert!(notes.contains(expected), "{notes}");
+    }
+}
+
+#[test]
+fn tiering_gets_a_warning_only_if_it_has_no_effect() {
+    let mut image = with_topics(1, 1);
+    let set = settings("quipu.bucket.url=s3://bucket/prefix");
+    apply_change(
+        &mut image,
+        Change::AlterClusterConfig(AlterClusterConfigRequest {
+            set,
+            ..Default::default()
+        }),
+    );
+    for (set, expected) in [
+        ("", None),
+        (
+            "retention.ms=-1 local.retention.ms=9 local.retention.bytes=9",
+            None,
+        ),
+        (
+            "remote.storage.enable=false local.retention.ms=-2 remote.log.copy.disable=true",
+            None,
+        ),
+        (
+            "remote.storage.enable=false local.retention.ms=9",
+            Some("needs tiering"),
+        ),
+        (
+            "remote.log.copy.disable=true",
+            Some("only uploaded records"),
+        ),
+        (
+            "retention.ms=8 local.retention.ms=9",
+            Some("raise retention.ms"),
+        ),
+        ("cleanup.policy=compact", Some("cannot be tiered")),
+    ] {
+        let set = settings(&format!("remote.storage.enable=true {set}"));
+        let found = topic_warnings(&image, &TopicName::new("a").unwrap(), set);
+        assert!(
+            expected.map_or(found.is_empty(), |it| found.concat().contains(it)),
+            "{expected:?}: {found:?}"
+        );
+    }
 }
