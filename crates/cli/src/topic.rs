@@ -1,5 +1,6 @@
 //! `quipu topic`.
 
+mod alter;
 mod figures;
 
 use std::{
@@ -7,7 +8,7 @@ use std::{
     io::{Write, stdout},
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{
     Client, ErrorReason, NewTopic, PartitionDescription, PartitionExtent, Topic, TopicDescription,
@@ -17,7 +18,7 @@ use quipu_model::{IgnoredSetting, Offset};
 use serde_json::{Value, json};
 
 use crate::{
-    confirm::{ConfirmArgs, name_cluster},
+    confirm::ConfirmArgs,
     connect::ConnectArgs,
     existing::{self, IfNotExists},
     owner_column::OwnerColumn,
@@ -79,28 +80,8 @@ Examples:
         #[command(flatten)]
         shared: Shared,
     },
-    /// Change a topic's settings or add partitions
-    #[command(after_help = "\
-Examples:
-  quipu topic alter orders --config retention.ms=30d
-  quipu topic alter orders --reset retention.ms
-  quipu topic alter orders --partitions 12")]
-    Alter {
-        /// The topic's name, or that of its queue or stream
-        name: String,
-        /// The new number of partitions, which can only grow. New records of a key may go to
-        /// another partition than its old ones
-        #[arg(long, value_name = "N")]
-        partitions: Option<u32>,
-        /// A setting to change. Durations and sizes can have a unit. Can be repeated
-        #[arg(long, value_name = "NAME=VALUE", value_parser = parse_setting)]
-        config: Vec<(String, String)>,
-        /// A setting to return to its default. Can be repeated
-        #[arg(long, value_name = "NAME")]
-        reset: Vec<String>,
-        #[command(flatten)]
-        shared: Shared,
-    },
+    /// Change a topic's settings or its number of replicas, or add partitions
+    Alter(alter::AlterArgs),
     /// Delete the oldest records of a partition
     #[command(after_help = "\
 Examples:
@@ -214,31 +195,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 shared.json,
             )
         }
-        TopicCommand::Alter {
-            name,
-            partitions,
-            config,
-            reset,
-            shared,
-        } => {
-            let settings = !config.is_empty() || !reset.is_empty();
-            let (client, name) = shared.connect.connect_to(&name).await?;
-            let (admin, owners) = (client.admin(), Owners::read(&client).await?);
-            name_cluster();
-            let mut altered = None;
-            if settings {
-                let altering = admin.alter_topic_config(&name, to_map(config), reset);
-                altered = Some(altering.await?);
-            }
-            if let Some(partitions) = partitions {
-                altered = Some(admin.add_partitions(&name, partitions).await?);
-            }
-            let altered = altered.context(
-                "nothing to change: use --config NAME=VALUE, --reset NAME or --partitions N",
-            )?;
-            print_warnings(&client, &altered.name, HashMap::new()).await;
-            shared.print(&altered, &owners, "altered")
-        }
+        TopicCommand::Alter(args) => alter::run(args).await,
         TopicCommand::DeleteRecords {
             name,
             partition,

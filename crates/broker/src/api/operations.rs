@@ -4,13 +4,17 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, ClusterConfig, ClusterSetting, LIFECYCLE_LEVEL, METADATA_KEY, Reason, Resilience,
-    UPGRADE_ADVICE, lost_partitions, shortened_topics, validate_change,
+    BrokerError, ClusterConfig, ClusterSetting, IDENTITY_LEVEL, LIFECYCLE_LEVEL, METADATA_KEY,
+    Reason, Resilience, UPGRADE_ADVICE, lost_partitions, partitions_to_replicate, shortened_topics,
+    validate_change,
 };
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, TopicName, acl::Operation};
 use quipu_proto::{
     peer::v1::{DeclareLost, change_request::Change},
-    v1::{AlterClusterConfigRequest, ReleasePlacementRequest, SetMaintenanceRequest},
+    v1::{
+        AlterClusterConfigRequest, ReleasePlacementRequest, SetMaintenanceRequest,
+        SetReplicationFactorRequest,
+    },
 };
 
 use super::{Resource, Services, Session};
@@ -174,6 +178,34 @@ impl<'a> OperationCalls<'a> {
                 partition: partition.map(PartitionId::get),
             };
             self.change(Change::ReleasePlacement(request)).await
+        })
+    }
+
+    /// Starts the next moves that give a topic a number of replicas, or all topics at least that
+    /// number. Returns the number of partitions that move or still wait.
+    ///
+    /// # Errors
+    /// Returns an error if the change is rejected or the cluster metadata cannot be changed now.
+    pub fn set_replication_factor(
+        self,
+        topic: Option<String>,
+        replication_factor: u32,
+    ) -> BoxFuture<'a, Result<usize, BrokerError>> {
+        Box::pin(async move {
+            let Services { node, .. } = self.authorize(Operation::Alter)?;
+            if !node.metadata.image().supports(IDENTITY_LEVEL) {
+                let message = format!(
+                    "a node runs a version that changes replicas only with `quipu cluster reassign`: {UPGRADE_ADVICE}"
+                );
+                return Err(BrokerError::new(Reason::UpgradeRequired, message));
+            }
+            let request = SetReplicationFactorRequest {
+                topic,
+                replication_factor,
+            };
+            self.change(Change::SetReplicationFactor(request.clone()))
+                .await?;
+            partitions_to_replicate(&node.metadata.image(), &request)
         })
     }
 

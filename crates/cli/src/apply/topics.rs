@@ -134,7 +134,7 @@ impl WantedTopic {
         let replicas = topic.replication_factor;
         ensure!(
             self.replication_factor.is_none_or(|it| it == replicas),
-            "it has {replicas} replica(s): correct the file, or use `quipu cluster reassign`"
+            "it has {replicas} replica(s): correct the file, or use `quipu topic alter --replication-factor`"
         );
         let mut set = changes(&self.settings, &topic.config);
         set.retain(|name, value| {

@@ -88,6 +88,7 @@ services! {
         SET_MAINTENANCE = "SetMaintenance"(SetMaintenanceRequest) -> SetMaintenanceResponse;
         DESCRIBE_RESILIENCE = "DescribeResilience"(DescribeResilienceRequest) -> Resilience;
         RELEASE_PLACEMENT = "ReleasePlacement"(ReleasePlacementRequest) -> ReleasePlacementResponse;
+        SET_REPLICATION_FACTOR = "SetReplicationFactor"(SetReplicationFactorRequest) -> SetReplicationFactorResponse;
         CANCEL_DRAIN = "CancelDrain"(CancelDrainRequest) -> CancelDrainResponse;
         ALTER_REQUEST_QUOTA = "AlterRequestQuota"(RequestQuota) -> AlterUsageQuotaResponse;
         ALTER_CONNECTION_QUOTA = "AlterConnectionQuota"(ConnectionQuota) -> AlterUsageQuotaResponse;

@@ -12,7 +12,8 @@ use quipu_proto::v1::{
     ReclaimBucketResponse, RecoverPartitionsRequest, RecoverPartitionsResponse,
     ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota, Resilience,
     RestorePointSummary, RestoreRequest, RestoreResponse, ReviewTopicRequest, ReviewTopicResponse,
-    SetMaintenanceRequest, SetMaintenanceResponse, TopicOwner, UsageQuotas, VerifyBucketRequest,
+    SetMaintenanceRequest, SetMaintenanceResponse, SetReplicationFactorRequest,
+    SetReplicationFactorResponse, TopicOwner, UsageQuotas, VerifyBucketRequest,
     VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
@@ -90,6 +91,20 @@ impl Operations for OperationsService {
             .release_placement(&request.topic, partition)
             .await?;
         Ok(Response::new(ReleasePlacementResponse {}))
+    }
+
+    async fn set_replication_factor(
+        &self,
+        request: Request<SetReplicationFactorRequest>,
+    ) -> Result<Response<SetReplicationFactorResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let setting = session
+            .operations()
+            .set_replication_factor(request.topic, request.replication_factor);
+        let remaining_partitions = setting.await? as u64;
+        Ok(Response::new(SetReplicationFactorResponse {
+            remaining_partitions,
+        }))
     }
 
     async fn describe_resilience(

@@ -9,6 +9,7 @@ mod moves;
 mod nodes;
 mod provision;
 mod readers;
+mod replicas;
 mod restore;
 
 use std::{collections::HashMap, sync::Arc};
@@ -33,6 +34,7 @@ pub use self::groups::check_reader;
 pub use self::missed::with_missed;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
 use self::nodes::{cancel_drain, declare_lost, drain_node, remove_node, set_maintenance};
+pub use self::replicas::partitions_to_replicate;
 use crate::{
     MetadataImage, Topic, access,
     assignment::node_ids,
@@ -84,6 +86,9 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::AddPartitions(add) => add_partitions(image, &add, down),
         Change::Reassign(reassign) => begin_reassignment(image, &reassign),
         Change::ReleasePlacement(release) => release_placement(image, &release),
+        Change::SetReplicationFactor(request) => {
+            replicas::set_replication_factor(image, &request, down)
+        }
         Change::FinishReassignment(finish) => Ok(vec![finish_reassignment(finish)]),
         Change::DrainNode(drain) => drain_node(image, NodeId::new(drain.node_id), down),
         Change::CancelDrain(cancel) => cancel_drain(image, NodeId::new(cancel.node_id)),

@@ -399,7 +399,7 @@ impl<'a> Group<'a> {
                 )
             }
             _ => format!(
-                "has {fewest} replica(s), and needs {MIN_SPREAD}: `quipu cluster reassign` adds replicas"
+                "has {fewest} replica(s), and needs {MIN_SPREAD}: `quipu topic alter --all --replication-factor {MIN_SPREAD}` adds replicas"
             ),
         }
     }

@@ -74,3 +74,24 @@ fn node_with_an_empty_directory_rejoins_under_a_new_id() {
     produce(&cluster, "orders", 100..200);
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..200));
 }
+
+#[test]
+fn one_command_changes_the_replicas_of_all_topics() {
+    let dir = scratch().unwrap();
+    let mut cluster = start(&dir, 3);
+    ok(
+        &cluster,
+        "topic create orders --partitions 3 --replication-factor 1",
+    );
+    ok(&cluster, "queue create jobs");
+    for topic in ["orders", "jobs"] {
+        produce(&cluster, topic, 0..50);
+    }
+    assert!(ok(&cluster, "topic alter jobs --replication-factor 1").contains("replicas 1"));
+    ok(&cluster, "topic alter --all --replication-factor 3");
+    cluster.take(1).unwrap().kill().unwrap();
+    for topic in ["orders", "jobs"] {
+        produce(&cluster, topic, 50..60);
+        assert_eq!(consume(&cluster, topic), Vec::from_iter(0..60));
+    }
+}

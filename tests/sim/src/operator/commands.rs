@@ -121,6 +121,16 @@ impl Operator {
         let Some(nodes) = nodes.get(..if log.0 == SINGLE { 1 } else { REPLICAS }) else {
             return;
         };
+        // The move can then replace one that adds replicas to the whole topic.
+        if log.0 != SINGLE && nodes[0].get().is_multiple_of(2) {
+            let set = async |it: Session| {
+                it.operations()
+                    .set_replication_factor(Some(log.0.to_owned()), REPLICAS as u32)
+                    .await
+            };
+            let done = self.site.on_any(set).await;
+            note!(self.site.trace, "operator: replicates {}: {done:?}", log.0);
+        }
         let done = self
             .site
             .on_any(async |it: Session| it.cluster().reassign(log.0, log.1, nodes).await)

@@ -876,7 +876,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50, 40"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -962,6 +962,8 @@ pub mod change_request {
         /// It has no effect unless its number follows that of the newest claim.
         #[prost(message, tag = "40")]
         ClaimBucket(super::super::super::internal::v1::BucketClaimed),
+        #[prost(message, tag = "51")]
+        SetReplicationFactor(super::super::super::v1::SetReplicationFactorRequest),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

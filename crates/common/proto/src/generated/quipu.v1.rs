@@ -3458,6 +3458,12 @@ pub struct AclList {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateAclsResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviewAclsResponse {
+    /// One line for each of the first 100 such ACLs.
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListAclsRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3832,7 +3838,33 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Access", "ListAcls"));
             self.inner.unary(req, path, codec).await
         }
-        /// Evaluates the ACLs without performing the operation.
+        /// Finds those of the given ACLs that have no effect at present. They need not be stored.
+        pub async fn review_acls(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AclList>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewAclsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Access/ReviewAcls",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Access", "ReviewAcls"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Authorizes an operation without performing it. The name can be that of a queue or a stream.
+        /// Fails with INVALID_REQUEST if it stands for two resources with different answers.
         pub async fn check_access(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAccessRequest>,
@@ -3938,7 +3970,16 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::ListAclsRequest>,
         ) -> std::result::Result<tonic::Response<super::AclList>, tonic::Status>;
-        /// Evaluates the ACLs without performing the operation.
+        /// Finds those of the given ACLs that have no effect at present. They need not be stored.
+        async fn review_acls(
+            &self,
+            request: tonic::Request<super::AclList>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewAclsResponse>,
+            tonic::Status,
+        >;
+        /// Authorizes an operation without performing it. The name can be that of a queue or a stream.
+        /// Fails with INVALID_REQUEST if it stands for two resources with different answers.
         async fn check_access(
             &self,
             request: tonic::Request<super::CheckAccessRequest>,
@@ -4276,6 +4317,49 @@ pub mod access_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListAclsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Access/ReviewAcls" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReviewAclsSvc<T: Access>(pub Arc<T>);
+                    impl<T: Access> tonic::server::UnaryService<super::AclList>
+                    for ReviewAclsSvc<T> {
+                        type Response = super::ReviewAclsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AclList>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Access>::review_acls(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReviewAclsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -7143,6 +7227,20 @@ pub struct ReleasePlacementRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleasePlacementResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetReplicationFactorRequest {
+    /// Unset for all topics that have fewer replicas.
+    #[prost(string, optional, tag = "1")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "2")]
+    pub replication_factor: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetReplicationFactorResponse {
+    /// The partitions that are moving, or that wait for a further call.
+    #[prost(uint64, tag = "1")]
+    pub remaining_partitions: u64,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeResilienceRequest {}
 /// A cluster survives a failure if all partitions and the metadata then keep their records and
@@ -7457,6 +7555,24 @@ pub struct TopicOwner {
     #[prost(string, tag = "6")]
     pub description: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReviewTopicRequest {
+    /// The topic need not exist.
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Settings to assume in place of the stored ones. The call changes nothing.
+    #[prost(map = "string, string", tag = "2")]
+    pub set: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviewTopicResponse {
+    /// One line for each finding, the harmful ones first.
+    #[prost(string, repeated, tag = "1")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
 /// Generated client implementations.
 pub mod operations_client {
     #![allow(
@@ -7676,6 +7792,32 @@ pub mod operations_client {
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Operations", "ReleasePlacement"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Adds or removes replicas on nodes that the cluster selects. It pins no partition. At most 32
+        /// partitions move at a time, so repeat the call until none remains.
+        pub async fn set_replication_factor(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SetReplicationFactorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetReplicationFactorResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/SetReplicationFactor",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "SetReplicationFactor"));
             self.inner.unary(req, path, codec).await
         }
         /// Returns the failure that the cluster survives at present, and the nodes that can stop.
@@ -7999,6 +8141,31 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "ListTopicOwners"));
             self.inner.unary(req, path, codec).await
         }
+        /// Finds the settings of a topic that have no effect, or with which its queues lose messages.
+        pub async fn review_topic(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReviewTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewTopicResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ReviewTopic",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ReviewTopic"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -8056,6 +8223,15 @@ pub mod operations_server {
             request: tonic::Request<super::ReleasePlacementRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReleasePlacementResponse>,
+            tonic::Status,
+        >;
+        /// Adds or removes replicas on nodes that the cluster selects. It pins no partition. At most 32
+        /// partitions move at a time, so repeat the call until none remains.
+        async fn set_replication_factor(
+            &self,
+            request: tonic::Request<super::SetReplicationFactorRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SetReplicationFactorResponse>,
             tonic::Status,
         >;
         /// Returns the failure that the cluster survives at present, and the nodes that can stop.
@@ -8150,6 +8326,14 @@ pub mod operations_server {
             request: tonic::Request<super::ListTopicOwnersRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListTopicOwnersResponse>,
+            tonic::Status,
+        >;
+        /// Finds the settings of a topic that have no effect, or with which its queues lose messages.
+        async fn review_topic(
+            &self,
+            request: tonic::Request<super::ReviewTopicRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReviewTopicResponse>,
             tonic::Status,
         >;
     }
@@ -8443,6 +8627,52 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReleasePlacementSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/SetReplicationFactor" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetReplicationFactorSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::SetReplicationFactorRequest>
+                    for SetReplicationFactorSvc<T> {
+                        type Response = super::SetReplicationFactorResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SetReplicationFactorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::set_replication_factor(&inner, request)
+                                    .await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetReplicationFactorSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9030,6 +9260,51 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListTopicOwnersSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ReviewTopic" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReviewTopicSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ReviewTopicRequest>
+                    for ReviewTopicSvc<T> {
+                        type Response = super::ReviewTopicResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReviewTopicRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::review_topic(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReviewTopicSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -191,6 +191,7 @@ fn admin_methods() -> Vec<Method> {
         ),
         method("Operations/CancelDrain", &[cluster(Alter)], ()),
         method("Operations/ReleasePlacement", &[cluster(Alter)], ()),
+        method("Operations/SetReplicationFactor", &[cluster(Alter)], ()),
         method("Operations/DescribeResilience", &[cluster(Describe)], ()),
         method("Operations/SetMaintenance", &[cluster(Alter)], ()),
         method("Operations/DescribeBucket", &[cluster(Describe)], ()),

@@ -1,16 +1,20 @@
-//! Tests the rules that protect the readers of a topic.
+//! Tests the rules for the readers, the settings and the replicas of a topic.
 
 use std::collections::HashMap;
 
 use quipu_coordinator::group::GroupId;
-use quipu_model::{TopicId, TopicName};
+use quipu_model::{NodeId, TopicId, TopicName};
 use quipu_proto::{
-    peer::v1::{AlterTopic, ProvideTopic, change_request::Change},
-    v1::AlterClusterConfigRequest,
+    peer::v1::{AlterTopic, FinishReassignment, ProvideTopic, change_request::Change},
+    v1::{AlterClusterConfigRequest, SetReplicationFactorRequest},
 };
 
 use super::{apply_change, apply_records, cluster, new_topic, refusal};
-use crate::{FEATURE_LEVEL, MetadataImage, queue_setting, topic_warnings, warning_notes};
+use crate::{
+    FEATURE_LEVEL, MetadataImage,
+    decide::{decide_avoiding, numbers},
+    partitions_to_replicate, queue_setting, topic_warnings, warning_notes,
+};
 
 const FILTER: &str = "quipu.share.filter.key=eu";
 const AMQP: &str = "quipu.label.amqp.queue=1";
@@ -178,5 +182,74 @@ fn tiering_gets_a_warning_only_if_it_has_no_effect() {
             expected.map_or(found.is_empty(), |it| found.concat().contains(it)),
             "{expected:?}: {found:?}"
         );
+    }
+}
+
+fn replication(topic: Option<&str>, replication_factor: u32) -> SetReplicationFactorRequest {
+    SetReplicationFactorRequest {
+        topic: topic.map(str::to_owned),
+        replication_factor,
+    }
+}
+
+/// Repeats a request and finishes its moves. Returns the number of rounds.
+fn replicate(
+    image: &mut MetadataImage,
+    request: &SetReplicationFactorRequest,
+    down: &[NodeId],
+) -> usize {
+    let mut rounds = 0;
+    while partitions_to_replicate(image, request).unwrap() > 0 {
+        let change = Change::SetReplicationFactor(request.clone());
+        let records = decide_avoiding(image, change.clone(), down).unwrap();
+        assert!(!records.is_empty());
+        apply_records(image, records);
+        assert_eq!(decide_avoiding(image, change, down).unwrap(), []);
+        for (_, key, moving) in image.clone().partitions().filter(|it| it.2.is_moving()) {
+            let finish = FinishReassignment {
+                topic_id: key.topic.as_bytes().to_vec().into(),
+                partition: key.partition.get(),
+                replicas: numbers(&moving.replicas),
+                ..FinishReassignment::default()
+            };
+            apply_change(image, Change::FinishReassignment(finish));
+        }
+        rounds += 1;
+    }
+    rounds
+}
+
+#[test]
+fn all_topics_gain_replicas_in_rounds_and_without_pins() {
+    let mut image = with_topics(3, 40);
+    let with_state = queue(&image, "a", "");
+    apply_change(&mut image, with_state);
+    let before = image.clone();
+    assert_eq!(replicate(&mut image, &replication(None, 2), &[]), 3);
+    for (_, key, now) in image.partitions() {
+        let old = &before.assignment(key).unwrap().replicas;
+        assert!(now.replicas.starts_with(old) && !now.is_pinned);
+        assert_eq!(
+            [now.replicas.len(), now.replication_factor],
+            [old.len().max(2); 2]
+        );
+    }
+}
+
+#[test]
+fn a_new_number_of_replicas_never_relies_on_a_node_that_is_down() {
+    let (mut image, down) = (with_topics(3, 1), [NodeId::new(1)]);
+    for (factor, expected) in [
+        (0, "out of range"),
+        (4, "out of range"),
+        (3, "would need node 1"),
+    ] {
+        let change = Change::SetReplicationFactor(replication(Some("a"), factor));
+        let message = decide_avoiding(&image, change, &down).unwrap_err().message;
+        assert!(message.contains(expected), "{message}");
+    }
+    replicate(&mut image, &replication(Some("orders"), 1), &down);
+    for it in &*image.topic_by_id(id(&image, "orders")).unwrap().assignments {
+        assert!(it.replication_factor == 1 && !it.holds(down[0]), "{it:?}");
     }
 }
