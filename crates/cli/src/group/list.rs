@@ -56,8 +56,9 @@ impl Row<'_> {
     }
 
     fn json(&self, name: &str) -> Value {
+        // Scripts expect a text and a number in each row.
         let unlisted =
-            || json!({"group": name, "kind": self.kind(), "state": null, "members": null});
+            || json!({"group": name, "kind": self.kind(), "state": "Unknown", "members": 0});
         let mut object = self.listing.map_or_else(unlisted, listing_json);
         object["lag"] = json!(self.lag().map(|it| it.0));
         object["lag_seconds"] = json!(self.lag().map(|it| it.1));

@@ -2,9 +2,12 @@
 
 use anyhow::Result;
 use quipu_tests::scratch;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Api, fronts::Fronts};
+use super::{
+    Api,
+    fronts::{Fronts, eventually},
+};
 
 const APIS: [Api; 4] = [Api::Grpc, Api::Http, Api::Kafka, Api::KafkaReplacing];
 
@@ -81,7 +84,7 @@ fn tiering_without_an_effect_is_reported_whichever_api_has_set_it() -> Result<()
         let topic = format!("{api:?}");
         fronts.cli(&format!("topic create {topic}"))?;
         api.alter(&fronts, &topic, "remote.storage.enable", Some("true"))?;
-        let described = fronts.http(&format!("GET /api/v1/topics/{topic}"), &json!(null))?;
+        let described = fronts.http(&format!("GET /api/v1/topics/{topic}"), &Value::Null)?;
         let warning = described["warnings"][0].as_str().unwrap();
         assert!(
             warning.contains(&format!("no bucket, so topic {topic} ")),
@@ -93,5 +96,24 @@ fn tiering_without_an_effect_is_reported_whichever_api_has_set_it() -> Result<()
             .get(&format!("/topics/{topic}/settings"), None)?;
         assert!(page.contains("has no bucket"), "{page}");
     }
+    Ok(())
+}
+
+#[test]
+fn each_listed_group_has_a_state_and_a_number_of_members() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    fronts.amqp()?.declare("pay:a", &[])?;
+    fronts.redis("XGROUP CREATE pay:s g 0 MKSTREAM")?;
+    let mut rows = Vec::<Value>::new();
+    eventually("the first measurement", || {
+        rows = serde_json::from_str(&fronts.cli("group list --json").unwrap()).unwrap();
+        rows.len() == 2
+    });
+    assert!(
+        rows.iter()
+            .all(|it| it["state"].is_string() && it["members"].is_u64()),
+        "{rows:?}"
+    );
     Ok(())
 }
