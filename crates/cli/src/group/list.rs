@@ -10,10 +10,11 @@ use quipu_client::{
     Client, Error, ErrorReason, GroupListing,
     monitor::{GroupDetails, GroupStatistics, StatisticsQuery},
 };
+use quipu_console::Owners;
 use serde_json::{Value, json};
 
 use super::{kind, listing_json};
-use crate::{table, units::format_seconds};
+use crate::{owner_column::OwnerColumn, table, units::format_seconds};
 
 #[derive(Default)]
 struct Row<'a> {
@@ -30,6 +31,13 @@ impl Row<'_> {
             None if self.figures.iter().any(|it| it.0.queue) => "queue",
             None => "stream",
         }
+    }
+
+    /// Returns the topic after which the group is named, or an empty text.
+    fn own_topic(&self) -> &str {
+        let mut figures = self.figures.iter().map(|it| it.0);
+        let own = figures.find(|it| self.listing.is_none() && (!it.queue || it.topic == it.group));
+        own.map_or("", |it| it.topic.as_str())
     }
 
     /// Returns the lag in records and in seconds, if the group is measured.
@@ -55,7 +63,7 @@ impl Row<'_> {
             .sum()
     }
 
-    fn json(&self, name: &str) -> Value {
+    fn json(&self, name: &str, owners: &Owners) -> Value {
         // Scripts expect a text and a number in each row.
         let unlisted =
             || json!({"group": name, "kind": self.kind(), "state": "Unknown", "members": 0});
@@ -66,11 +74,12 @@ impl Row<'_> {
         if self.unmeasured() > 0 {
             object["unmeasured_partitions"] = json!(self.unmeasured());
         }
+        object["owner"] = json!(owners.get(self.own_topic()).map(|it| &it.name));
         object["lost"] = json!(self.troubles().map(|it| it.1));
         object
     }
 
-    fn cells(&self, name: &str) -> [String; 8] {
+    fn cells(&self, name: &str, owner: &OwnerColumn<'_>) -> [String; 9] {
         let bound = if self.unmeasured() > 0 { ">=" } else { "" };
         [
             Some(name.to_owned()),
@@ -81,6 +90,7 @@ impl Row<'_> {
             self.lag().map(|it| format_seconds(it.1)),
             self.troubles().map(|it| it.0.to_string()),
             self.troubles().map(|it| it.1.to_string()),
+            Some(owner.cell(self.own_topic())),
         ]
         .map(|it| it.unwrap_or_else(|| "-".to_owned()))
     }
@@ -88,17 +98,30 @@ impl Row<'_> {
 
 /// Adds advice to the error for a queue or the group of a stream, which the list shows too.
 pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow::Error {
+    if !error.is(ErrorReason::UnknownGroup) {
+        return error.into();
+    }
+    // The group of a queue or a stream starts with its topic, where the user knows another name.
+    let owners = client.operations().topic_owners().await.unwrap_or_default();
+    let groups = owners.iter().filter(|it| it.has_messages).filter_map(|it| {
+        let rest = name.strip_prefix(&it.name)?;
+        let is_own = match it.role.as_str() {
+            "redis-stream" => rest.starts_with('.'),
+            _ => rest.is_empty(),
+        };
+        is_own.then(|| format!("{}{rest}", it.topic))
+    });
     let query = StatisticsQuery {
-        group: name.to_owned(),
+        group: groups.min().unwrap_or_else(|| name.to_owned()),
         ..StatisticsQuery::default()
     };
-    let report = match error.is(ErrorReason::UnknownGroup) {
-        true => client.monitor().report(&query).await.unwrap_or_default(),
-        false => return error.into(),
-    };
+    let report = client.monitor().report(&query).await.unwrap_or_default();
     let advice = match report.statistics.groups.first() {
         Some(it) if report.details(it).is_volatile => {
             "a volatile AMQP queue: run `quipu amqp queues`".to_owned()
+        }
+        Some(it) if it.queue && it.topic == it.group => {
+            format!("a queue: run `quipu queue describe {}`", it.topic)
         }
         Some(it) if it.queue => format!(
             "a queue: run `quipu queue describe {} --group` with its name",
@@ -141,14 +164,30 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
             "warning: node {node} does not respond or has an older version: its queues, its groups of streams and their figures are missing"
         );
     }
+    let owners = Owners::read(client).await?;
     let mut out = stdout().lock();
     if json {
-        let groups: Value = rows.iter().map(|(key, row)| row.json(key.0)).collect();
+        let groups: Value = rows
+            .iter()
+            .map(|(key, row)| row.json(key.0, &owners))
+            .collect();
         writeln!(out, "{groups}")?;
     } else {
-        let rows: Vec<_> = rows.iter().map(|(key, row)| row.cells(key.0)).collect();
+        let owner = OwnerColumn::new(&owners, rows.values().map(|it| it.own_topic()));
+        let rows: Vec<_> = rows
+            .iter()
+            .map(|(key, row)| row.cells(key.0, &owner))
+            .collect();
         let columns = [
-            "GROUP", "KIND", "STATE", "MEMBERS", "LAG", "AGE", "UNSENT", "LOST",
+            "GROUP",
+            "KIND",
+            "STATE",
+            "MEMBERS",
+            "LAG",
+            "AGE",
+            "UNSENT",
+            "LOST",
+            owner.heading(),
         ];
         table::write(&mut out, columns, &rows)?;
     }

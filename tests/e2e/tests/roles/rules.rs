@@ -100,7 +100,7 @@ fn tiering_without_an_effect_is_reported_whichever_api_has_set_it() -> Result<()
 }
 
 #[test]
-fn each_listed_group_has_a_state_and_a_number_of_members() -> Result<()> {
+fn the_views_of_groups_have_all_fields_and_the_names_of_users() -> Result<()> {
     let directory = scratch()?;
     let fronts = Fronts::start(directory.path())?;
     fronts.amqp()?.declare("pay:a", &[])?;
@@ -114,6 +114,22 @@ fn each_listed_group_has_a_state_and_a_number_of_members() -> Result<()> {
         rows.iter()
             .all(|it| it["state"].is_string() && it["members"].is_u64()),
         "{rows:?}"
+    );
+    assert_eq!([&rows[0]["owner"], &rows[1]["owner"]], ["pay:a", "pay:s"]);
+    for view in [
+        fronts.cli("group list")?,
+        fronts.cli("top --once")?,
+        fronts.broker.get("/metrics", None)?,
+    ] {
+        assert!(
+            view.contains("\"pay:a\"") && view.contains("\"pay:s\""),
+            "{view}"
+        );
+    }
+    assert_refused(fronts.cli("group describe pay:a"), "but a queue");
+    assert_refused(
+        fronts.cli("group describe pay:s.g"),
+        "group of a Redis stream",
     );
     Ok(())
 }
