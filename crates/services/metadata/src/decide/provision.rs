@@ -142,7 +142,7 @@ fn check_fifo(image: &MetadataImage, topic: &Topic, owner: &Ownership) -> Result
         return Err(BrokerError::new(
             Reason::InvalidRequest,
             format!(
-                "topic {name} exists with {count} partitions, and a FIFO queue needs one: use another name, or run `quipu topic delete {name}`"
+                "topic {name} exists with {count} partitions, and a FIFO queue needs one: use another name, or run `quipu topic delete {name}` if nobody needs its records"
             ),
         ));
     }

@@ -67,7 +67,7 @@ pub(crate) fn check_name_is_free(image: &MetadataImage, name: &str) -> Result<()
         Some(topic) if !image.supports(RENAMED_LEVEL) => Err(BrokerError::new(
             Reason::UpgradeRequired,
             format!(
-                "older releases know topic {} as {name}, which the cluster needs for itself: finish the upgrade, or delete that topic",
+                "older releases know topic {} as {name}, which the cluster needs for itself: finish the upgrade, or delete that topic if nobody needs its records",
                 topic.name
             ),
         )),
