@@ -116,7 +116,7 @@ func roundTrip(name string, options ...kgo.Opt) func(context.Context, *kadm.Clie
 }
 
 func main() {
-	if runCommand() || scenarios.Drive(newDriver) || scenarios.Work(forScenarios()) {
+	if runCommand() || scenarios.Drive(newDriver) || scenarios.ReadBacklog(readBacklog) || scenarios.Work(forScenarios()) {
 		return
 	}
 	check("create and list topics", func(ctx context.Context, admin *kadm.Client) error {

@@ -232,7 +232,7 @@ func thousandPartitions() error {
 }
 
 func main() {
-	if scenarios.Drive(newDriver) || scenarios.Work(forScenarios()) {
+	if scenarios.Drive(newDriver) || scenarios.ReadBacklog(readBacklog) || scenarios.Work(forScenarios()) {
 		return
 	}
 	scenarios.Report("create and list topics", onTopic("list", func(admin sarama.ClusterAdmin, topic string) error {

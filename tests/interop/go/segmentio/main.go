@@ -215,7 +215,7 @@ func thousandPartitions() error {
 }
 
 func main() {
-	if scenarios.Work(forScenarios()) {
+	if scenarios.ReadBacklog(readBacklog) || scenarios.Work(forScenarios()) {
 		return
 	}
 	scenarios.Report("create and list topics", func() error {
