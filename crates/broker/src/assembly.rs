@@ -41,6 +41,7 @@ use crate::{
     config::BrokerConfig,
     failure::NodeFailure,
     health::{HealthChecker, HealthMetrics, HealthService},
+    owner_metrics::OwnerMetrics,
     remote::Tiering,
     sampler::{LagService, Sampler, TopicSampler},
     startup::{BootstrapConfig, StartError},
@@ -356,6 +357,7 @@ fn services(
         &writer,
         config.memory_bytes,
     );
+    registry.register_collector(Box::new(OwnerMetrics(Arc::clone(&node().metadata))));
     Services {
         node: node(),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),

@@ -18,6 +18,7 @@ mod health;
 mod http;
 mod identity;
 mod node;
+mod owner_metrics;
 mod owners;
 mod readers;
 mod recovery;
