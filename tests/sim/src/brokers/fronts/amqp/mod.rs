@@ -11,11 +11,14 @@
 //! | `no-duplicates` | No queue stores a message twice |
 //! | `settled` | A message is not delivered after its settlement was confirmed |
 //! | `deleted` | A new queue has no confirmed message of its predecessor |
+//! | `scheduled` | A one-time schedule is published once, unless its deletion was confirmed |
 //! | `ordered` | No message overtakes another on its way to a single active consumer |
 
 mod account;
 mod requests;
+mod schedules;
 mod single;
+mod stale;
 mod topology;
 mod transient;
 
@@ -27,10 +30,11 @@ use quipu_broker::{
     api::{MemberId, QueueName, SettleAction, Settlement, amqp::Queue},
 };
 use quipu_model::NodeId;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use self::{
     account::{Account, Sent},
+    schedules::Promises,
     topology::{ENTRY, KEYS},
 };
 use super::{Ending, in_time, insist};
@@ -72,8 +76,16 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
             };
         }
     }
+    let (sender, promises) = oneshot::channel();
+    let collecting = Promises::collect(client.fork(), work.ending.clone());
+    sources.spawn(async { drop(sender.send(collecting.await)) });
     faults.await;
     work.ending.begin(sources).await?;
+    promises
+        .await
+        .expect("the sources have ended")
+        .check(client)
+        .await?;
     for rules in &queues {
         wait_until_empty(client, &rules.name).await?;
     }

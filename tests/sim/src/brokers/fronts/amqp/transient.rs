@@ -5,7 +5,7 @@ use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 use quipu_broker::Reason;
 use tokio::time::Instant;
 
-use super::{Work, requests, topology::Rules};
+use super::{Work, requests, stale::Held, topology::Rules};
 use crate::{
     brokers::{PROGRESS_TIMEOUT, client::Client, fronts::insist},
     trace::note,
@@ -57,7 +57,7 @@ impl Work {
 
     /// Fills a queue, consumes some or all of its messages, and deletes it.
     pub(super) async fn recreate(self, mut client: Client, number: usize) {
-        let mut round = 0;
+        let (mut round, mut stale) = (0, None);
         while !self.ending.has_begun() {
             round += 1;
             client.pause(100..3000).await;
@@ -81,6 +81,9 @@ impl Work {
             let mut numbers = Vec::new();
             for _ in 0..client.rng.within(1..4) {
                 numbers.extend(self.publish(&mut client, &rules.source, Some(queue)).await);
+            }
+            if !rules.is_volatile {
+                stale = Held::succeed(&mut client, &rules.name, stale).await.ok();
             }
             let event = self.drain(&mut client, (queue, rules), &numbers).await;
             for number in numbers {
