@@ -3,6 +3,7 @@
 import concurrent.futures
 import json
 import os
+import socket
 import subprocess
 import time
 
@@ -214,3 +215,38 @@ def test_if_empty_deletes_no_confirmed_mandatory_message(client, connect):
                 continue
             assert deleting.exception(TIMEOUT).reply_code == 406, number
             assert client.get(queue).body == b"kept", number
+
+
+def test_an_old_acknowledgement_finishes_no_message_of_a_new_queue(connect):
+    slow, other = connect(), connect()
+    queue = slow.filled(1)
+    old = slow.get(queue, auto_ack=False)
+    other.channel.queue_delete(queue)
+    other.publish(other.queue(queue), "new")
+    other.get(queue, auto_ack=False)
+    other.channel.close()
+    slow.channel.basic_ack(old.method.delivery_tag)
+    slow.channel.close()
+    assert connect().drain(queue) == ["new"]
+
+
+def test_a_queue_with_a_schedule_is_not_empty_and_one_with_a_subscription_is_in_use(client):
+    queue = client.queue()
+    quipu("schedule", "create", queue, "bonus", "--delay=1h")
+    with client.refused(406, "it has schedules"):
+        client.channel.queue_delete(queue, if_empty=True)
+    with socket.create_server(("127.0.0.1", 0)) as endpoint:
+        quipu("push", "create", queue, f"--url=http://127.0.0.1:{endpoint.getsockname()[1]}/")
+        with client.refused(406, "in use"):
+            client.channel.queue_delete(queue, if_unused=True)
+        client.channel.queue_delete(queue)
+
+
+def test_a_purge_keeps_a_delayed_message_behind_more_than_a_queue_scans(client):
+    queue = client.queue()
+    for _ in range(11):
+        quipu("produce", queue, lines="x\n" * 10_000)
+    quipu("queue", "send", queue, "--delay=1h", lines="later\n")
+    assert client.channel.queue_purge(queue).method.message_count == 110_000
+    length = json.loads(quipu("queue", "describe", queue, "--json"))
+    assert (length["waiting"], length["delayed"]) == (0, 1)
