@@ -181,6 +181,10 @@ impl Client {
     }
 
     pub(super) async fn configure_group(&mut self, name: &str, value: &str) {
+        assert_eq!(self.try_to_configure_group(name, value).await, 0);
+    }
+
+    async fn try_to_configure_group(&mut self, name: &str, value: &str) -> i16 {
         let request = IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
                 resource_type: GROUP,
@@ -198,7 +202,7 @@ impl Client {
             .await;
         let (_, body) = self.receive().await;
         let response = IncrementalAlterConfigsResponse::decode(&mut Reader::new(body), 0);
-        assert_eq!(response.unwrap().responses[0].error_code, 0);
+        response.unwrap().responses[0].error_code
     }
 
     /// Creates "orders" if it does not exist. Returns its id and its leader once it has a leader
@@ -414,6 +418,43 @@ fn share_group_is_listed_described_and_deleted() {
         // A new group with the same name begins with the first record again.
         let mut member = Member::join(address, "m").await;
         assert_eq!(member.fetch().await, [(0, 1)]);
+    });
+}
+
+#[test]
+fn share_group_and_the_sqs_queue_of_another_topic_exclude_each_other() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut admin = connect(address).await;
+        admin.prepare(1).await;
+        let mut member = Member::join(address, "m").await;
+        assert_eq!(member.fetch().await, [(0, 1)]);
+        assert_eq!(member.acknowledge(0, ACCEPT).await, 0);
+
+        admin.create("g").await;
+        let every_topic = MetadataRequest {
+            topics: None,
+            ..MetadataRequest::default()
+        };
+        let mut topics = admin.ask(&every_topic).await.topics.into_iter();
+        let own = topics.find(|it| it.name.as_deref() == Some("g")).unwrap();
+        let queue = format!(
+            "quipu.queue.{}",
+            quipu_model::TopicId::from_bytes(own.topic_id)
+        );
+        admin
+            .configure_group("quipu.label.sqs.CreatedTimestamp", "1")
+            .await;
+        assert_eq!(
+            admin.try_to_configure_group(&queue, "g").await,
+            ErrorCode::InvalidConfig.code()
+        );
+
+        assert_eq!(member.client.share_heartbeat("m", -1).await.error_code, 0);
+        assert_eq!(admin.delete_group().await, 0);
+        admin.configure_group(&queue, "g").await;
+        let refused = admin.share_heartbeat("m", 0).await;
+        assert_eq!(refused.error_code, ErrorCode::InvalidRequest.code());
+        assert!(refused.error_message.unwrap().contains("SQS queue"));
     });
 }
 
