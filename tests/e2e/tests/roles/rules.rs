@@ -133,3 +133,27 @@ fn the_views_of_groups_have_all_fields_and_the_names_of_users() -> Result<()> {
     );
     Ok(())
 }
+
+#[test]
+fn a_deleted_stream_is_restored_by_its_key() -> Result<()> {
+    let directory = scratch()?;
+    let (fronts, bucket) = (
+        Fronts::start(directory.path())?,
+        directory.path().join("bucket"),
+    );
+    std::fs::create_dir(&bucket)?;
+    fronts.cli(&format!(
+        "cluster config --set quipu.bucket.url={}",
+        bucket.display()
+    ))?;
+    fronts.redis("XADD pay:s * item loom")?;
+    eventually("a restore point", || fronts.cli("remote save").is_ok());
+    fronts.cli("topic delete pay:s --yes")?;
+    fronts.cli("topic restore pay:s")?;
+    eventually("the restore", || {
+        fronts
+            .cli("consume pay:s")
+            .is_ok_and(|it| it.contains("loom"))
+    });
+    Ok(())
+}
