@@ -11,9 +11,11 @@ use quipu_client::monitor::{
     GroupDetails, GroupStatistics, NodeUsage, Report, Statistics, StatisticsQuery, Throughput,
     TopicStatistics,
 };
+use quipu_console::Owners;
 
 use crate::{
     connect::ConnectArgs,
+    owner_column::OwnerColumn,
     table,
     units::{format_bytes, format_seconds},
 };
@@ -39,14 +41,16 @@ pub(crate) struct TopArgs {
 }
 
 pub(crate) async fn run(args: TopArgs) -> Result<()> {
-    let monitor = args.connect.connect().await?.monitor();
+    let client = args.connect.connect().await?;
+    let monitor = client.monitor();
     let mut previous = Statistics::default();
     loop {
         // One write for the whole screen avoids flicker.
         let mut screen = Vec::new();
         match monitor.report(&StatisticsQuery::default()).await {
             Ok(current) => {
-                write_tables(&mut screen, &current, &previous, args.rows)?;
+                let owners = Owners::read(&client).await.unwrap_or_default();
+                write_tables(&mut screen, &current, &previous, &owners, args.rows)?;
                 previous = current.statistics;
             }
             Err(error) if args.once => return Err(error.into()),
@@ -69,9 +73,11 @@ fn write_tables(
     out: &mut impl Write,
     report: &Report,
     previous: &Statistics,
+    owners: &Owners,
     max_rows: usize,
 ) -> io::Result<()> {
     let current = &report.statistics;
+    let owner = OwnerColumn::new(owners, current.topics.iter().map(|it| it.topic.as_str()));
     for node in &current.missing_nodes {
         writeln!(
             out,
@@ -106,8 +112,23 @@ fn write_tables(
             .total_cmp(&load(a))
             .then(b.size_bytes.cmp(&a.size_bytes))
     });
-    let rows: Vec<_> = topics.into_iter().take(max_rows).map(topic_row).collect();
-    table::write(out, ["TOPIC", "RECORDS/S", "IN/S", "OUT/S", "SIZE"], &rows)?;
+    let rows: Vec<_> = topics
+        .into_iter()
+        .take(max_rows)
+        .map(|it| topic_row(it, &owner))
+        .collect();
+    table::write(
+        out,
+        [
+            "TOPIC",
+            "RECORDS/S",
+            "IN/S",
+            "OUT/S",
+            "SIZE",
+            owner.heading(),
+        ],
+        &rows,
+    )?;
     writeln!(out)?;
 
     let mut groups: Vec<_> = current.groups.iter().collect();
@@ -128,7 +149,7 @@ fn write_tables(
     let rows: Vec<_> = groups
         .iter()
         .take(max_rows)
-        .map(|it| group_row(it, report.details(it), previous))
+        .map(|it| group_row(it, report.details(it), previous, &owner))
         .collect();
     table::write(
         out,
@@ -142,6 +163,7 @@ fn write_tables(
             "DEAD-LETTERS",
             "UNSENT",
             "LOST",
+            owner.heading(),
         ],
         &rows,
     )
@@ -173,13 +195,25 @@ fn node_row((id, usage): &(u64, NodeUsage)) -> [String; 9] {
     ]
 }
 
-fn topic_row(topic: &TopicStatistics) -> [String; 5] {
+fn topic_row(topic: &TopicStatistics, owner: &OwnerColumn<'_>) -> [String; 6] {
     let [records, bytes_in, bytes_out] = rates(topic.throughput);
     let size = format_bytes(topic.size_bytes as f64);
-    [topic.topic.clone(), records, bytes_in, bytes_out, size]
+    [
+        topic.topic.clone(),
+        records,
+        bytes_in,
+        bytes_out,
+        size,
+        owner.cell(&topic.topic),
+    ]
 }
 
-fn group_row(group: &GroupStatistics, details: GroupDetails, previous: &Statistics) -> [String; 9] {
+fn group_row(
+    group: &GroupStatistics,
+    details: GroupDetails,
+    previous: &Statistics,
+    owner: &OwnerColumn<'_>,
+) -> [String; 10] {
     let mut known = previous.groups.iter();
     let before = known.find(|it| it.group == group.group && it.topic == group.topic);
     let is_complete = details.unmeasured_partitions == 0;
@@ -204,6 +238,7 @@ fn group_row(group: &GroupStatistics, details: GroupDetails, previous: &Statisti
         of_queue(group.dead_letters),
         of_queue(details.unsent_dead_letters),
         details.lost.to_string(),
+        owner.cell(&group.topic),
     ]
 }
 
@@ -233,7 +268,7 @@ mod tests {
         let mut current = Report::default();
         current.statistics = statistics(&[("a", 50, 0.25), ("b", 2, 90.0), ("c", 0, 0.0)]);
         let mut out = Vec::new();
-        write_tables(&mut out, &current, &previous, 2).unwrap();
+        write_tables(&mut out, &current, &previous, &Owners::default(), 2).unwrap();
         let expected = "\
 node 2 does not respond or has an older version: its figures are missing
 TOPIC  RECORDS/S  IN/S  OUT/S  SIZE

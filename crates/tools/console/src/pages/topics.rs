@@ -114,8 +114,10 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     let mut readers = view.groups;
     readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
     readers.truncate(MAX_GROUPS);
+    let warnings = visit.warnings(&topic).await;
     let content = html! {
         (layout::missing_nodes(&view.statistics.missing_nodes))
+        @for warning in &warnings { p.notice.bad { "Warning: " (warning) } }
         @if let Some(owner) = owners.get(&topic) { p { "Owner: " (owner.description) } }
         (layout::figures(&[
             ("Records", format::count(row.records)),
@@ -197,6 +199,7 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
 
 pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let described = visit.admin().describe_topic(&topic).await?;
+    let warnings = visit.warnings(&topic).await;
     let settings: BTreeMap<_, _> = described
         .topic
         .unwrap_or_default()
@@ -215,6 +218,7 @@ pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) 
         }
     };
     let content = html! {
+        @for warning in &warnings { p.notice.bad { "Warning: " (warning) } }
         (layout::action(&visit, "Change a setting", &[("action", "alter-topic"), ("topic", &topic)], html! {
             label { "Setting" select name="name" { @for name in settings.keys() { option { (name) } } } }
             label { "Value, such as 7d or 1GiB; empty for the default" input name="value"; }
