@@ -7,11 +7,13 @@ use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{Client, ClientConfig, ProducerConfig, Record};
+use quipu_proto::v1::{FetchStreamRequest, log_client::LogClient};
 use quipu_tests::scratch;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Endpoint;
 
-use self::protocols::{Protocol, Protocol::*, Request};
+use self::protocols::{Protocol, Protocol::*, Request, decode};
 use crate::roles::fronts::{Fronts, eventually};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -199,6 +201,37 @@ async fn no_protocol_gets_the_empty_batches_of_compaction() -> Result<()> {
             read_to(&fronts, protocol, request, last).await? == kept,
             "{protocol:?}"
         );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stream_from_the_disk_keeps_its_limit_and_its_end() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    create(&fronts, FetchStream, "t")?;
+    let values = fill(&fronts, "t", "abcdefghi").await?;
+    fronts.broker.terminate()?;
+    let fronts = Fronts::start(dir.path())?;
+    eventually("the election", || {
+        fronts.topic("t").unwrap()["partition_states"][0]["high_watermark"] == 9
+    });
+    let endpoint = Endpoint::from_shared(format!("http://{}", fronts.broker.grpc()))?;
+    let mut client = LogClient::new(endpoint.connect_lazy());
+    for (max_bytes, most) in [(500, 1), (2500, 2)] {
+        let request = FetchStreamRequest {
+            topic: "t".to_owned(),
+            end_offset: Some(7),
+            max_bytes,
+            ..FetchStreamRequest::default()
+        };
+        let (mut stream, mut all) = (client.fetch_stream(request).await?.into_inner(), Vec::new());
+        while let Some(message) = timeout(PATIENCE, stream.message()).await?? {
+            let (read, next) = decode(message.batches, 0);
+            assert!(read.len() <= most && message.next_offset == Some(next));
+            all.extend(read);
+        }
+        assert!(all == values[..7], "{max_bytes}");
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ fn string(value: Option<Bytes>) -> String {
 }
 
 /// Panics at a corrupt batch, so that it cannot pass for a refusal of the broker.
-fn decode(batches: Bytes, offset: u64) -> Page {
+pub(super) fn decode(batches: Bytes, offset: u64) -> Page {
     let mut page = (Vec::new(), offset);
     let mut batches = split_batches(batches).map(Result::unwrap).peekable();
     while let Some(batch) = batches.next() {

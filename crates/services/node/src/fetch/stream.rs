@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
-    Fetched, Fetcher, PartitionReader, ROLE_CHECK_INTERVAL, nearer_replica_error,
+    Fetched, Fetcher, PartitionReader, ROLE_CHECK_INTERVAL, ReadStop, nearer_replica_error,
     reader::is_past_end,
 };
 use crate::{
@@ -18,6 +18,11 @@ use crate::{
     node::ReadRole,
     quotas::QuotaClient,
 };
+
+/// A read from the disk serves several small messages, up to this size. Each read costs a switch of
+/// threads, and checks whole blocks.
+const READ_AHEAD_BYTES: usize = 1 << 20;
+const MAX_MESSAGES_AHEAD: usize = 16;
 
 impl Fetcher {
     /// Streams a partition, up to `end` if it is given. Between messages, the stream waits while
@@ -42,6 +47,7 @@ impl Fetcher {
             end,
             memory: None,
             ahead: None,
+            rest: None,
         };
         stream.check_role()?;
         Ok(stream)
@@ -50,7 +56,7 @@ impl Fetcher {
 
 /// The stream of a consumer that follows a partition. It holds the memory of the last returned
 /// message. While the consumer catches up, and if the memory budget allows it, it also holds the
-/// memory of the next message.
+/// memory of the next messages.
 #[derive(Debug)]
 pub struct FetchStream {
     fetcher: Arc<Fetcher>,
@@ -66,16 +72,18 @@ pub struct FetchStream {
     /// the last one has then been written to the socket.
     memory: Option<MemoryPermit>,
     ahead: Option<ReadAhead>,
+    /// The batches that were read ahead and did not fit into the last message.
+    rest: Option<(Fetched, MemoryPermit)>,
 }
 
-/// The next message of a consumer that catches up. It is read on another thread while the last
+/// The next batches of a consumer that catches up. They are read on another thread while the last
 /// message is sent. Without this, waiting for the read between two messages left a quarter of the
 /// processors idle.
 #[derive(Debug)]
 struct ReadAhead {
     read: AbortOnDropHandle<Result<Fetched, BrokerError>>,
-    /// Held until the message is returned and its size is known.
-    _memory: MemoryPermit,
+    /// Held until the last of the batches is returned.
+    memory: MemoryPermit,
 }
 
 impl FetchStream {
@@ -135,17 +143,23 @@ impl FetchStream {
 
     /// Returns the visible batches at the next offset.
     async fn read(&mut self, ends: LogEnds) -> Result<Fetched, BrokerError> {
-        let Some(ahead) = self.ahead.take() else {
-            let reading = self.reader.read_as(self.role, ends, self.max_read_bytes());
+        let max_bytes = self.max_read_bytes();
+        if let Some(ahead) = self.ahead.take() {
+            let read = ahead
+                .read
+                .await
+                .map_err(|_| self.reader.stopped_error())??;
+            self.rest = Some((read, ahead.memory));
+        }
+        let Some((mut fetched, memory)) = self.rest.take() else {
+            let reading = self.reader.read_as(self.role, ends, max_bytes);
             return Ok(reading.await?.into_visible());
         };
+        self.rest = split_off(&mut fetched, max_bytes).map(|rest| (rest, memory));
         Ok(Fetched {
             high_watermark: ends.high_watermark,
             last_stable_offset: ends.last_stable_offset,
-            ..ahead
-                .read
-                .await
-                .map_err(|_| self.reader.stopped_error())??
+            ..fetched
         })
     }
 
@@ -172,18 +186,24 @@ impl FetchStream {
         let readable = ends.readable(self.reader.isolation);
         let end = self.end.unwrap_or(readable).min(readable);
         let partition = self.reader.partition();
-        if self.reader.offset >= end || partition.is_cached(self.reader.offset) {
+        if self.rest.is_some()
+            || self.reader.offset >= end
+            || partition.is_cached(self.reader.offset)
+        {
             return;
         }
-        let max_bytes = self.max_read_bytes();
+        let message_bytes = self.max_read_bytes();
+        let messages = READ_AHEAD_BYTES / message_bytes.max(1);
+        let max_bytes = message_bytes * messages.clamp(1, MAX_MESSAGES_AHEAD);
         let Some(memory) = self.fetcher.fetch_memory.take_spare(max_bytes) else {
             return;
         };
-        let (reader, role) = (self.reader.clone(), self.role);
+        let (mut reader, role) = (self.reader.clone(), self.role);
+        reader.max_bytes = max_bytes;
         let read = async move { Ok(reader.read_as(role, ends, max_bytes).await?.into_visible()) };
         self.ahead = Some(ReadAhead {
             read: AbortOnDropHandle::new(tokio::spawn(read)),
-            _memory: memory,
+            memory,
         });
     }
 
@@ -228,6 +248,20 @@ impl FetchStream {
             false => Ok(()),
         }
     }
+}
+
+/// Removes and returns the batches that exceed `max_bytes`, but never the first one.
+fn split_off(fetched: &mut Fetched, max_bytes: usize) -> Option<Fetched> {
+    if fetched.batches.len() <= max_bytes {
+        return None;
+    }
+    let (header, place) = batch_places(&fetched.batches)
+        .skip(1)
+        .find(|(_, place)| place.end > max_bytes)?;
+    let mut rest = fetched.clone();
+    fetched.batches = rest.batches.split_to(place.start);
+    (fetched.next_offset, fetched.stop) = (header.base_offset, ReadStop::Limit);
+    Some(rest)
 }
 
 /// Returns the batches that start before `end`.
