@@ -6,6 +6,7 @@ source tests/deploy/chart_certificates.sh
 source tests/deploy/chart_options.sh
 source tests/deploy/chart_placement.sh
 source tests/deploy/chart_upgrades.sh
+source tests/deploy/chart_values.sh
 
 chart=deploy/helm/quipu
 KUBERNETES=1.30
@@ -28,6 +29,7 @@ try_chart() {
   check_rendered
   check_schemas
   check_options
+  check_values
   check_placement
   check_bucket
   check_certificates
@@ -47,8 +49,8 @@ render() { template "$@" >"$scratch/$1.yaml" 2>"$log" || { cat "$log"; return 1;
 
 check_rendered() {
   local nodes=three-nodes.logs.svc.cluster.local:9093
-  check "the three brokers are the voters" file_contains \
-    "\"1@three-1.$nodes,2@three-2.$nodes,3@three-3.$nodes\"" "$scratch/three.yaml"
+  check "the three brokers are the voters" variable_is three QUIPU_VOTERS \
+    "1@three-1.$nodes,2@three-2.$nodes,3@three-3.$nodes"
   check "pod names are advertised to Kafka clients" file_contains 'value: $(POD_NAME).three-nodes.logs.svc.cluster.local:9092' "$scratch/three.yaml"
   check "the node id is the pod index" file_contains "metadata.labels['apps.kubernetes.io/pod-index']" "$scratch/three.yaml"
   check "pods are numbered from 1" file_contains "start: 1" "$scratch/three.yaml"

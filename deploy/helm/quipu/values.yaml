@@ -2,7 +2,8 @@
 image:
   repository: quipu
   # If empty, the chart's appVersion is used. Give each build its own tag, because machines keep the
-  # image that they have pulled for a tag.
+  # image that they have pulled for a tag. Quote a tag that looks like a number: YAML reads 1.10 as
+  # 1.1, and 0123 as 83.
   tag: ""
   pullPolicy: IfNotPresent
 # The Secrets for the registry, such as [{name: registry}]. All pods of the chart use them.
@@ -129,9 +130,9 @@ serviceAccount:
   # An existing service account that the brokers use instead.
   name: ""
 
-# The memory limit for requests in flight. For the limit of the container, see
-# docs/operations/sizing.md.
-memory: 512MiB
+# The memory limit for requests in flight, such as 1GiB. If empty, it follows the limit of the
+# container, and is 512 MiB for 2Gi: see docs/operations/sizing.md.
+memory: ""
 # The rack of all nodes of this release. The replicas of a partition are spread over as many racks
 # as possible.
 rack: ""
@@ -140,7 +141,8 @@ rack: ""
 # extraEnv has QUIPU_RACK or QUIPU_CONFIG.
 rackFromZone: true
 logFormat: json
-# Additional environment variables for all brokers, in the format of a pod's `env`.
+# Additional environment variables for all brokers, in the format of a pod's `env`. They replace the
+# chart's variables of the same names.
 extraEnv: []
 # Additional volumes for all brokers, in the formats of `volumes` and `volumeMounts` of a pod.
 extraVolumes: []
@@ -193,6 +195,10 @@ serviceMonitor:
   labels: {}
   # A Secret with the keys `username` and `password`. The user needs Describe on the cluster.
   credentialsSecret: ""
+
+# If true, the pods run as the user and the group 65532. Set it to false on OpenShift, which assigns
+# these ids and the fsGroup itself.
+fixedUser: true
 
 clusterDomain: cluster.local
 

@@ -4,7 +4,7 @@
 
 {{- define "quipu.selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end -}}
 
 {{/* The label selector for the brokers of all releases of the cluster. */}}
@@ -30,13 +30,41 @@ matchLabels: {{- include "quipu.selector" . | nindent 2 }}
 
 {{- define "quipu.labels" -}}
 {{ include "quipu.selector" . }}
-app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ include "quipu.labelValue" .Chart.AppVersion }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+{{ include "quipu.chartLabel" . }}
 {{- end -}}
 
+{{- define "quipu.chartLabel" -}}
+helm.sh/chart: {{ include "quipu.labelValue" (printf "%s-%s" .Chart.Name .Chart.Version) }}
+{{- end -}}
+
+{{/* A version can have a + and any length, and a label cannot. */}}
+{{- define "quipu.labelValue" -}}
+{{ regexReplaceAll "[^A-Za-z0-9._-]" . "_" | trunc 63 | trimAll "._-" | quote }}
+{{- end -}}
+
+{{/* Helm reads a tag of digits as a float, both from a file and from the stored release. */}}
 {{- define "quipu.image" -}}
-{{ .Values.image.repository }}:{{ default .Chart.AppVersion .Values.image.tag }}
+{{- $tag := .Values.image.tag -}}
+{{- if or (kindIs "invalid" $tag) (eq (toString $tag) "") -}}
+{{- $tag = replace "+" "_" .Chart.AppVersion -}}
+{{- else if and (kindIs "float64" $tag) (eq $tag (floor $tag)) -}}
+{{- if ge $tag 9007199254740992.0 -}}
+{{- fail "image.tag was read as a number and has lost digits: quote it, or use --set-string" -}}
+{{- end -}}
+{{- $tag = int64 $tag -}}
+{{- end -}}
+{{ printf "%s:%v" .Values.image.repository $tag | quote }}
+{{- end -}}
+
+{{- define "quipu.user" -}}
+runAsNonRoot: true
+{{- if ne (toString .Values.fixedUser) "false" }}
+runAsUser: 65532
+runAsGroup: 65532
+fsGroup: 65532
+{{- end }}
 {{- end -}}
 
 {{/* The DNS domain of the pods: the name of a pod is POD.DOMAIN. */}}

@@ -30,7 +30,7 @@ metadata:
   name: {{ include "quipu.name" . }}-{{ $name }}
   labels:
     app.kubernetes.io/managed-by: {{ .Release.Service }}
-    helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+    {{ include "quipu.chartLabel" . }}
   annotations:
     helm.sh/hook: {{ $hook }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -48,10 +48,7 @@ spec:
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
   securityContext:
-    runAsNonRoot: true
-    runAsUser: 65532
-    runAsGroup: 65532
-    fsGroup: 65532
+    {{- include "quipu.user" . | nindent 4 }}
     seccompProfile:
       type: RuntimeDefault
   containers:

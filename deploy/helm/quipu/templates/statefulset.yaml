@@ -12,7 +12,7 @@ spec:
   replicas: {{ .Values.replicas }}
   # The number of a pod is its first node id, and node ids start at 1.
   ordinals:
-    start: {{ .Values.firstNodeId }}
+    start: {{ int .Values.firstNodeId }}
   # The first start needs all voters at the same time. Updates still restart one pod after the
   # other, and before-upgrade.yaml checks that none is down.
   podManagementPolicy: Parallel
@@ -31,7 +31,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .storageClassName }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests:
@@ -41,7 +41,6 @@ spec:
 {{- define "quipu.podTemplate" }}
 {{- $external := include "quipu.externalListeners" . | fromJson }}
 {{- $claims := include "quipu.claims" . | fromJsonArray }}
-{{- $any := include "quipu.anyAddress" . }}
 {{- $bucket := default dict .Values.bucket }}
     metadata:
       labels: {{- include "quipu.labels" . | nindent 8 }}
@@ -66,18 +65,15 @@ spec:
       {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
+      terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with .Values.priorityClassName }}
-      priorityClassName: {{ . }}
+      priorityClassName: {{ quote . }}
       {{- end }}
       securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
+        {{- include "quipu.user" . | nindent 8 }}
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile:
           type: RuntimeDefault
@@ -117,102 +113,7 @@ spec:
             - {{ .flag }}={{ .directory }}
             {{- end }}
             {{- end }}
-          env:
-            - name: QUIPU_NODE_ID
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
-            - name: POD_NAME
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.name
-            {{- if $external }}
-            - name: QUIPU_CONFIG
-              value: /etc/quipu/listeners/$(POD_NAME).toml
-            {{- else }}
-            - name: QUIPU_ADVERTISED_GRPC
-              value: $(POD_NAME).{{ include "quipu.domain" . }}:9093
-            - name: QUIPU_KAFKA_ADVERTISE
-              value: $(POD_NAME).{{ include "quipu.domain" . }}:9092
-            {{- if eq $any "[::]" }}
-            - name: QUIPU_GRPC_LISTEN
-              value: "[::]:9093"
-            - name: QUIPU_KAFKA_LISTEN
-              value: "[::]:9092"
-            {{- end }}
-            {{- end }}
-            {{- if eq $any "[::]" }}
-            - name: QUIPU_HTTP_LISTEN
-              value: "[::]:9094"
-            {{- end }}
-            {{- if (.Values.sqs).enabled }}
-            - name: QUIPU_SQS_LISTEN
-              value: "{{ $any }}:9324"
-            {{- end }}
-            {{- if (.Values.amqp).enabled }}
-            - name: QUIPU_AMQP_LISTEN
-              value: "{{ $any }}:5672"
-            {{- end }}
-            {{- if (.Values.redis).enabled }}
-            - name: QUIPU_REDIS_LISTEN
-              value: "{{ $any }}:6379"
-            {{- end }}
-            {{- if ne (toString .Values.rejoin) "false" }}
-            - name: QUIPU_REJOIN
-              value: "true"
-            {{- end }}
-            {{- if .Values.join }}
-            - name: QUIPU_JOIN
-              value: {{ .Values.join | quote }}
-            {{- else }}
-            # The voters form the cluster, and all other nodes join it.
-            - name: QUIPU_VOTERS
-              value: {{ include "quipu.voters" . | quote }}
-            - name: QUIPU_JOIN
-              value: {{ include "quipu.founders" . | fromJsonArray | join "," | quote }}
-            {{- end }}
-            # Some file systems create their own files in the root of the volume.
-            - name: QUIPU_DATA_DIR
-              value: /var/lib/quipu/data
-            - name: QUIPU_MEMORY
-              value: {{ .Values.memory | quote }}
-            {{- with .Values.rack }}
-            - name: QUIPU_RACK
-              value: {{ . | quote }}
-            {{- end }}
-            {{- if include "quipu.rackIsZone" . }}
-            # Without the label, the variable is empty and the node has no rack.
-            - name: QUIPU_RACK
-              valueFrom:
-                fieldRef:
-                  fieldPath: metadata.labels['topology.kubernetes.io/zone']
-            {{- end }}
-            {{- if .Values.security.insecure }}
-            - name: QUIPU_INSECURE
-              value: "true"
-            {{- else }}
-            - name: QUIPU_CERTS_DIR
-              value: /etc/quipu/certs
-            - name: QUIPU_NODE_PRINCIPALS
-              value: User:{{ include "quipu.nodeName" . }}
-            - name: QUIPU_TLS
-              value: {{ .Values.security.tls }}
-            - name: QUIPU_AUTHORIZE
-              value: {{ .Values.security.authorize }}
-            {{- end }}
-            {{- with $bucket.url }}
-            - name: QUIPU_BUCKET
-              value: {{ quote . }}
-            {{- end }}
-            {{- if $bucket.keySecret }}
-            - name: QUIPU_BUCKET_KEY_FILE
-              value: /etc/quipu/bucket-key/bucket.key
-            {{- end }}
-            - name: QUIPU_LOG_FORMAT
-              value: {{ .Values.logFormat | quote }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          env: {{- include "quipu.environment" . | nindent 12 }}
           {{- with $bucket.credentialsSecret }}
           envFrom:
             - secretRef:
