@@ -4,6 +4,7 @@
 check_placement() {
   check_racks
   check_budgets
+  check_addresses
   local probe
   for probe in startupProbe livenessProbe; do
     check "the $probe lets a pod catch up" pod_field_is /healthz three containers quipu "$probe" httpGet path
@@ -31,6 +32,14 @@ registers_rack() (
   QUIPU_RACK=$1 start_broker "$scratch/zoned" && within 30 has_rack "$1" &&
     quietly "$QUIPU" cluster status --wait 30s && stop_broker
 )
+
+check_addresses() {
+  local domain=logs.svc.cluster.local:9093
+  check "a sole voter with other releases is rendered" render x --set 'voters=1,clusterReleases={x,b},peers={c:1}'
+  check "it asks its later pods, the releases and the peers for a cluster" variable_is x QUIPU_JOIN \
+    "x-1.x-nodes.$domain,x-2.x-nodes.$domain,x-3.x-nodes.$domain,x.$domain,b.$domain,c:1"
+  check "a release that joins asks its own pods too" variable_is second QUIPU_JOIN "first:9093,second.$domain,first.$domain"
+}
 
 check_budgets() {
   local shared=(--set 'clusterReleases={first,second}' --set security.insecure=true)

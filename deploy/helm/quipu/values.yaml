@@ -29,6 +29,11 @@ join: ""
 # antiAffinity and zoneSkew apply to all of them.
 clusterReleases: []
 
+# Addresses (host:port) of pods of the cluster's other releases. Voters that have all lost their
+# volumes find the cluster there, instead of forming a second one. They also ask the Services of
+# clusterReleases, but those lead only to ready pods.
+peers: []
+
 # If true, a pod whose volumes are empty although the cluster knows its id joins under a new id (the
 # old id + 1000) and takes over the replicas of the old id. If false, the cluster refuses the pod.
 rejoin: true

@@ -62,16 +62,13 @@ variable can refer only to earlier ones, so POD_NAME comes first.
 - name: QUIPU_REJOIN
   value: "true"
 {{- end }}
-{{- if .Values.join }}
-- name: QUIPU_JOIN
-  value: {{ .Values.join | quote }}
-{{- else }}
-# The voters form the cluster, and all other nodes join it.
+{{- if not .Values.join }}
+# The voters form the cluster unless an address of QUIPU_JOIN knows one. All other nodes join it.
 - name: QUIPU_VOTERS
   value: {{ include "quipu.voters" . | quote }}
-- name: QUIPU_JOIN
-  value: {{ include "quipu.founders" . | fromJsonArray | join "," | quote }}
 {{- end }}
+- name: QUIPU_JOIN
+  value: {{ include "quipu.join" . | quote }}
 # Some file systems create their own files in the root of the volume.
 - name: QUIPU_DATA_DIR
   value: /var/lib/quipu/data

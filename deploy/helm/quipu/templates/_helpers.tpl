@@ -81,6 +81,24 @@ fsGroup: 65532
 {{- $founders | toJson -}}
 {{- end -}}
 
+{{/*
+The addresses at which a pod looks for its cluster. They do not depend on `replicas`, so scaling
+restarts no pod. A Service leads only to ready pods, so the two pods after the voters are named too.
+*/}}
+{{- define "quipu.join" -}}
+{{- $name := include "quipu.name" . -}}
+{{- $addresses := splitList "," (default "" .Values.join) -}}
+{{- if not .Values.join -}}
+{{- range until (int (add .Values.voters 2)) -}}
+{{- $addresses = append $addresses (printf "%s-%d.%s:9093" $name (add $.Values.firstNodeId .) (include "quipu.domain" $)) -}}
+{{- end -}}
+{{- end -}}
+{{- range prepend (without (default list .Values.clusterReleases) .Release.Name) $name -}}
+{{- $addresses = append $addresses (printf "%s.%s.svc.%s:9093" (trunc 40 . | trimSuffix "-") $.Release.Namespace $.Values.clusterDomain) -}}
+{{- end -}}
+{{- concat $addresses (default list .Values.peers) | compact | uniq | join "," -}}
+{{- end -}}
+
 {{- define "quipu.voters" -}}
 {{- $voters := list -}}
 {{- range $i, $address := include "quipu.founders" . | fromJsonArray -}}
