@@ -186,6 +186,10 @@ antiAffinity: required
 # The maximum difference between the numbers of brokers in two zones, if the machines have zones.
 zoneSkew: 1
 
+# If true, a rollout stops a broker only while all others are ready. This takes a
+# ValidatingAdmissionPolicy, so set it to false if you may create objects only in your namespace.
+rolloutGuard: true
+
 # The number of seconds between the removal of the pod from the services and SIGTERM.
 preStopSleepSeconds: 5
 # The shutdown takes at most 20 s for leadership transfers and requests in flight, and then writes a

@@ -4,8 +4,8 @@
 {{- $restarts := ne (dig "metadata" "annotations" "checksum/pods" "" $installed) (include "quipu.podChecksum" .) }}
 {{- $shrinks := lt (int .Values.replicas) (int (dig "spec" "replicas" 0 $installed)) }}
 {{- if or $restarts $shrinks }}
-# With `podManagementPolicy: Parallel`, an update stops a broker even if another one is down. This
-# hook refuses to stop a broker of an unhealthy cluster. `helm upgrade --no-hooks` skips it.
+# The rollout guard knows only whether pods are ready. This hook asks the cluster, and refuses the
+# upgrade of an unhealthy one. `helm upgrade --no-hooks` skips it.
 {{ include "quipu.statusPod" (list . "before-upgrade" "pre-upgrade" (include "quipu.installedTrust" .)) }}
 {{- end }}
 {{- end }}

@@ -14,10 +14,12 @@ spec:
   ordinals:
     start: {{ int .Values.firstNodeId }}
   # The first start needs all voters at the same time. Updates still restart one pod after the
-  # other, and before-upgrade.yaml checks that none is down.
+  # other, and rollout-guard.yaml checks that none is down.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without this field, a pod that is deleted before its turn returns with the old version.
+    rollingUpdate: {partition: 0}
   # The time for which a broker must be ready before the next one is restarted.
   minReadySeconds: 10
   selector:
