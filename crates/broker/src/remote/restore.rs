@@ -132,11 +132,36 @@ impl Tiering {
         Ok(plan.response)
     }
 
+    /// Returns the topic of the queue or the stream with a name, which can have been deleted.
+    async fn topic_of(&self, name: &str, at: Option<TimestampMs>) -> Result<String, BrokerError> {
+        let Err(invalid) = TopicName::new(name) else {
+            return Ok(name.to_owned());
+        };
+        let bucket = self.writable_bucket(Proof::Routine).await?;
+        for point in points_until(&*bucket, at).await?.iter().rev() {
+            match topics_of_owner(name, &read_point(&*bucket, point).await?).as_slice() {
+                [] => {}
+                [topic] => return Ok(topic.clone()),
+                several => {
+                    let topics = several.join(" or ");
+                    return Err(refused(format!(
+                        "several queues or streams have the name {name:?}: use the topic {topics}"
+                    )));
+                }
+            }
+        }
+        Err(invalid.into())
+    }
+
     async fn plan_topic(
         &self,
         scope: &RestoreTopic,
         at: Option<TimestampMs>,
     ) -> Result<Plan, BrokerError> {
+        let scope = &RestoreTopic {
+            name: self.topic_of(&scope.name, at).await?,
+            new_name: scope.new_name.clone(),
+        };
         let new_name = TopicName::new(if scope.new_name.is_empty() {
             &scope.name
         } else {
@@ -386,6 +411,22 @@ fn without_owner(topic: &TopicPoint, point: &RestorePoint) -> TopicPoint {
         topic.settings.entry(name.into()).or_insert(value.into());
     }
     topic
+}
+
+fn topics_of_owner(name: &str, point: &RestorePoint) -> Vec<String> {
+    let records = point.settings.iter().flat_map(|it| &it.records);
+    let topics = records.filter_map(|it| {
+        let Some(Record::TopicRoleChanged(changed)) = &it.record else {
+            return None;
+        };
+        let role = changed.role.as_ref();
+        role.filter(|it| it.owner == name && Role::of_kind(it.kind()).has_messages())?;
+        point
+            .topics
+            .iter()
+            .find(|it| it.topic_id == changed.topic_id)
+    });
+    topics.map(|it| it.name.clone()).collect()
 }
 
 /// Returns the state of a Redis stream, which says which of its entries are deleted.

@@ -53,7 +53,7 @@ Examples:
   quipu topic restore orders
   quipu topic restore orders --at -1h --as orders-before")]
 pub(crate) struct RestoreTopicArgs {
-    /// The name of the topic in the restore point
+    /// The name of the topic in the restore point, or that of its queue or stream
     name: String,
     /// Give the restored topic another name
     #[arg(long = "as", value_name = "NAME")]
