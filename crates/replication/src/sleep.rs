@@ -127,7 +127,12 @@ impl Drowsiness {
             self.idle_since = Instant::now();
         }
         let is_sole = view.leading().is_ok() && !view.leads_others();
-        let level = inner.node_replicas.status().load.instances.level();
+        let mut level = inner.node_replicas.status().load.instances.level();
+        let lacks_member = view.progress().iter().any(|it| it.matched != it.last);
+        if lacks_member && inner.node_replicas.exceed_memory() {
+            // Only a sleeping leader catches that member up without a wake of the whole group.
+            level = level.max(Level::Crowded);
+        }
         let follows = view.leading().is_err() && inner.quiescence.phase() == Phase::Quiesced;
         let timeout = match level == Level::Full && follows && self.slept.is_none() {
             // A returning node starts thousands of instances in a second, each for one message.

@@ -154,8 +154,8 @@ async fn event_loop(
     let (mut freeing, mut must_free): (BackgroundTask, _) = (Fuse::terminated(), false);
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut pulse, mut timing_changes) =
-        (Pulse::new(idle_timeout), inner.network.timing.changes());
+    let mut pulse = Pulse::new(idle_timeout, inner.replica.log.state().end_offset);
+    let mut timing_changes = inner.network.timing.changes();
     let beat_timer = sleep_until(pulse.next_beat(inner));
     let sleep_timer = sleep_until(drowsiness.next_check());
     tokio::pin!(beat_timer, sleep_timer);

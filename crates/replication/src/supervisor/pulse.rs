@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_model::LogId;
+use quipu_model::{LogId, Offset};
 use tokio::time::Instant;
 
 use crate::{
@@ -28,16 +28,19 @@ pub(super) struct Pulse {
     last_entry: Option<LogId>,
     written_at: Instant,
     pause: Duration,
+    /// The end of the log at the start of the instance.
+    first_end: Offset,
 }
 
 impl Pulse {
-    pub(super) fn new(idle_timeout: Duration) -> Self {
+    pub(super) fn new(idle_timeout: Duration, first_end: Offset) -> Self {
         Self {
             idle_timeout,
             idle: None,
             last_entry: None,
             written_at: Instant::now(),
             pause: Duration::ZERO,
+            first_end,
         }
     }
 
@@ -86,9 +89,14 @@ impl Pulse {
         }
         let unchanged = previous.filter(|(seen, _)| *seen == point);
         let since = unchanged.map_or(now, |(_, since)| since);
-        let timeout = inner
-            .node_replicas
-            .idle_timeout(self.idle_timeout, self.pause);
+        let is_unused = inner.replica.log.state().end_offset == self.first_end;
+        let timeout = match is_unused && inner.node_replicas.exceed_memory() {
+            // Thousands of groups can wait for an election like the one that has woken this one.
+            true => self.idle_timeout.min(IDLE_CHECK_INTERVAL),
+            false => inner
+                .node_replicas
+                .idle_timeout(self.idle_timeout, self.pause),
+        };
         let (point, _) = self.idle.insert((point, since));
         (now - since >= timeout && may_agree(inner, view, point)).then(|| point.clone())
     }
