@@ -34,14 +34,20 @@ const AGREEMENT_BACKOFF_MS: [u64; 4] = [0, 5, 25, 125];
 
 impl Quiescence {
     /// Runs on a dormant replica that sleeps. It stays dormant if its group must wake.
-    pub(crate) async fn compare(&self) {
+    pub(crate) async fn compare(&self, is_first_attempt: bool) {
         let (lifecycle, replica) = (self.lifecycle(), self.lifecycle().replica());
         let Some(sleep_number) = lifecycle.sleep_number() else {
             return;
         };
         let members = lifecycle.members().clone();
         let question = VoteRequest::question(replica.node, replica.log.state().last);
-        let others = members.voters.iter().filter(|it| **it != replica.node);
+        // Most followers still have their leader, and need no other answer.
+        let vote = replica
+            .log
+            .vote()
+            .filter(|it| is_first_attempt && it.node != replica.node);
+        let is_asked = |it: &&NodeId| vote.map_or(**it != replica.node, |vote| **it == vote.node);
+        let others = members.voters.iter().filter(is_asked);
         let asking = others.map(|it| {
             self.network().call::<VoteResponse>(
                 *it,

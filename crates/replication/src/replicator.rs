@@ -131,6 +131,11 @@ impl Replicator {
         &self.node_replicas.status().timing
     }
 
+    /// Returns whether restarted replicas wait for their first comparison with their groups.
+    pub fn is_comparing(&self) -> bool {
+        self.wakes.is_comparing()
+    }
+
     /// Returns the changes of leadership of all replicas.
     pub fn leadership_changes(&self) -> &LeadershipChanges {
         &self.node_replicas.status().leaderships

@@ -142,6 +142,12 @@ impl Wakes {
         self.permits.pace.pause_background(COMPARISONS_TIMEOUT);
     }
 
+    /// Returns whether the next turn is the first comparison of a replica.
+    pub(crate) fn is_comparing(&self) -> bool {
+        let next = self.queue.first();
+        next.is_some_and(|it| it.need == Need::Comparison && it.attempt == 0)
+    }
+
     fn push(self: &Arc<Self>, replica: &Arc<Quiescence>, turn: Turn, cause: Cause) {
         let candidate = Candidate {
             replica: Arc::downgrade(replica),
@@ -209,7 +215,7 @@ impl Wakes {
     /// Compares a dormant replica with its group. If it stays dormant, it gets another turn.
     async fn compare(self: &Arc<Self>, turn: Turn, replica: &Arc<Quiescence>) {
         if replica.is_dormant() {
-            Box::pin(replica.compare()).await;
+            Box::pin(replica.compare(turn.attempt == 0)).await;
         }
         let backoff = COMPARISON_BACKOFF_MS.get(turn.attempt as usize);
         let next = match backoff.filter(|_| replica.lifecycle().is_asleep()) {

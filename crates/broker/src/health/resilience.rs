@@ -19,7 +19,7 @@ use crate::voter_sets;
 const MIN_CHECK_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_CHECK_BACKOFF: Duration = Duration::from_secs(1);
 /// The further pause for each replica on this node, because a check visits them all.
-const BACKOFF_PER_REPLICA: Duration = Duration::from_micros(100);
+const BACKOFF_PER_REPLICA: Duration = Duration::from_micros(20);
 /// A partition that cannot elect a leader or grow must not take all of its nodes out of service.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -62,8 +62,9 @@ pub(crate) async fn wait_until_caught_up(checker: &HealthChecker) {
     let (node, mut backoff) = (&checker.node, MIN_CHECK_BACKOFF);
     let mut deadline = Instant::now() + AWAIT_TIMEOUT;
     while checker.lacks.borrow().is_some() {
-        // A replica that has not started reports nothing.
+        // A replica that has not started reports nothing. A check would delay the comparisons.
         if out_of_service(checker).is_none()
+            && !checker.replicator.is_comparing()
             && let Some(own) = check_resilience(checker).await.nodes.remove(&node.id)
         {
             if own.awaits.is_none() {

@@ -144,6 +144,10 @@ impl<T> WakeQueue<T> {
         state.add_task(self.max_concurrent)
     }
 
+    pub(crate) fn first(&self) -> Option<Turn> {
+        self.state.lock().order.keys().next().copied()
+    }
+
     /// Removes the next replica, if `may_begin` allows its need.
     pub(crate) fn next(&self, may_begin: impl FnOnce(Need) -> bool) -> Next<T> {
         let state = &mut *self.state.lock();
