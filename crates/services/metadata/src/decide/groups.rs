@@ -68,8 +68,10 @@ pub(super) fn check_queues(
     let mut after = before.clone();
     after.retain(|name, _| !alter.reset.contains(name));
     after.extend(alter.set.clone());
+    // An AMQP queue with `x-quipu-topic` can take the place of a queue that exists.
+    let gains_owner = configs.owner(&group).is_none() && group_owner(&group, &after).is_some();
     for topic in queue_topics(&alter.set).chain(provided) {
-        let is_new = !configs.is_queue(topic, &group);
+        let is_new = gains_owner || !configs.is_queue(topic, &group);
         let is_subscribed = alter.set.keys().any(|it| is_push_setting(it))
             && !configs
                 .subscriptions()

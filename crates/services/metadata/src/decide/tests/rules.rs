@@ -95,6 +95,16 @@ fn the_second_of_two_simultaneous_requests_is_refused() {
 }
 
 #[test]
+fn a_queue_in_a_shared_group_cannot_become_its_owner() {
+    let seen = &with_topics(1, 1);
+    let mut image = seen.clone();
+    apply_change(&mut image, queue(seen, "a", ""));
+    apply_change(&mut image, queue(seen, "b", ""));
+    let (_, message) = refusal(&image, queue(&image, "a", AMQP));
+    assert!(message.contains("the queue of topic b"), "{message}");
+}
+
+#[test]
 fn a_share_group_blocks_only_harmful_queues_until_it_leaves() {
     let seen = &with_topics(1, 1);
     let mut image = seen.clone();
