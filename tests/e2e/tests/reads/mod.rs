@@ -6,7 +6,10 @@ mod protocols;
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_client::{Client, ClientConfig, ProducerConfig, Record};
+use quipu_client::{
+    Client, ClientConfig, ProducerConfig, Record, TransactionalProducer,
+    TransactionalProducerConfig,
+};
 use quipu_proto::v1::{FetchStreamRequest, log_client::LogClient};
 use quipu_tests::scratch;
 use serde_json::json;
@@ -251,16 +254,32 @@ fn flip_bit(partition: &Path) -> Result<()> {
     bail!("{} has no record", partition.display())
 }
 
+/// Starts a producer, which aborts the open transaction of its id.
+async fn take_over(fronts: &Fronts, id: &str) -> Result<TransactionalProducer> {
+    let client = Client::connect(ClientConfig::new(fronts.broker.grpc())).await?;
+    let config = TransactionalProducerConfig {
+        transaction_timeout: Duration::from_mins(15),
+        ..TransactionalProducerConfig::default()
+    };
+    Ok(client.transactional_producer(id, config).await?)
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn no_protocol_gets_a_bit_that_flips_in_the_active_segment() -> Result<()> {
     let dir = scratch()?;
     let fronts = Fronts::start(dir.path())?;
-    let mut written = Vec::new();
+    let is_queue = |protocol| [Amqp, Sqs].contains(&protocol);
     for protocol in ALL {
-        create(&fronts, protocol, &format!("{protocol:?}"))?;
-        // A queue caches its first records when it starts, up to the end of their segment. The
-        // active segment begins with `a`.
-        written = fill(&fronts, &format!("{protocol:?}"), "xyzab").await?;
+        let topic = &format!("{protocol:?}");
+        create(&fronts, protocol, topic)?;
+        if is_queue(protocol) {
+            // A queue caches its records when it starts, unless a transaction holds it back.
+            let mut producer = take_over(&fronts, topic).await?;
+            let transaction = producer.begin().await?;
+            transaction.send(Record::new(topic).value("open")).await?;
+            std::mem::forget(transaction);
+        }
+        fill(&fronts, topic, if is_queue(protocol) { "a" } else { "ab" }).await?;
     }
     // After a restart, the logs have no record in memory.
     fronts.broker.terminate()?;
@@ -268,19 +287,21 @@ async fn no_protocol_gets_a_bit_that_flips_in_the_active_segment() -> Result<()>
     for protocol in ALL {
         let topic = &format!("{protocol:?}");
         let state = || fronts.topic(topic).unwrap()["partition_states"][0].take();
-        eventually("the election", || state()["high_watermark"] == 5);
+        eventually("the election", || state()["high_watermark"] == 2);
         let id = fronts.topic(topic)?["id"].as_str().unwrap().to_owned();
         flip_bit(&dir.path().join(format!("data/topics/{id}/0")))?;
+        if is_queue(protocol) {
+            take_over(&fronts, topic).await?;
+        }
         let deadline = Instant::now() + PATIENCE;
-        while !state()["damage"].to_string().contains("checksum") {
+        loop {
+            let read = protocol.read(&fronts, Request::of(topic)).await;
+            let (values, _) = read.unwrap_or_default();
+            assert!(values.is_empty(), "{protocol:?}: {values:?}");
+            if state()["damage"].to_string().contains("checksum") {
+                break;
+            }
             ensure!(Instant::now() < deadline, "{protocol:?}: {}", state());
-            let request = Request {
-                offset: 3,
-                ..Request::of(topic)
-            };
-            let (values, _) = protocol.read(&fronts, request).await.unwrap_or_default();
-            let is_earlier = |value| written[..3].contains(value);
-            assert!(values.iter().all(is_earlier), "{protocol:?}: {values:?}");
         }
     }
     Ok(())
