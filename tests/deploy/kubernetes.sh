@@ -15,7 +15,7 @@ try_kubernetes() {
     need_conda helm "kubernetes-helm=$version"
     check "Helm $version installs a long version with build metadata, and a repeated variable" \
       with_version "1.0.0-rc.1+$(printf 'a.%.0s' {1..30})z" release install logs --set image.tag=20261231 \
-      --set 'extraEnv[0].name=QUIPU_LOG_FORMAT,extraEnv[0].value=text,clusterReleases={logs,more}'
+      --set 'extraEnv[0].name=QUIPU_LOG_FORMAT,extraEnv[0].value=text,rolloutGuard=true,clusterReleases={logs,more}'
     check "its pods are admitted" become ready logs-{1,2,3}
     check_rollout
     check_guard

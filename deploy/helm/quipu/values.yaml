@@ -187,8 +187,8 @@ antiAffinity: required
 zoneSkew: 1
 
 # If true, a rollout stops a broker only while all others are ready. This takes a
-# ValidatingAdmissionPolicy, so set it to false if you may create objects only in your namespace.
-rolloutGuard: true
+# ValidatingAdmissionPolicy, so you need rights outside your namespace. Recommended.
+rolloutGuard: false
 
 # The number of seconds between the removal of the pod from the services and SIGTERM.
 preStopSleepSeconds: 5

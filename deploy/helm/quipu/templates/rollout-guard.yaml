@@ -1,5 +1,5 @@
 {{- $hasBudget := eq .Release.Name (first (default (list .Release.Name) .Values.clusterReleases)) }}
-{{- if and $hasBudget (ne (toString .Values.rolloutGuard) "false") }}
+{{- if and $hasBudget .Values.rolloutGuard }}
 {{- $name := printf "%s.%s.quipu" .Release.Name .Release.Namespace }}
 # A StatefulSet deletes pods without asking their disruption budget. This policy asks it, and the
 # controller retries a refused deletion.
