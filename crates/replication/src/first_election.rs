@@ -28,6 +28,7 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_millis(150);
 /// The time after its start in which a replica waits even for a node that it could not reach.
 const LINK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The voter with the longest log can be unable to win, for example on a link that works one way.
+/// A known copy waits for that voter without a limit.
 const YIELD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What a replica knows about the completeness of its log.
@@ -71,7 +72,8 @@ impl FirstElection {
             return true;
         };
         let is_question = request.candidate.term == Term::default();
-        if is_question || self.first_asked_at.get_or_init(Instant::now).elapsed() > YIELD_TIMEOUT {
+        let is_overdue = || self.first_asked_at.get_or_init(Instant::now).elapsed() > YIELD_TIMEOUT;
+        if is_question || is_overdue() && !self.node_status.is_copy.load(Relaxed) {
             return true;
         }
         let question = VoteRequest::question(request.candidate.node, request.last);
@@ -126,5 +128,7 @@ mod tests {
 
         advance(YIELD_TIMEOUT).await;
         assert!(upholds_without_answer(&election, slow).await);
+        status.is_copy.store(true, Relaxed);
+        assert!(!upholds_without_answer(&election, slow).await);
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct NodeStatus {
     /// The nodes that were lost and may still start their replicas, with the time of their return.
     returning: Mutex<HashMap<NodeId, Instant>>,
     draining: AtomicBool,
+    /// Whether this node is known to have started on a copy of its files.
+    pub(crate) is_copy: AtomicBool,
     pub(crate) load: Load,
     pub(crate) timing: Arc<Timing>,
     pub(crate) agendas: Agendas,

@@ -269,6 +269,13 @@ impl Replicator {
         self.tasks().spawn("failover", Box::pin(replacing));
     }
 
+    /// Reports that this node has started on a copy of its files. Until a leader has compared
+    /// their logs, its replicas support no candidate that can be behind a connected voter.
+    pub fn started_on_copy(&self) {
+        let status = self.node_replicas.status();
+        status.is_copy.store(true, Ordering::Relaxed);
+    }
+
     /// Prepares the shutdown of this node. Its replicas continue to vote and to store entries, but
     /// do not become leaders. Current leaders continue until [`Partition::step_down`] is called.
     pub fn drain(&self) {

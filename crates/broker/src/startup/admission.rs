@@ -59,6 +59,7 @@ impl Startup {
             sleep_until(self.node.started + RECONNECT_INTERVAL).await;
         }
         if is_copy {
+            self.replicator.started_on_copy();
             self.store_identity().await.map_err(|it| it.to_string())?;
             self.links.exchange_hellos();
         }
