@@ -220,7 +220,9 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         return Ok(());
     }
     let letters = DeadLetterQueue::new(&client, &topic);
-    if is_queue(&client, &topic, &topic).await && !letters.follows_sqs_queue().await? {
+    if is_queue(&client, &topic, &topic).await
+        && !letters.follows_sqs_queue().await.unwrap_or(false)
+    {
         eprintln!(
             "warning: {topic:?} is also a queue. This command does not see which messages its consumers have deleted, and they still receive those that it discards or sends back"
         );

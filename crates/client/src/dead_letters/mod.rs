@@ -215,13 +215,20 @@ impl DeadLetterQueue {
         Ok(found.is_some())
     }
 
-    /// Fails before any letter is handled if it would stay in its SQS queue for lack of a right.
+    /// Returns `None` if the client may not change the SQS queue. Its rights on the topic are
+    /// enough to handle dead letters.
     async fn writable_sqs(&self, partition: u32) -> Result<Option<SqsPartition>> {
-        let found = SqsPartition::find(&self.client, &self.topic, partition).await?;
-        if let Some(sqs) = &found {
-            sqs.remove(&[]).await?;
+        let checked = match SqsPartition::find(&self.client, &self.topic, partition).await {
+            Ok(Some(sqs)) => sqs.remove(&[]).await.map(|_| Some(sqs)),
+            found => found,
+        };
+        match checked {
+            Err(error) if error.is_forbidden() => {
+                tracing::warn!(topic = %self.topic, %error, "the dead letters are handled without their SQS queue, so a message can be processed twice: give the user Read on the queue's group");
+                Ok(None)
+            }
+            checked => checked,
         }
-        Ok(found)
     }
 
     async fn commit(&self, partition: u32, handled: &RedrivenOffsets) -> Result<()> {
