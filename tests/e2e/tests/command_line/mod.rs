@@ -219,6 +219,22 @@ fn the_offsets_of_another_topic_with_the_same_name_get_a_warning() -> Result<()>
 }
 
 #[test]
+fn a_group_from_the_latest_record_reads_a_partition_that_was_added_while_it_stopped() -> Result<()>
+{
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str, input: &[u8]| broker.client_ok(&Vec::from_iter(line.split(' ')), input);
+    let consume = "consume t --group g --from latest --format raw";
+    run("topic create t --partitions 1", b"")?;
+    run("produce t", b"old\n")?;
+    assert_eq!(run(consume, b"")?, "");
+    run("topic alter t --partitions 2", b"")?;
+    run("produce t --partition 1", b"new\n")?;
+    assert_eq!(run(consume, b"")?, "new\n");
+    Ok(())
+}
+
+#[test]
 fn failed_produce_reports_line_number() -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
