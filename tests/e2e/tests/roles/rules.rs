@@ -50,6 +50,9 @@ fn compaction_needs_the_consent_of_each_queue() -> Result<()> {
         ))?;
         Api::Kafka.alter(&fronts, topic, policy, Some("compact"))?;
     }
+    let withdrawn = fronts.cli("queue create prices --config quipu.share.retain.unfinished=true");
+    assert_refused(withdrawn, expected);
+    fronts.cli("queue create prices")?;
     Ok(())
 }
 

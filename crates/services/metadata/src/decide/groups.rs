@@ -68,6 +68,12 @@ pub(super) fn check_queues(
     let mut after = before.clone();
     after.retain(|name, _| !alter.reset.contains(name));
     after.extend(alter.set.clone());
+    if accepts_compaction(&before) && !accepts_compaction(&after) {
+        let mut topics = queue_topics(&after).filter_map(|it| image.topic_by_id(it));
+        if let Some(compacted) = topics.find(|it| it.config.cleanup.compact) {
+            return Err(compaction_error(&compacted.name));
+        }
+    }
     // An AMQP queue with `x-quipu-topic` can take the place of a queue that exists.
     let gains_owner = configs.owner(&group).is_none() && group_owner(&group, &after).is_some();
     for topic in queue_topics(&alter.set).chain(provided) {
