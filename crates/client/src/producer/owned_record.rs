@@ -35,7 +35,7 @@ use super::record::{Headers, Payload, Record};
 #[must_use]
 #[non_exhaustive]
 pub struct OwnedRecord {
-    topic: String,
+    topic: Cow<'static, str>,
     partition: Option<u32>,
     timestamp: Option<TimestampMs>,
     pub(crate) key: Option<Bytes>,
@@ -45,9 +45,9 @@ pub struct OwnedRecord {
 
 impl OwnedRecord {
     /// Creates a record without key and value.
-    pub fn new<'a>(topic: impl Into<Cow<'a, str>>) -> Self {
+    pub fn new(topic: impl Into<Cow<'static, str>>) -> Self {
         Self {
-            topic: topic.into().into_owned(),
+            topic: topic.into(),
             partition: None,
             timestamp: None,
             key: None,

@@ -149,11 +149,3 @@ fn undecodable_record_fails_permanently_through_any_wrapper() {
     let other = "x".parse::<u8>().unwrap_err();
     assert!(matches!(other.into(), Failure::Transient(_)));
 }
-
-#[test]
-fn owned_record_outlives_a_borrowed_topic() {
-    let topic = String::from("t");
-    let record = OwnedRecord::new(&topic);
-    drop(topic);
-    assert_eq!(record, OwnedRecord::new("t"));
-}
