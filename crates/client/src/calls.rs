@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     cluster::{Cluster, LOOKUP_TIMEOUT},
+    dial::Patience,
     error::{Error, ErrorKind, ErrorReason, Outcome, Result},
     retry::{is_safe_to_retry, is_transient, retry},
     rpc::{Call, EncodedCall},
@@ -38,7 +39,7 @@ impl Cluster {
     /// Any broker accepts the call or redirects it. The client retries it until the request
     /// timeout, but only after definite errors.
     pub(crate) async fn call_non_idempotent<R>(&self, call: &Call<R>) -> Result<R> {
-        let sent = self.send_patiently(is_safe_to_retry, call.encoded());
+        let sent = self.send_patiently(Patience::RequestTimeout, is_safe_to_retry, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -53,7 +54,7 @@ impl Cluster {
     /// Like [`Cluster::call_idempotent`], for work that can take the whole request timeout. A
     /// change to another broker would cancel that work.
     pub(crate) async fn call_long_running<R>(&self, call: &Call<R>) -> Result<R> {
-        let sent = self.send_patiently(Error::is_retryable, call.encoded());
+        let sent = self.send_patiently(Patience::KeepAlive, Error::is_retryable, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -85,13 +86,29 @@ impl Cluster {
         deadline: Instant,
         call: &'a EncodedCall,
     ) -> BoxFuture<'a, Result<Bytes>> {
+        self.send_with(Patience::KeepAlive, address, deadline, call)
+    }
+
+    /// Like [`Cluster::send_to`], on a connection with this patience.
+    pub(crate) fn send_with<'a>(
+        &'a self,
+        patience: Patience,
+        address: &'a str,
+        deadline: Instant,
+        call: &'a EncodedCall,
+    ) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
-            let channel = self.channel(address)?;
+            let channel = self.channel(address, patience)?;
             let began = Instant::now();
             match timeout_at(deadline, call.send(channel, self.with_client_id(()))).await {
                 Ok(Ok(response)) => Ok(response),
                 Ok(Err(status)) => Err(self.reachability.on_failure(address, &status)),
-                Err(_) => Err(Error::no_response(address, began.elapsed())),
+                Err(_) => {
+                    if patience == Patience::RequestTimeout {
+                        self.give_up_on(address);
+                    }
+                    Err(Error::no_response(address, began.elapsed()))
+                }
             }
         })
     }
@@ -99,6 +116,7 @@ impl Cluster {
     /// Like [`Cluster::send_to_any`], but each broker may take the whole request timeout.
     fn send_patiently<'a>(
         &'a self,
+        patience: Patience,
         should_try_next: fn(&Error) -> bool,
         call: &'a EncodedCall,
     ) -> BoxFuture<'a, Result<Bytes>> {
@@ -106,7 +124,7 @@ impl Cluster {
             let time = self.request_timeout();
             let should_retry = |error: &Error| should_try_next(error) && is_transient(error);
             retry(time, should_retry, |attempt| {
-                self.try_brokers(attempt.deadline, time, should_try_next, call)
+                self.try_brokers(patience, attempt.deadline, time, should_try_next, call)
             })
             .await
         })
@@ -129,7 +147,13 @@ impl Cluster {
                 if attempt.follows_silence() {
                     broker_timeout += BROKER_QUORUM_WAIT;
                 }
-                self.try_brokers(attempt.deadline, broker_timeout, should_try_next, call)
+                self.try_brokers(
+                    Patience::KeepAlive,
+                    attempt.deadline,
+                    broker_timeout,
+                    should_try_next,
+                    call,
+                )
             })
             .await
         })
@@ -140,6 +164,7 @@ impl Cluster {
     /// `broker_timeout`.
     async fn try_brokers(
         &self,
+        patience: Patience,
         deadline: Instant,
         broker_timeout: Duration,
         should_try_next: fn(&Error) -> bool,
@@ -156,14 +181,17 @@ impl Cluster {
                 true => deadline,
                 false => deadline.min(Instant::now() + broker_timeout),
             };
-            let error = match self.send_to(&address, broker_deadline, call).await {
+            let error = match self
+                .send_with(patience, &address, broker_deadline, call)
+                .await
+            {
                 Ok(response) => return Ok(response),
                 Err(error) => error.after(outcome),
             };
             outcome = error.outcome();
             if let Some(leader) = error.leader() {
                 return self
-                    .send_to(leader, deadline, call)
+                    .send_with(patience, leader, deadline, call)
                     .await
                     .map_err(|error| error.after(outcome));
             }

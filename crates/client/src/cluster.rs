@@ -24,7 +24,7 @@ use crate::{
     ClientConfig,
     broker_channel::{BrokerChannel, ClusterId},
     connection_events::Reachability,
-    dial::{CONNECTION_WINDOW_BYTES, Dial},
+    dial::{CONNECTION_WINDOW_BYTES, Dial, Link, Patience, Silence},
     duration::bounded,
     error::{Error, ErrorKind, Result},
     rpc,
@@ -58,7 +58,10 @@ pub(crate) struct Cluster {
     dial: Dial,
     cluster_id: ClusterId,
     pub(crate) reachability: Arc<Reachability>,
-    channels: Mutex<HashMap<String, SharedChannel>>,
+    channels: Mutex<HashMap<(String, Patience), SharedChannel>>,
+    silences: Mutex<HashMap<String, Arc<Silence>>>,
+    /// How long one of several brokers may take to describe a topic. It grows while all are slow.
+    pub(crate) lookup_timeout: Mutex<Duration>,
     pub(super) topics: Mutex<HashMap<Box<str>, CachedTopic>>,
     /// The addresses that brokers returned and that are not configured.
     discovered: Mutex<Vec<String>>,
@@ -110,6 +113,8 @@ impl Cluster {
             cluster_id: ClusterId::default(),
             reachability: Arc::new(Reachability::new()),
             channels: Mutex::default(),
+            silences: Mutex::default(),
+            lookup_timeout: Mutex::new(LOOKUP_TIMEOUT),
             topics: Mutex::default(),
             discovered: Mutex::default(),
             preferred_broker: AtomicUsize::new(0),
@@ -179,8 +184,18 @@ impl Cluster {
 
     /// Like [`Cluster::dial`]. The broker may send `bytes` before the client reads them.
     pub(crate) fn dial_with_window(&self, address: &str, bytes: u32) -> Result<BrokerChannel> {
+        self.open(address, bytes, Patience::KeepAlive)
+    }
+
+    fn open(&self, address: &str, window_bytes: u32, patience: Patience) -> Result<BrokerChannel> {
+        let silence = Arc::clone(self.silences.lock().entry(address.to_owned()).or_default());
+        let link = Link {
+            window_bytes,
+            patience,
+            silence,
+        };
         Ok(BrokerChannel {
-            channel: (self.dial)(address, bytes)?,
+            channel: (self.dial)(address, link)?,
             address: address.into(),
             reachability: Arc::clone(&self.reachability),
             cluster_id: Arc::clone(&self.cluster_id),
@@ -188,21 +203,31 @@ impl Cluster {
         })
     }
 
-    /// Returns the connection to `address` that all short calls share.
-    pub(crate) fn channel(&self, address: &str) -> Result<BrokerChannel> {
+    /// Returns the connection to `address` that all short calls with this patience share.
+    pub(crate) fn channel(&self, address: &str, patience: Patience) -> Result<BrokerChannel> {
+        let key = (address.to_owned(), patience);
         let mut channels = self.channels.lock();
-        if let Some(shared) = channels.get(address).filter(|it| !it.runtime.is_closed()) {
+        if let Some(shared) = channels.get(&key).filter(|it| !it.runtime.is_closed()) {
             return Ok(shared.channel.clone());
         }
-        let channel = self.dial(address)?;
+        let channel = self.open(address, CONNECTION_WINDOW_BYTES, patience)?;
         let (runtime, dropped) = oneshot::channel();
         tokio::spawn(dropped);
         let shared = SharedChannel {
             channel: channel.clone(),
             runtime,
         };
-        channels.insert(address.to_owned(), shared);
+        channels.insert(key, shared);
         Ok(channel)
+    }
+
+    /// Makes later calls avoid a broker that has not answered a patient call, and its connection.
+    pub(crate) fn give_up_on(&self, address: &str) {
+        let key = (address.to_owned(), Patience::RequestTimeout);
+        self.channels.lock().remove(&key);
+        if let Some(index) = self.brokers().iter().position(|it| it == address) {
+            self.prefer_broker(index + 1);
+        }
     }
 
     /// The maximum time for one call, including retries.
@@ -211,7 +236,7 @@ impl Cluster {
     }
 
     /// Returns the nodes of the cluster. Fails early if no broker is reachable for
-    /// `unreachable_timeout`.
+    /// `unreachable_timeout`. A broker that accepts connections may only be slow.
     pub(crate) fn describe(
         &self,
         unreachable_timeout: Duration,
@@ -222,7 +247,8 @@ impl Cluster {
                 error.is_retryable()
                     && error.kind() != ErrorKind::Tls
                     && (error.kind() != ErrorKind::Unreachable
-                        || began.elapsed() < unreachable_timeout)
+                        || began.elapsed() < unreachable_timeout
+                        || self.silences.lock().values().any(|it| it.has_begun()))
             };
             let call = rpc::admin::DESCRIBE_CLUSTER.with(&v1::DescribeClusterRequest {});
             self.call_idempotent_while(self.config.request_timeout, &should_retry, &call)
@@ -248,15 +274,16 @@ impl Cluster {
     }
 
     /// Requests a node's description of a topic. If other brokers are known, the node has only
-    /// [`LOOKUP_TIMEOUT`] to respond.
+    /// `time` to respond.
     pub(crate) async fn describe_at(
         &self,
         address: &str,
         topic: &str,
+        time: Duration,
     ) -> Result<v1::DescribeTopicResponse> {
         let broker_timeout = match self.brokers().len() {
             0 | 1 => self.config.request_timeout,
-            _ => self.config.request_timeout.min(LOOKUP_TIMEOUT),
+            _ => self.config.request_timeout.min(time),
         };
         self.call_at(
             address,

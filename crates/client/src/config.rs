@@ -33,6 +33,9 @@ pub struct ClientConfig {
     /// If no byte arrives for the same time after a ping, the client closes the connection and uses
     /// another broker. It therefore detects a lost machine within about twice this interval. It
     /// waits longer while the ping follows a large upload, and on a link that has been slow.
+    ///
+    /// A broker that stays silent gets up to 8 s more on later connections. A call that cannot be
+    /// repeated, such as the deletion of a topic, waits for the whole `request_timeout`.
     pub keep_alive_interval: Duration,
     /// The name of the application, at most 255 visible ASCII characters. Default: empty.
     ///

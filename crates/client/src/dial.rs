@@ -14,6 +14,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Channel, Endpoint};
 use tower::{BoxError, ServiceExt, service_fn};
 
+pub(crate) use self::liveness::Silence;
 use self::liveness::Watched;
 use crate::{
     config::ClientConfig,
@@ -32,15 +33,43 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Brokers send their first frame immediately, but a proxy may wait for the client's.
 const REJECTION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Creates a channel to `host:port` with a flow-control window in bytes. The channel connects when
-/// it is first used, and reconnects after its connection breaks.
-pub(crate) type Dial = Arc<dyn Fn(&str, u32) -> Result<Channel> + Send + Sync>;
+/// Creates a channel to `host:port`. The channel connects when it is first used, and reconnects
+/// after its connection breaks.
+pub(crate) type Dial = Arc<dyn Fn(&str, Link) -> Result<Channel> + Send + Sync>;
+
+/// The settings of one channel.
+pub(crate) struct Link {
+    /// The flow-control window.
+    pub(crate) window_bytes: u32,
+    pub(crate) patience: Patience,
+    /// Shared by all channels to the broker.
+    pub(crate) silence: Arc<Silence>,
+}
+
+/// How long a connection outlasts the silence of its broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Patience {
+    /// For work that can be repeated, here or on another broker.
+    KeepAlive,
+    /// For calls that cannot be repeated. To close their connection would only lose the answer.
+    RequestTimeout,
+}
 
 pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
     let connect_timeout = bounded(config.connect_timeout);
     let keep_alive_interval = bounded(config.effective_keep_alive_interval());
     let tls = config.tls.clone();
-    Arc::new(move |address, window_bytes| {
+    let request_timeout = bounded(config.request_timeout);
+    Arc::new(move |address, link| {
+        let Link {
+            window_bytes,
+            patience,
+            silence,
+        } = link;
+        let allowed = match patience {
+            Patience::KeepAlive => keep_alive_interval,
+            Patience::RequestTimeout => keep_alive_interval.max(request_timeout),
+        };
         let uri = |scheme| {
             Uri::try_from(format!("{scheme}://{address}")).map_err(|e| {
                 Error::invalid(format_args!(
@@ -58,14 +87,16 @@ pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
             .keep_alive_timeout(bounded(Duration::MAX));
         let Some(tls) = tls.clone() else {
             let connector = service_fn(move |uri| {
+                let silence = Arc::clone(&silence);
                 connect_tcp(uri, connect_timeout)
-                    .map_ok(move |tcp| TokioIo::new(Watched::new(tcp, keep_alive_interval)))
+                    .map_ok(move |tcp| TokioIo::new(Watched::new(tcp, allowed, silence)))
             });
             return Ok(endpoint.connect_with_connector_lazy(connector));
         };
         let connector = service_fn(move |uri| {
-            connect_tls(uri, tls.clone(), connect_timeout)
-                .map_ok(move |tls| TokioIo::new(Watched::new(tls, keep_alive_interval)))
+            let silence = Arc::clone(&silence);
+            connect_tls(uri, tls.clone(), connect_timeout, Arc::clone(&silence))
+                .map_ok(move |tls| TokioIo::new(Watched::new(tls, allowed, silence)))
         });
         Ok(endpoint
             .origin(uri("https")?)
@@ -84,6 +115,7 @@ async fn connect_tls(
     uri: Uri,
     tls: TlsConfig,
     connect_timeout: Duration,
+    silence: Arc<Silence>,
 ) -> Result<TlsStream<TcpStream>, BoxError> {
     let address = uri.authority().map_or("", |authority| authority.as_str());
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
@@ -92,8 +124,10 @@ async fn connect_tls(
     // The files were valid when the client started, so they are probably being replaced.
     let connector = tls.load().await.map_err(Error::unsent)?;
     let handshake = connector.connect(name, tcp);
-    let mut stream = timeout(HANDSHAKE_TIMEOUT.max(connect_timeout), handshake)
+    let time = HANDSHAKE_TIMEOUT.max(connect_timeout) + silence.grace();
+    let mut stream = timeout(time, handshake)
         .await
+        .inspect_err(|_| silence.begin())
         .map_err(|_| "the TLS handshake timed out")?
         .map_err(|error| handshake_error(address, &error))?;
     if stream.get_ref().1.alpn_protocol() != Some(ALPN_HTTP2) {

@@ -8,13 +8,15 @@ use quipu_proto::v1;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
-    cluster::{Cluster, LEADER_WAIT_TIMEOUT},
-    error::{Error, ErrorReason, Result},
+    cluster::{Cluster, LEADER_WAIT_TIMEOUT, LOOKUP_TIMEOUT},
+    error::{Error, ErrorKind, ErrorReason, Result},
     topics::{CachedTopic, NO_EPOCH, PartitionLeader, TopicMetadata, TopicSummary},
 };
 
 /// How long the client waits for one broker before it also queries the next one.
 const HEDGING_DELAY: Duration = Duration::from_millis(25);
+/// The most that one of several slow brokers may take to describe a topic.
+const MAX_LOOKUP_TIMEOUT: Duration = Duration::from_secs(16);
 /// How long the client waits for a better response after the first one.
 const GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// The minimum age of cached metadata at which a task that waits for a new leader refreshes it.
@@ -301,15 +303,17 @@ impl Cluster {
             "no other broker is known: add the addresses of other brokers to the client's configuration",
         );
         let (mut next_at, mut give_up_at) = (Instant::now(), None);
+        let (time, mut slowest) = (*self.lookup_timeout.lock(), None::<Duration>);
         loop {
             if Instant::now() >= next_at
                 && let Some((index, address)) = candidates.pop_front()
             {
                 let fetched_at = Instant::now();
                 responses.push(async move {
-                    let description = self.describe_at(&address, topic).await;
+                    let description = self.describe_at(&address, topic, time).await;
                     (
                         index,
+                        fetched_at.elapsed(),
                         description.map(|description| TopicMetadata::new(fetched_at, description)),
                     )
                 });
@@ -320,7 +324,10 @@ impl Cluster {
             }
             let grace_ends_at = candidates.is_empty().then_some(give_up_at).flatten();
             tokio::select! {
-                Some((index, description)) = responses.next() => {
+                Some((index, taken, description)) = responses.next() => {
+                    if !description.as_ref().is_err_and(|it| it.kind() == ErrorKind::Unreachable) {
+                        slowest = slowest.max(Some(taken));
+                    }
                     // If this response is not sufficient, query the next broker without delay.
                     next_at = Instant::now();
                     match description.map(&discard_stale) {
@@ -348,6 +355,9 @@ impl Cluster {
                 () = sleep_until(next_at), if !candidates.is_empty() => {}
                 () = sleep_until(grace_ends_at.unwrap_or(next_at)), if grace_ends_at.is_some() => break,
             }
+        }
+        if let Some(slowest) = slowest {
+            *self.lookup_timeout.lock() = (2 * slowest).clamp(LOOKUP_TIMEOUT, MAX_LOOKUP_TIMEOUT);
         }
         best.ok_or_else(|| unknown_topic.unwrap_or(last_error))
     }

@@ -13,12 +13,14 @@ pub use quipu_proto::v1::{
     PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
-use quipu_proto::v1::{ReadEventsRequest, ReadQueueConsumersRequest};
+use quipu_proto::v1::{Node, ReadEventsRequest, ReadQueueConsumersRequest};
 use tokio::time::Instant;
 
 use crate::{
     Result,
     cluster::Cluster,
+    error::{Error, ErrorKind, Outcome},
+    retry::retry,
     rpc::{self, Call},
 };
 
@@ -27,7 +29,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads the figures of a cluster. Get it from [`Client::monitor`](crate::Client::monitor).
 ///
-/// Each call waits at most two seconds for a node. It fails only if no node responds.
+/// Each call waits two seconds for a node, and longer if all nodes are slow. It fails only if no
+/// node responds.
 ///
 /// # Example
 ///
@@ -199,8 +202,27 @@ impl Monitor {
 
     async fn ask<T>(&self, only: Option<u64>, call: &Call<T>) -> Result<Responses<T>> {
         let mut nodes = self.cluster.describe(NODE_TIMEOUT).await?.nodes;
+        let count = nodes.len();
         nodes.retain(|node| only.is_none_or(|id| id == node.id));
-        let deadline = Instant::now() + NODE_TIMEOUT;
+        // One node has just described the cluster, so the silence of all is no outage.
+        let are_slow = |error: &Error| {
+            nodes.len() == count
+                && matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Unreachable)
+                && error.outcome() == Outcome::Indefinite
+        };
+        let began = Instant::now();
+        let attempt = |_| self.ask_nodes(&nodes, NODE_TIMEOUT + began.elapsed(), call);
+        let time = self.cluster.request_timeout().max(2 * NODE_TIMEOUT);
+        retry(time, are_slow, attempt).await
+    }
+
+    async fn ask_nodes<T>(
+        &self,
+        nodes: &[Node],
+        time: Duration,
+        call: &Call<T>,
+    ) -> Result<Responses<T>> {
+        let deadline = Instant::now() + time;
         let calls = nodes
             .iter()
             .map(|node| self.cluster.call_at(&node.address, deadline, call));

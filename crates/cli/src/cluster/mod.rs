@@ -26,7 +26,7 @@ use crate::{connect::ConnectArgs, progress, table, units::parse_timeout};
 /// How often the progress of a move is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The broker that answers can learn of a change later than the one that has made it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct ClusterArgs {

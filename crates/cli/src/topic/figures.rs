@@ -9,7 +9,7 @@ use quipu_model::RemoteConfig;
 
 use crate::connect::ConnectArgs;
 
-/// A description is most needed while a node is down, so it must not wait long for one.
+/// A description is most needed while a node is down, so only `--timeout` makes it wait long.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The beginning of the state of a partition whose leader has not answered.
 const UNKNOWN: &str = "the offsets and the size are unknown";
@@ -89,7 +89,8 @@ async fn describe_at(connect: &ConnectArgs, address: &str, name: &str) -> Result
         let client = at_leader.connect().await?;
         Ok(client.admin().describe_topic(name).await?)
     };
-    let described = tokio::time::timeout(LEADER_TIMEOUT, describing).await;
+    let time = connect.timeout.unwrap_or(LEADER_TIMEOUT);
+    let described = tokio::time::timeout(time, describing).await;
     described.with_context(|| format!("{address} does not respond"))?
 }
 

@@ -2,15 +2,17 @@
 //!
 //! On a slow link, a ping and its answer wait behind megabytes of records. A fixed timeout for the
 //! answer would either close such a link, or notice a lost machine late. So a connection fails only
-//! if no byte at all arrives while an answer is due.
+//! if no byte at all arrives while an answer is due. A slow broker gets more time on the next one.
 
 use std::{
     io::{self, IoSlice},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Instant, Sleep, sleep},
@@ -25,11 +27,35 @@ const MAX_DELAY: Duration = Duration::from_secs(8);
 /// How much longer a full socket may take nothing. The system reports free space in large steps.
 const BLOCKED_WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The time since which a broker has lost its connections to silence, and has sent nothing.
+#[derive(Debug, Default)]
+pub(crate) struct Silence(Mutex<Option<Instant>>);
+
+impl Silence {
+    pub(super) fn begin(&self) {
+        self.0.lock().get_or_insert_with(Instant::now);
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.0.lock().is_some()
+    }
+
+    /// Returns the extra time for the first bytes of a new connection. It starts at zero, so that
+    /// it does not delay a failover.
+    pub(super) fn grace(&self) -> Duration {
+        let since = *self.0.lock();
+        since.map_or(Duration::ZERO, |it| it.elapsed().min(MAX_DELAY))
+    }
+}
+
 /// An HTTP/2 connection that fails when the broker falls silent.
 pub(super) struct Watched<T> {
     stream: T,
     /// The allowed silence on a fast link.
     timeout: Duration,
+    silence: Arc<Silence>,
+    /// See [`Silence::grace`]. `None` after the first bytes.
+    grace: Option<Duration>,
     sent: FrameScanner,
     received: FrameScanner,
     ping: Option<Ping>,
@@ -51,10 +77,12 @@ struct Ping {
 }
 
 impl<T> Watched<T> {
-    pub(super) fn new(stream: T, timeout: Duration) -> Self {
+    pub(super) fn new(stream: T, timeout: Duration, silence: Arc<Silence>) -> Self {
         Self {
             stream,
             timeout,
+            grace: Some(silence.grace()),
+            silence,
             sent: FrameScanner::after_preface(),
             received: FrameScanner::default(),
             ping: None,
@@ -85,6 +113,9 @@ impl<T> Watched<T> {
     }
 
     fn on_received(&mut self, mut bytes: &[u8]) {
+        if self.grace.take().is_some() {
+            *self.silence.0.lock() = None;
+        }
         self.blocked_since = None;
         if let Some(ping) = &mut self.ping {
             ping.silent_since = Instant::now();
@@ -106,11 +137,12 @@ impl<T> Watched<T> {
             (None, Some(ping)) => (ping.silent_since, ping.upload),
             (None, None) => return Poll::Pending,
         };
-        let allowed = self.timeout + extra + self.delay.min(MAX_DELAY);
+        let allowed = self.timeout + extra + self.grace.unwrap_or(self.delay.min(MAX_DELAY));
         if self.timer.deadline() != since + allowed {
             self.timer.as_mut().reset(since + allowed);
         }
         ready!(self.timer.as_mut().poll(cx));
+        self.silence.begin();
         let message = format!("the connection was silent for {allowed:.1?}");
         Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, message))
     }
@@ -199,9 +231,12 @@ mod tests {
     }
 
     /// Returns both ends of a connection on which the client has sent data, and then a ping.
-    async fn pinged(data_bytes: u32) -> (Watched<DuplexStream>, DuplexStream) {
+    async fn pinged(
+        data_bytes: u32,
+        silence: Arc<Silence>,
+    ) -> (Watched<DuplexStream>, DuplexStream) {
         let (client, broker) = duplex(2 << 20);
-        let mut client = Watched::new(client, SECOND);
+        let mut client = Watched::new(client, SECOND, silence);
         let sent = [
             vec![6; PREFACE_BYTES],
             frame(0, 0, data_bytes),
@@ -214,7 +249,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn silence_after_a_ping_fails_once_the_upload_had_its_time() {
         for (data_bytes, seconds) in [(0, 1), (1 << 20, 33)] {
-            let ((mut client, _broker), began) = (pinged(data_bytes).await, Instant::now());
+            let ((mut client, _broker), began) =
+                (pinged(data_bytes, Arc::default()).await, Instant::now());
             client.read_u8().await.unwrap_err();
             assert_eq!(began.elapsed().as_secs(), seconds);
         }
@@ -223,7 +259,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_download_keeps_the_connection_and_only_the_answer_ends_the_watch() {
         for (last, is_answered) in [(frame(6, 1, 8), true), (frame(6, 0, 8), false)] {
-            let (mut client, mut broker) = pinged(0).await;
+            let (mut client, mut broker) = pinged(0, Arc::default()).await;
             for byte in [frame(0, 0, 100), last].concat() {
                 timeout(SECOND / 2, client.read_u8()).await.unwrap_err();
                 broker.write_u8(byte).await.unwrap();
@@ -235,9 +271,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn silent_broker_gets_more_time_until_it_answers() {
+        let silence = Arc::<Silence>::default();
+        for _ in 0..2 {
+            for seconds in [1, 1, 2, 4, 8, 9, 9] {
+                let (mut client, _broker) = pinged(0, Arc::clone(&silence)).await;
+                let began = Instant::now();
+                client.read_u8().await.unwrap_err();
+                assert_eq!(began.elapsed().as_secs(), seconds);
+            }
+            let (mut client, mut broker) = pinged(0, Arc::clone(&silence)).await;
+            broker.write_u8(0).await.unwrap();
+            client.read_u8().await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn socket_that_stays_full_fails() {
         let (client, _broker) = duplex(8);
-        let written = Watched::new(client, SECOND).write_all(&[0; 9]).await;
+        let written = Watched::new(client, SECOND, Arc::default())
+            .write_all(&[0; 9])
+            .await;
         assert_eq!(written.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 }

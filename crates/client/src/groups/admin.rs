@@ -118,7 +118,7 @@ impl Admin {
             topics: by_topic(partitions),
         };
         let call = rpc::groups::DELETE_OFFSETS.with(&request);
-        coordinator::call(self.cluster(), group, None, &call)
+        coordinator::call_patiently(self.cluster(), group, &call)
             .await
             .map(drop)
     }
@@ -132,7 +132,7 @@ impl Admin {
             group: group.to_owned(),
         };
         let call = rpc::groups::DELETE_GROUP.with(&request);
-        coordinator::call(self.cluster(), group, None, &call)
+        coordinator::call_patiently(self.cluster(), group, &call)
             .await
             .map(drop)
     }
@@ -148,8 +148,13 @@ async fn list_groups_at(
     let call = rpc::groups::LIST_GROUPS.with(&ListGroupsRequest {});
     loop {
         let listed = cluster.call_at(address, deadline, &call).await?;
-        if !listed.loading || Instant::now() > give_up_at {
+        if !listed.loading {
             return Ok(listed.groups);
+        }
+        if Instant::now() > give_up_at {
+            return Err(Error::unsent(format_args!(
+                "{address} is still loading its groups: retry shortly"
+            )));
         }
         sleep(MAX_BACKOFF).await;
     }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::{
     Result,
     cluster::Cluster,
+    dial::Patience,
     error::{Error, ErrorReason, node_address},
     retry::{Attempt, is_transient, retry},
     rpc::{self, Call, EncodedCall},
@@ -28,13 +29,29 @@ pub(super) async fn call<R>(
     known: Option<Box<str>>,
     call: &Call<R>,
 ) -> Result<R> {
-    call.decode(send(cluster, group, known, call.encoded()).await?)
+    call.decode(send(cluster, group, known, Patience::KeepAlive, call.encoded()).await?)
+}
+
+/// Like [`call`], for a deletion. It waits for a silent coordinator, because a second attempt
+/// would find the group missing.
+pub(super) async fn call_patiently<R>(cluster: &Cluster, group: &str, call: &Call<R>) -> Result<R> {
+    call.decode(
+        send(
+            cluster,
+            group,
+            None,
+            Patience::RequestTimeout,
+            call.encoded(),
+        )
+        .await?,
+    )
 }
 
 fn send<'a>(
     cluster: &'a Cluster,
     group: &'a str,
     known: Option<Box<str>>,
+    patience: Patience,
     call: &'a EncodedCall,
 ) -> BoxFuture<'a, Result<Bytes>> {
     Box::pin(async move {
@@ -45,7 +62,9 @@ fn send<'a>(
                 Some(address) => address.into(),
                 None => find(cluster, group).await?,
             };
-            cluster.send_to(&address, attempt.deadline, call).await
+            cluster
+                .send_with(patience, &address, attempt.deadline, call)
+                .await
         };
         retry(cluster.request_timeout(), is_transient, once).await
     })

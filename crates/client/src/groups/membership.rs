@@ -34,6 +34,7 @@ use crate::{
     backoff::backoff,
     cluster::groups_client,
     consumer::OutageWarnings,
+    dial::Patience,
     error::{Error, ErrorReason, Outcome},
     retry::{INITIAL_BACKOFF, MAX_BACKOFF},
 };
@@ -116,6 +117,7 @@ pub(super) struct MembershipManager {
     /// Until this time, the assigned partitions certainly belong to this member.
     lease: Option<Instant>,
     session_timeout: Duration,
+    join_timeout: Duration,
     coordinator_hint: Option<Box<str>>,
     committing: bool,
 }
@@ -134,8 +136,10 @@ struct Session {
 
 /// The maximum number of requests that wait to be sent. A member never has this many at a time.
 const MAX_PENDING_REQUESTS: usize = 64;
-/// The maximum time for the coordinator to accept a member.
+/// The time for the coordinator to accept a member. It grows while attempts time out.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A `close` waits for the current attempt.
+const MAX_JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The maximum delay between two lookups of the start offset of a partition.
 const MAX_START_BACKOFF: Duration = Duration::from_secs(5);
 /// The number of failed lookups before a warning is logged. A few failures are normal while nodes
@@ -162,6 +166,7 @@ impl MembershipManager {
             last_start_id: 0,
             tasks: JoinSet::new(),
             lease: None,
+            join_timeout: JOIN_TIMEOUT,
             coordinator_hint: None,
             committing: false,
         }
@@ -275,18 +280,20 @@ impl MembershipManager {
     /// Opens a session and maintains it until it ends.
     async fn run_session(&mut self) -> SessionEnd {
         // Do not wait beyond the lease. After that, the partitions may belong to another member.
-        let deadline = Instant::now() + JOIN_TIMEOUT;
+        let deadline = Instant::now() + self.join_timeout;
         let deadline = self.lease.map_or(deadline, |lease| lease.min(deadline));
         let mut session = match timeout_at(deadline, self.open_session()).await {
             Ok(Ok(session)) => session,
             Ok(Err(error)) => return self.classify_error(error),
             Err(_) => {
+                self.join_timeout = MAX_JOIN_TIMEOUT.min(self.join_timeout + JOIN_TIMEOUT);
                 return SessionEnd::Disconnected(Error::timed_out(
                     "the group coordinator did not respond",
                     Outcome::Indefinite,
                 ));
             }
         };
+        self.join_timeout = JOIN_TIMEOUT;
         let mut heartbeats = tokio::time::interval(session.interval);
         let auto_commit_interval = self.config.auto_commit_interval.unwrap_or(Duration::MAX);
         let mut commits = commit_timer(auto_commit_interval);
@@ -356,7 +363,7 @@ impl MembershipManager {
             Some(address) => address,
             None => coordinator::find(&cluster, self.progress.group()).await?,
         };
-        let channel = cluster.channel(&address)?;
+        let channel = cluster.channel(&address, Patience::KeepAlive)?;
         let (requests, receiver) = mpsc::channel(MAX_PENDING_REQUESTS);
         let sent_at = Instant::now();
         let join = SessionRequest {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use hyper_util::rt::TokioIo;
-use quipu_client::{Client, ClientConfig};
+use quipu_client::{Client, ClientConfig, ProducerConfig, Record};
 use quipu_proto::v1::VerifyBucketRequest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -24,14 +24,14 @@ use tonic::{
 
 const ANSWER: &str = "the work is done";
 
-/// Returns a client of three brokers that need 20 s for each call, and the number of calls.
-fn client_of_slow_brokers() -> (Client, Arc<AtomicU32>) {
+/// Returns a client of three brokers that need some time for each call, and the number of calls.
+fn client_of_slow_brokers(seconds: u64) -> (Client, Arc<AtomicU32>) {
     let calls = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&calls);
     let service = tower::service_fn(move |_: Request<Body>| {
         counted.fetch_add(1, Ordering::Relaxed);
-        async {
-            tokio::time::sleep(Duration::from_secs(20)).await;
+        async move {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
             Ok::<_, Infallible>(Status::invalid_argument(ANSWER).into_http::<Body>())
         }
     });
@@ -52,7 +52,7 @@ fn client_of_slow_brokers() -> (Client, Arc<AtomicU32>) {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_restore_point_is_taken_once() {
-    let (client, calls) = client_of_slow_brokers();
+    let (client, calls) = client_of_slow_brokers(20);
     let answer = client.operations().create_restore_point().await;
     let answer = answer.unwrap_err().to_string();
     assert!(answer.contains(ANSWER), "{answer}");
@@ -61,10 +61,23 @@ async fn a_slow_restore_point_is_taken_once() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_check_of_the_bucket_runs_once() {
-    let (client, calls) = client_of_slow_brokers();
+    let (client, calls) = client_of_slow_brokers(20);
     let request = VerifyBucketRequest::default();
     let answer = client.operations().verify_bucket(&request).await;
     let answer = answer.unwrap_err().to_string();
     assert!(answer.contains(ANSWER), "{answer}");
     assert_eq!(calls.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_lookup_of_a_leader_gets_its_answer_if_all_brokers_are_slow() {
+    let (client, _) = client_of_slow_brokers(3);
+    let config = ProducerConfig {
+        idempotent: false,
+        ..ProducerConfig::default()
+    };
+    let producer = client.producer(config).await.unwrap();
+    let answer = producer.send(Record::new("t").value("a")).await;
+    let answer = answer.unwrap_err().to_string();
+    assert!(answer.contains(ANSWER), "{answer}");
 }

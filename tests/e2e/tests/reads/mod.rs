@@ -2,6 +2,7 @@
 
 mod figures;
 mod protocols;
+mod stalls;
 
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 
