@@ -262,7 +262,12 @@ async fn new_offset(
         }
         (None, None) => bail!("no position is given: use --to POSITION or --shift-by N"),
     };
-    Ok(Some(GroupOffset::new(topic, partition, offset)))
+    // The Rust client's metadata describes the group. That of others describes the old offset.
+    let kept = find(stored, topic, partition).filter(|it| it.metadata.starts_with("quipu."));
+    Ok(Some(GroupOffset {
+        metadata: kept.map(|it| it.metadata.clone()).unwrap_or_default(),
+        ..GroupOffset::new(topic, partition, offset)
+    }))
 }
 
 async fn save(client: &Client, args: &ResetArgs, path: &Path) -> Result<()> {

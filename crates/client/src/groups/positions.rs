@@ -11,7 +11,7 @@ use quipu_model::Offset;
 use quipu_proto::v1::TransactionalProducer;
 
 use super::{
-    admin::{GroupOffset, commit_offsets},
+    admin::commit_offsets,
     config::TopicPartition,
     owned::{OwnedPartition, Ownership},
     progress::Progress,
@@ -49,7 +49,7 @@ impl GroupPositions {
             return Ok(());
         }
         let offsets = partitions.iter().map(|((topic, partition), tracked)| {
-            GroupOffset::new(topic.as_ref(), *partition, tracked.captured)
+            progress.group_offset(topic, *partition, tracked.captured)
         });
         let offsets: Vec<_> = offsets.collect();
         let (coordinator, member) = (progress.coordinator(), Some(progress.member()));

@@ -40,6 +40,8 @@ pub(super) struct Progress {
     drained: Notify,
     /// The ids of the topics in the newest assignment.
     topic_ids: Mutex<HashMap<String, TopicId>>,
+    /// The metadata for the commits in partition 0 of each topic.
+    metadata: Mutex<HashMap<String, String>>,
     /// Serializes commits, so that an older offset never overwrites a newer one.
     commit_lock: AsyncMutex<()>,
     /// The start of the current poll interval, or `None` while the application waits for a record.
@@ -59,6 +61,7 @@ impl Progress {
             lost: Mutex::default(),
             drained: Notify::new(),
             topic_ids: Mutex::default(),
+            metadata: Mutex::default(),
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
             polled: Notify::new(),
@@ -104,6 +107,21 @@ impl Progress {
     pub(super) fn is_replaced(&self, topic: &str, id: Option<TopicId>) -> bool {
         id.zip(self.topic_id(topic))
             .is_some_and(|(id, newest)| id != newest)
+    }
+
+    pub(super) fn set_metadata(&self, topic: &str, metadata: String) {
+        self.metadata.lock().insert(topic.to_owned(), metadata);
+    }
+
+    /// Returns an offset as this member commits it.
+    pub(super) fn group_offset(&self, topic: &str, partition: u32, offset: Offset) -> GroupOffset {
+        let mut commit = GroupOffset::new(topic, partition, offset);
+        if partition == 0
+            && let Some(metadata) = self.metadata.lock().get(topic)
+        {
+            commit.metadata.clone_from(metadata);
+        }
+        commit
     }
 
     /// Starts to track a partition.
@@ -298,9 +316,9 @@ impl Progress {
         if offsets.is_empty() {
             return Ok(());
         }
-        let named = offsets.iter().map(|((topic, partition), offset)| {
-            GroupOffset::new(topic.as_ref(), *partition, *offset)
-        });
+        let named = offsets
+            .iter()
+            .map(|((topic, partition), offset)| self.group_offset(topic, *partition, *offset));
         let named: Vec<_> = named.collect();
         let member = Some(self.member());
         let coordinator = self.coordinator();

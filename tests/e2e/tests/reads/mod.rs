@@ -3,6 +3,7 @@
 mod figures;
 mod protocols;
 mod stalls;
+mod starts;
 
 use std::{fs, os::unix::fs::FileExt, path::Path, time::Duration};
 

@@ -1,6 +1,10 @@
 //! Finds the offset at which a member starts to read a partition.
+//!
+//! A start at the end applies only to the partitions that a topic has when the group begins to read
+//! it. The commits of partition 0 carry their number, so that every later member knows which
+//! partitions were added.
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::Offset;
 use quipu_proto::v1::GroupMember;
 
 use crate::{
@@ -15,6 +19,9 @@ use crate::{
     producer::now,
 };
 
+/// Precedes the number of partitions in the metadata of a commit.
+const FIRST_PARTITIONS: &str = "quipu.partitions=";
+
 /// Returns the committed offset of a partition, or else the configured start.
 ///
 /// A start that depends on the end of the partition is committed first. The next owner would
@@ -28,6 +35,14 @@ pub(super) async fn start_offset(
 ) -> Result<Offset> {
     let began = now();
     let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
+    let is_relative = matches!(config.start, StartOffset::Latest | StartOffset::FromEnd(_));
+    if is_relative && *partition == 0 {
+        let count = match stored.first().and_then(first_partitions) {
+            Some(count) => count,
+            None => progress.cluster().topic_summary(topic).await?.partitions,
+        };
+        progress.set_metadata(topic, format!("{FIRST_PARTITIONS}{count}"));
+    }
     if let Some(stored) = stored.first() {
         return Ok(stored.offset);
     }
@@ -35,27 +50,33 @@ pub(super) async fn start_offset(
     let freshness = Freshness::Confirmed;
     let resolve = |start| resolve_start(cluster, topic, *partition, start, isolation, freshness);
     let mut offset = resolve(start).await?;
-    // The topic can have got this partition, and records in it, while the group was stopped.
-    if matches!(start, StartOffset::Latest | StartOffset::FromEnd(_))
-        && let Some(time) = commit_time(progress, topic).await?.filter(|it| *it < began)
-    {
-        offset = offset.min(resolve(StartOffset::Timestamp(time)).await?);
+    if is_relative && let Some(first) = commit_of_first(progress, topic).await? {
+        let time = first.committed_at;
+        if first_partitions(&first).is_some_and(|count| *partition >= count) {
+            offset = resolve(StartOffset::Earliest).await?;
+        } else if time.get() > 0 && time < began {
+            // Another client has made the commit, or the group stopped during its first start.
+            offset = offset.min(resolve(StartOffset::Timestamp(time)).await?);
+        }
     }
     match start {
         StartOffset::Earliest | StartOffset::Offset(_) => {}
         StartOffset::Latest | StartOffset::FromEnd(_) | StartOffset::Timestamp(_) => {
             let (group, coordinator) = (progress.group(), progress.coordinator());
-            let offsets = [GroupOffset::new(topic.as_ref(), *partition, offset)];
+            let offsets = [progress.group_offset(topic, *partition, offset)];
             commit_offsets(cluster, group, coordinator, Some(member), None, &offsets).await?;
         }
     }
     Ok(offset)
 }
 
-/// Returns a time at which the group was reading a topic: that of its commit in partition 0.
-async fn commit_time(progress: &Progress, topic: &str) -> Result<Option<TimestampMs>> {
+fn first_partitions(commit: &GroupOffset) -> Option<u32> {
+    commit.metadata.strip_prefix(FIRST_PARTITIONS)?.parse().ok()
+}
+
+/// Returns the group's commit in partition 0 of a topic.
+async fn commit_of_first(progress: &Progress, topic: &str) -> Result<Option<GroupOffset>> {
     let (cluster, group, first) = (progress.cluster(), progress.group(), [(topic, 0)]);
     let stored = fetch_offsets(cluster, group, progress.coordinator(), &first, false).await?;
-    let time = stored.first().map(|it| it.committed_at);
-    Ok(time.filter(|it| it.get() > 0))
+    Ok(stored.into_iter().next())
 }
