@@ -190,7 +190,7 @@ impl MoveTask {
             lock_duration: Some(REPORT_TIMEOUT),
             batch_keys: true,
         })?;
-        let taken = receiver.take(max).await?;
+        let taken = receiver.take(max).await?.unless_damaged()?;
         let (mut settlements, mut result) = (Vec::new(), Ok(()));
         // Single appends keep the order of each key, and fit the size limit of the destination.
         for message in &taken.messages {

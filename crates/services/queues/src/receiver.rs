@@ -1,6 +1,11 @@
 //! Receives the messages of a queue from all partitions of its topic.
 
-use std::{collections::VecDeque, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_coordinator::queue::{Retries, SettleAction, Settlement};
@@ -31,6 +36,17 @@ pub struct Taken {
     pub messages: Vec<QueueMessage>,
     /// The memory of the response. Keep it until the messages are sent.
     pub memory: Option<MemoryPermit>,
+    /// Set without messages, if a corrupt partition may have some.
+    damage: Option<BrokerError>,
+}
+
+impl Taken {
+    /// # Errors
+    /// Returns an error if the queue only looks empty, because one of its partitions is corrupt.
+    pub fn unless_damaged(mut self) -> Result<Self, BrokerError> {
+        let damage = self.damage.take();
+        damage.map_or(Ok(self), Err)
+    }
 }
 
 /// Locks messages for one member. It visits the partitions in turn, whichever nodes lead them.
@@ -49,6 +65,8 @@ pub struct QueueReceiver {
     throttled_until: Instant,
     /// The time since which all requests have failed.
     failing_since: Option<Instant>,
+    /// The partitions whose last request found their only copy corrupt.
+    damaged: BTreeMap<PartitionId, BrokerError>,
 }
 
 impl fmt::Debug for QueueReceiver {
@@ -80,6 +98,7 @@ impl QueueReceiver {
             last_attempt_in: None,
             throttled_until,
             failing_since: None,
+            damaged: BTreeMap::new(),
         };
         receiver.find_partitions()?;
         // Short-lived receivers must not all prefer the first partition.
@@ -127,8 +146,8 @@ impl QueueReceiver {
     /// locks expire.
     ///
     /// # Errors
-    /// Returns an error if the queue no longer exists, or if all its partitions have been
-    /// unreachable for 10 seconds.
+    /// Returns an error if the queue no longer exists, or if all its partitions are corrupt or have
+    /// been unreachable for 10 seconds.
     pub async fn take(&mut self, max_messages: u32) -> Result<Taken, BrokerError> {
         self.find_partitions()?;
         // Locks must not expire while the response waits for memory.
@@ -156,16 +175,13 @@ impl QueueReceiver {
             let reply = match node.try_on_leader(key, QueueCall(&self.queues, take)).await {
                 Ok(reply) => {
                     self.failing_since = None;
+                    self.damaged.remove(&partition);
                     reply
                 }
-                // A corrupt partition must not stop the others.
-                Err(error)
-                    if (is_transient(&error) || error.reason == Reason::PartitionDamaged)
-                        && self.failing_since.get_or_insert(started).elapsed() < OUTAGE_TIMEOUT =>
-                {
+                Err(error) => {
+                    self.pass_over(partition, started, error)?;
                     Delivery::default()
                 }
-                Err(error) => return Err(error),
             };
             if reply.holds_last_attempt {
                 self.last_attempt_in = Some(partition);
@@ -180,7 +196,33 @@ impl QueueReceiver {
             self.candidates.pop_front();
             self.idle.push(changed.map(move |()| partition).boxed());
         }
-        Ok(Taken::default())
+        Ok(Taken {
+            damage: self.damaged.values().next().cloned(),
+            ..Taken::default()
+        })
+    }
+
+    /// Notes that the first candidate has failed, which must not stop the other partitions.
+    ///
+    /// # Errors
+    /// Returns the error if the client must learn of it.
+    fn pass_over(
+        &mut self,
+        partition: PartitionId,
+        started: Instant,
+        error: BrokerError,
+    ) -> Result<(), BrokerError> {
+        let may_continue = if error.reason == Reason::PartitionDamaged {
+            self.damaged.insert(partition, error.clone());
+            self.damaged.len() < self.partitions as usize
+        } else {
+            is_transient(&error)
+        };
+        if may_continue && self.failing_since.get_or_insert(started).elapsed() < OUTAGE_TIMEOUT {
+            return Ok(());
+        }
+        self.candidates.rotate_left(1);
+        Err(error)
     }
 
     /// Makes all partitions candidates, because they may have withheld messages.
@@ -229,6 +271,7 @@ impl QueueReceiver {
         Ok(Taken {
             messages,
             memory: Some(memory),
+            damage: None,
         })
     }
 

@@ -305,6 +305,8 @@ async fn no_protocol_gets_a_bit_that_flips_in_the_active_segment() -> Result<()>
             }
             ensure!(Instant::now() < deadline, "{protocol:?}: {}", state());
         }
+        let read = protocol.read(&fronts, Request::of(topic)).await;
+        assert!(read.is_err(), "{protocol:?} hides the damage: {read:?}");
     }
     Ok(())
 }

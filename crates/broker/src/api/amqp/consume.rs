@@ -103,6 +103,7 @@ impl Receiver {
                     let mut taken = receiver
                         .take(max_messages)
                         .await
+                        .and_then(quipu_queues::Taken::unless_damaged)
                         .map_err(|it| queue.explain(it))?;
                     if let Some(order) = &mut self.order {
                         Box::pin(order.admit(calls, queue, &mut taken.messages)).await;

@@ -46,7 +46,9 @@ pub(super) async fn receive(
         batch_keys: queue.is_fifo(),
     };
     let deadline = Instant::now() + Duration::from_secs(wait.unwrap_or(0));
-    let taken = poll(&caller.session, member, max as u32, deadline).await?;
+    let taken = poll(&caller.session, member, max as u32, deadline)
+        .await?
+        .unless_damaged()?;
     if visibility == 0 {
         let releases = taken
             .messages
