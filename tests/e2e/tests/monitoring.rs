@@ -358,3 +358,24 @@ async fn lag_counts_assigned_partitions_without_a_commit() -> Result<()> {
     assert!(described.contains(r#""lag":3"#), "{described}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_with_one_client_id_have_their_own_lag_without_a_commit() -> Result<()> {
+    let (broker, client, _directory) = start().await?;
+    run(&broker, "topic create orders --partitions 1", "")?;
+    run(&broker, "produce orders", "a\nb\nc\nd\ne\n")?;
+    let mut members = Vec::new();
+    for (group, offset) in [("first", 1), ("second", 4)] {
+        let mut member = client.group_consumer(GroupConfig {
+            start: StartOffset::Offset(Offset::new(offset)),
+            ..GroupConfig::new(group, "orders")
+        })?;
+        member.next_batch().await.context("no records")??;
+        members.push(member);
+        // A leader tells only those starts apart that have a second between them.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    }
+    group_with(&client, "first", |group| group.lag == 4).await?;
+    group_with(&client, "second", |group| group.lag == 1).await?;
+    Ok(())
+}

@@ -424,6 +424,8 @@ impl<'a> GroupCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Describe, Resource::Group(&group))?;
+            let lookups = &services.sampler.statistics.offset_lookups;
+            lookups.note(&group, partitions.as_deref().unwrap_or_default());
             let fetching = services
                 .groups
                 .read_coordinator(group, move |groups, group| {

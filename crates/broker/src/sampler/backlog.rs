@@ -62,6 +62,7 @@ pub(super) async fn measure_here(
         });
         let offset = match start {
             Some(ReadStart::Known(offset) | ReadStart::Likely(offset)) => offset,
+            Some(ReadStart::Ambiguous) => continue,
             None => Offset::new(position.offset),
         };
         let mut backlog = measure(&running.partition, offset, position, deadline).await;

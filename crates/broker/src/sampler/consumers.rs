@@ -26,15 +26,19 @@ struct Measured<'a> {
     commit: &'a GroupPartitionPosition,
     /// The start of the previous measurement.
     previous_at: Instant,
+    /// A time shortly before the group asked for its offset.
+    looked_up_after: Option<Instant>,
     before: Option<&'a PartitionProgress>,
 }
 
 /// Returns the lags, with the outcomes since the previous measurement.
 pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
+    let (lookups, listed_at) = (&sampler.statistics.offset_lookups, Instant::now());
     let (commits, image) = (
         sampler.groups.positions().await,
         sampler.node.metadata.image(),
     );
+    lookups.retain(&commits, listed_at);
     let previous_at = previous.started.unwrap_or(sampler.groups.started);
     let (mut groups, mut all) = (Vec::new(), Vec::new());
     for commits in commits.chunk_by(|a, b| a.key.topic == b.key.topic && a.group == b.group) {
@@ -57,6 +61,7 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
             Measured {
                 commit,
                 previous_at,
+                looked_up_after: lookups.before(commit),
                 before,
             }
         }));
@@ -89,7 +94,7 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
     lags
 }
 
-/// Returns one backlog for each offset, or `None` if its leader did not respond.
+/// Returns one backlog for each offset, or `None` if its leader did not respond or cannot tell.
 async fn ask_leaders(sampler: &Sampler, all: &[Measured<'_>]) -> Vec<Option<Backlog>> {
     let mut leaders = HashMap::new();
     let mut by_leader = HashMap::<NodeId, Vec<usize>>::new();
@@ -135,10 +140,11 @@ impl Measured<'_> {
         }
     }
 
-    /// Returns a time before which the owner did not have the partition.
+    /// Returns a time before which the owner did not read the partition.
     fn assigned_after(&self) -> Instant {
         let earlier = self.before.and_then(|it| it.assumed_since);
-        earlier
+        self.looked_up_after
+            .or(earlier)
             .filter(|_| !self.is_unowned())
             .unwrap_or(self.previous_at)
     }

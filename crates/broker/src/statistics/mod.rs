@@ -9,6 +9,7 @@ mod exposition;
 mod history;
 mod lags;
 mod machine;
+mod offset_lookups;
 mod report;
 mod sample;
 
@@ -49,6 +50,7 @@ pub(crate) struct Statistics {
     pub(crate) events: EventLog,
     pub(crate) clients: ClientTraffic,
     pub(crate) history: Mutex<History>,
+    pub(crate) offset_lookups: offset_lookups::OffsetLookups,
     /// The last measurement of the groups.
     pub(crate) lags: watch::Sender<Arc<Lags>>,
     /// Requests a measurement before the next sample is due.
@@ -72,6 +74,7 @@ impl Statistics {
             clients: ClientTraffic::default(),
             history: Mutex::new(History::new(now)),
             lags: watch::Sender::default(),
+            offset_lookups: offset_lookups::OffsetLookups::default(),
             lags_wanted: Notify::new(),
             samples: Mutex::default(),
         }

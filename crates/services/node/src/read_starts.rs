@@ -1,8 +1,8 @@
 //! The offsets at which clients began to read the partitions of a topic.
 //!
 //! A group without a committed offset has no stored position, and a fetch does not name its group.
-//! The client id connects a member to its reads. The lag counts from the first read, not from the
-//! latest one, because clients fetch far ahead of their applications.
+//! The client id and the time connect a member to its reads. The lag counts from the first read,
+//! because clients fetch far ahead of their applications.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -17,6 +17,8 @@ use tokio::time::Instant;
 /// The number of readers that each partition remembers.
 const MAX_READERS: usize = 16;
 const MAX_CLIENT_ID_BYTES: usize = 255;
+/// The order of reads that begin within this time does not tell whose they are.
+const RIVALRY: Duration = Duration::from_secs(1);
 
 /// A client that reads.
 #[derive(Clone, Debug)]
@@ -30,29 +32,51 @@ pub struct Reader {
 pub enum ReadStart {
     /// Its client began to read after the member had received the partition.
     Known(Offset),
-    /// A client with its id began to read earlier.
+    /// A client with its id began to read earlier, or a moment ago.
     Likely(Offset),
+    /// Several clients with its id began at different offsets, and it can be any of them.
+    Ambiguous,
 }
 
 /// The readers of each partition, oldest first.
 #[derive(Debug, Default)]
 pub struct ReadStarts(Mutex<HashMap<PartitionId, VecDeque<Start>>>);
 
-type Start = (Reader, Offset, Instant);
+#[derive(Debug)]
+struct Start {
+    reader: Reader,
+    offset: Offset,
+    at: Instant,
+    is_stream: bool,
+}
 
 impl ReadStarts {
     /// Remembers the offset of a read, unless its session has read the partition before.
     pub fn note(&self, partition: PartitionId, reader: &Reader, offset: Offset) {
         let mut partitions = self.0.lock();
         let starts = partitions.entry(partition).or_default();
-        let is_known = starts.iter().any(|it| it.0.session == reader.session);
+        let is_known = starts.iter().any(|it| it.reader.session == reader.session);
         if is_known || reader.client_id.len() > MAX_CLIENT_ID_BYTES {
             return;
         }
         if starts.len() == MAX_READERS {
             starts.pop_front();
         }
-        starts.push_back((reader.clone(), offset, Instant::now()));
+        starts.push_back(Start {
+            reader: reader.clone(),
+            offset,
+            at: Instant::now(),
+            is_stream: false,
+        });
+    }
+
+    /// Remembers that the read of a session is a stream.
+    pub(crate) fn note_stream(&self, partition: PartitionId, session: u64) {
+        let mut partitions = self.0.lock();
+        let mut starts = partitions.get_mut(&partition).into_iter().flatten();
+        if let Some(start) = starts.find(|it| it.reader.session == session) {
+            start.is_stream = true;
+        }
     }
 
     /// Looks up a member that received the partition at most `max_age` ago.
@@ -64,14 +88,23 @@ impl ReadStarts {
     ) -> Option<ReadStart> {
         let partitions = self.0.lock();
         let starts = partitions.get(&partition)?.iter();
-        let mut own = starts.filter(|(reader, ..)| *reader.client_id == *client_id);
-        let recent = own.clone().filter(|(.., at)| at.elapsed() <= max_age);
-        // Members of several groups can share a client id. The lowest offset hides no lag.
-        let known = recent
-            .map(|(_, offset, _)| *offset)
-            .min()
-            .map(ReadStart::Known);
-        known.or_else(|| Some(ReadStart::Likely(own.next_back()?.1)))
+        let own = starts.filter(|it| *it.reader.client_id == *client_id);
+        let first = own
+            .clone()
+            .map(|it| it.at)
+            .find(|at| at.elapsed() <= max_age);
+        let mut rivals =
+            own.filter(|it| first.is_none_or(|at| (at..at + RIVALRY).contains(&it.at)));
+        let lowest = rivals.clone().map(|it| it.offset).min()?;
+        // The Rust client, which reads streams, commits a start at the end. Its members without a
+        // commit therefore have the lowest offset.
+        Some(if rivals.any(|it| it.offset != lowest && !it.is_stream) {
+            ReadStart::Ambiguous
+        } else if first.is_some_and(|at| at.elapsed() >= RIVALRY) {
+            ReadStart::Known(lowest)
+        } else {
+            ReadStart::Likely(lowest)
+        })
     }
 }
 
@@ -97,10 +130,16 @@ mod tests {
         assert_eq!(find("billing"), Some(ReadStart::Likely(Offset::new(3))));
         note(2, "audit", 5);
         note(3, "billing", 40);
+        tokio::time::advance(RIVALRY).await;
         note(4, "billing", 70);
         assert_eq!(find("billing"), Some(ReadStart::Known(Offset::new(40))));
         assert_eq!(find("other"), None);
         note(5, "billing", 0);
+        assert_eq!(find("billing"), Some(ReadStart::Known(Offset::new(40))));
+
+        tokio::time::advance(Duration::from_secs(10)).await;
+        assert_eq!(find("billing"), Some(ReadStart::Ambiguous));
+        starts.note_stream(partition, 4);
         assert_eq!(find("billing"), Some(ReadStart::Known(Offset::ZERO)));
     }
 }

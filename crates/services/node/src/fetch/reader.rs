@@ -25,6 +25,7 @@ pub struct PartitionReader {
     pub(super) isolation: Isolation,
     pub(super) max_bytes: usize,
     pub(super) rack: Box<str>,
+    pub(super) session: u64,
     waits_for_bucket: bool,
 }
 
@@ -56,6 +57,7 @@ impl Fetcher {
                 .min(Fetch::MAX_BYTES)
                 .min(self.fetch_memory.total()),
             rack: request.rack.into(),
+            session: client.session,
             waits_for_bucket: request.waits_for_bucket,
         };
         reader.role()?;

@@ -37,6 +37,8 @@ impl Fetcher {
         reader: PartitionReader,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
+        let starts = &reader.found.topic.read_starts;
+        starts.note_stream(reader.partition().key().partition, reader.session);
         let mut stream = FetchStream {
             fetcher: Arc::clone(self),
             client,
