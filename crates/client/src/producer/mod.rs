@@ -341,8 +341,11 @@ impl Producer {
         let most = largest.min(self.accumulator.config.buffer_bytes);
         match u32::try_from(bytes) {
             Ok(permits) if bytes <= most => Ok(permits),
+            _ if bytes <= largest => Err(Error::invalid(format_args!(
+                "a record of {bytes} bytes exceeds the producer's buffer of {most} bytes: raise ProducerConfig::buffer_bytes"
+            ))),
             _ => Err(Error::invalid(format_args!(
-                "a record of {bytes} bytes exceeds the producer's limit of {most} bytes: split it, or store the data elsewhere and send a reference"
+                "a record of {bytes} bytes exceeds the producer's limit of {largest} bytes: split it, or store the data elsewhere and send a reference"
             ))),
         }
     }

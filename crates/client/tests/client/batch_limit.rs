@@ -78,3 +78,18 @@ async fn halves_of_a_stored_batch_are_not_stored_again() {
     producer.close().await.unwrap();
     assert_eq!(broker.records(TOPIC, 0).len(), 50);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_a_large_record_names_the_buffer_if_that_is_the_limit() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let config = ProducerConfig {
+        buffer_bytes: 2 << 20,
+        ..ProducerConfig::default()
+    };
+    let producer = broker.client().producer(config).await.unwrap();
+    for (bytes, advice) in [(3 << 20, "buffer_bytes"), (33 << 20, "split it")] {
+        let record = Record::new(TOPIC).value("a".repeat(bytes));
+        let error = producer.send(record).await.unwrap_err().to_string();
+        assert!(error.contains(advice), "{error}");
+    }
+}
