@@ -75,7 +75,12 @@ impl Zone {
 
     /// A time that a change of the clocks repeats or skips gets the offset before the change.
     fn resolve(&self, local: NaiveDateTime) -> Option<Time> {
-        let year = local.year().try_into().ok()?;
+        // The library knows years of four digits. The calendar repeats itself after 400 years.
+        let year = match local.year() {
+            year @ -9999..=9999 => year,
+            year => year.signum() * 9600 + year % 400,
+        };
+        let year = year.try_into().ok()?;
         let [month, day] = [local.month(), local.day()].map(|it| it as i8);
         let [hour, minute, second] =
             [local.hour(), local.minute(), local.second()].map(|it| it as i8);

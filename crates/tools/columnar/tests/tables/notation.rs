@@ -60,6 +60,13 @@ fn a_time_without_a_zone_is_in_the_given_zone_or_in_utc() {
 }
 
 #[test]
+fn a_zone_applies_after_the_year_9999() {
+    let cells = [json!("+10000-01-01 00:00:00")];
+    let (_, rows, _) = read(json!({"time_zone": "Europe/Berlin"}), &cells);
+    assert_eq!(rows, [json!({"x": micros("9999-12-31T23:00:00Z")})]);
+}
+
+#[test]
 fn a_time_keeps_its_own_zone() {
     let cells = [
         "2026-03-04T10:00:00Z",
