@@ -91,6 +91,12 @@ class Cluster:
         for process in self.processes:
             process.wait()
 
+    def shut_down(self) -> None:
+        """Ends the brokers in order, and keeps their data."""
+        while self.processes:
+            self.processes[-1].terminate()
+            self.processes.pop().wait()
+
     def run(self, *command: object, timeout: float = 900, check: bool = True) -> str:
         """Runs a client, and returns its output."""
         done = subprocess.run(
@@ -100,6 +106,13 @@ class Cluster:
         if check and done.returncode:
             raise self.failure(f"{' '.join(done.args)} failed:\n{done.stdout[-2000:]}")
         return done.stdout
+
+    def converse(self, *command: object) -> subprocess.Popen[str]:
+        """Starts a client that reads and prints lines."""
+        return subprocess.Popen(
+            list(map(str, command)), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+            text=True, process_group=self.guard.pid,
+        )  # fmt: skip
 
     def failure(self, text: str) -> RuntimeError:
         log = (self.folder / "log").read_text(errors="replace") if self.processes else ""

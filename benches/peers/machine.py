@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import resource
 import statistics
 import tempfile
 import time
@@ -10,6 +11,10 @@ import time
 Figures = dict[str, float]
 SECTOR_BYTES = 512
 TICKS = os.sysconf("SC_CLK_TCK")
+
+
+def formatted(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def device_counters(folder: pathlib.Path) -> pathlib.Path:
@@ -31,13 +36,26 @@ def has_deleted_segments(pid: int) -> bool:
 
 
 def process_seconds(pid: int) -> float:
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / TICKS
+    """Reads the clock that clock_getcpuclockid names. It is exact, and includes threads that have ended."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def thread_nanoseconds(pid: int) -> dict[tuple[str, str], int]:
+    """Returns the processor time of each thread, by its name and its id."""
+    found = {}
+    for task in pathlib.Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(OSError):
+            found[(task / "comm").read_text().strip(), task.name] = int((task / "schedstat").read_text().split()[0])
+    return found
+
+
+def resident_bytes(pid: int) -> int:
+    return int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * resource.getpagesize()
 
 
 def client_seconds() -> float:
     """Returns the processor time of the children that have ended. Those are the clients."""
-    return os.times().children_user + os.times().children_system
+    return sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2])
 
 
 def busy_seconds() -> float:

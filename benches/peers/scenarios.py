@@ -41,6 +41,10 @@ class Scenario:
     batch: int = 15
     request: int = 4
 
+    def light_flags(self) -> list[str]:
+        shape = [f"-{name}={getattr(self, name)}" for name in ("producers", "size", "batch", "request")]
+        return [*shape, f"-requests={self.rate / self.batch / self.request}"]
+
     def setup(self) -> Setup:
         return Setup(self.nodes, self.sync_ms, self.disk_mb_s, self.rtt_ms, self.kafka_syncs)
 
@@ -58,9 +62,16 @@ class Turn:
     def amount(self) -> int:
         return max(100, round(self.seconds * (self.scenario.rate or NOMINAL_BYTES_PER_SECOND / self.scenario.size)))
 
-    def light(self, command: str, *flags: str) -> str:
+    def light_command(self, command: str, *flags: str) -> list[object]:
         shape = [f"-partitions={self.scenario.partitions}", f"-replicas={self.scenario.nodes}"]
-        return self.cluster.run(program("light"), f"-broker={self.cluster.clients[0]}", f"-topic={self.topic}", *shape, *flags, command)
+        return [program("light"), f"-broker={self.cluster.clients[0]}", f"-topic={self.topic}", *shape, *flags, command]
+
+    def light(self, command: str, *flags: str) -> str:
+        return self.cluster.run(*self.light_command(command, *flags))
+
+    def create_files(self) -> float:
+        """Writes a record to each partition, and returns their number. Quipu creates files only then."""
+        return last_json(self.light("produce", "-duration=0s"))["records"]
 
     def java_tool(self, name: str, *flags: object) -> str:
         target = ["--bootstrap-server", self.cluster.clients[0], "--topic", self.topic]
@@ -117,10 +128,8 @@ def parse(output: str, pattern: str, *names: str) -> Figures:
 
 
 def light(turn: Turn) -> Figures:
-    flags = [f"-{name}={getattr(turn.scenario, name)}" for name in ("producers", "size", "batch", "request")]
-    # Kafka creates the files of a partition with the topic, and Quipu with the first batch.
-    first = last_json(turn.light("produce", "-duration=0s"))["records"]
-    return turn.write(lambda: last_json(turn.light("produce", f"-duration={turn.seconds}s", *flags)), first)
+    flags = turn.scenario.light_flags()
+    return turn.write(lambda: last_json(turn.light("produce", f"-duration={turn.seconds}s", *flags)), turn.create_files())
 
 
 def java_producer(turn: Turn) -> Figures:

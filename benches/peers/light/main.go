@@ -1,14 +1,16 @@
 // The parts of benches/peers/run that must cost little processor time: a Kafka client, and a
-// network with a delay. Usage: light FLAG... create|produce|probe|state|count|delete|link
+// network with a delay. Usage: light FLAG... create|produce|turns|probe|state|count|delete|link
 package main
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"flag"
 	"fmt"
 	"log"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -95,7 +97,14 @@ func main() {
 		eventually(settled)
 		count(admin)
 	case "produce":
-		check(json.NewEncoder(os.Stdout).Encode(produce(client, eventually(settled))))
+		check(json.NewEncoder(os.Stdout).Encode(produce(connect(client, eventually(settled)), *duration)))
+	case "turns":
+		// Each line of the input has the length of a turn.
+		// A broker closes a new connection that stays silent, so the first turn connects.
+		streams := sync.OnceValue(func() []*stream { return connect(client, eventually(settled)) })
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			check(json.NewEncoder(os.Stdout).Encode(produce(streams(), must(time.ParseDuration(lines.Text())))))
+		}
 	case "probe":
 		probe(client)
 	case "state":
@@ -111,6 +120,6 @@ func main() {
 	case "delete":
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
-		log.Fatalf("unknown command %q: use create, produce, probe, state, count, delete or link", flag.Arg(0))
+		log.Fatalf("unknown command %q: use create, produce, turns, probe, state, count, delete or link", flag.Arg(0))
 	}
 }

@@ -35,6 +35,7 @@ var (
 	batchRecords = flag.Int("batch", 1, "the records of a batch")
 	maxBatches   = flag.Int("request", 1, "the batches of a request, each for another partition")
 	duration     = flag.Duration("duration", time.Second, "the time in which requests are sent. Each partition gets a batch in any case")
+	requestRate  = flag.Float64("requests", 0, "the requests per second of all connections together. 0 is full speed")
 )
 
 // stream is the connection of one producer to one leader.
@@ -42,7 +43,10 @@ type stream struct {
 	socket     net.Conn
 	partitions []int32
 	request    kmsg.ProduceRequest
-	// The results.
+	// The numbers of requests in all turns.
+	sent, answered int
+	frame          []byte
+	// The results of a turn.
 	records      int
 	milliseconds []float64
 }
@@ -111,32 +115,37 @@ func (s *stream) awaitResponse(input *bufio.Reader) {
 	}
 }
 
-func (s *stream) run(end time.Time) {
+// run sends a request at `due`, and then one in each interval. Late requests follow without a pause.
+func (s *stream) run(due time.Time, interval time.Duration, end time.Time) {
 	check(s.socket.SetDeadline(end.Add(timeout)))
 	input, formatter := bufio.NewReader(s.socket), kmsg.NewRequestFormatter(kmsg.FormatterClientID("light"))
 	perRequest := len(s.request.Topics[0].Partitions)
-	var frame []byte
 	var sentAt [maxInFlight]time.Time
-	for sent := 0; ; {
-		now, answered := time.Now(), len(s.milliseconds)
+	s.records, s.milliseconds = 0, s.milliseconds[:0]
+	for first := s.sent; ; {
+		now := time.Now()
+		hasMore := s.sent == first || s.sent*perRequest < len(s.partitions) || now.Before(end)
 		switch {
-		case sent-answered < maxInFlight && (sent*perRequest < len(s.partitions) || now.Before(end)):
-			s.advance(sent)
-			frame = formatter.AppendRequest(frame[:0], &s.request, int32(sent))
-			must(s.socket.Write(frame))
-			sentAt[sent%maxInFlight] = now
-			sent++
-		case answered < sent:
+		case hasMore && s.sent-s.answered < maxInFlight && !now.Before(due):
+			s.advance(s.sent)
+			s.frame = formatter.AppendRequest(s.frame[:0], &s.request, int32(s.sent))
+			must(s.socket.Write(s.frame))
+			sentAt[s.sent%maxInFlight], due = now, due.Add(interval)
+			s.sent++
+		case s.answered < s.sent:
 			s.awaitResponse(input)
-			s.milliseconds = append(s.milliseconds, time.Since(sentAt[answered%maxInFlight]).Seconds()*1e3)
+			s.milliseconds = append(s.milliseconds, time.Since(sentAt[s.answered%maxInFlight]).Seconds()*1e3)
+			s.answered++
+		case hasMore:
+			time.Sleep(time.Until(due))
 		default:
 			return
 		}
 	}
 }
 
-// produce sends prepared batches as idempotent producers with acks=all, and returns the figures.
-func produce(client *kgo.Client, led map[int32][]int32) map[string]float64 {
+// connect returns the connections of new idempotent producers.
+func connect(client *kgo.Client, led map[int32][]int32) []*stream {
 	var streams []*stream
 	brokers := must(kadm.NewClient(client).ListBrokers(ctx))
 	for range *producers {
@@ -154,9 +163,21 @@ func produce(client *kgo.Client, led map[int32][]int32) map[string]float64 {
 			}
 		}
 	}
+	return streams
+}
+
+// produce sends prepared batches with acks=all for one turn, and returns the figures.
+func produce(streams []*stream, length time.Duration) map[string]float64 {
+	var gap time.Duration
+	if *requestRate > 0 {
+		gap = time.Duration(float64(time.Second) / *requestRate)
+	}
 	start, finished := time.Now(), make(chan *stream)
-	for _, s := range streams {
-		go func() { s.run(start.Add(*duration)); finished <- s }()
+	for index, s := range streams {
+		go func() {
+			s.run(start.Add(time.Duration(index)*gap), time.Duration(len(streams))*gap, start.Add(length))
+			finished <- s
+		}()
 	}
 	var records float64
 	var times []float64
@@ -164,6 +185,10 @@ func produce(client *kgo.Client, led map[int32][]int32) map[string]float64 {
 		s := <-finished
 		records, times = records+float64(s.records), append(times, s.milliseconds...)
 	}
+	return figures(records, start, times)
+}
+
+func figures(records float64, start time.Time, times []float64) map[string]float64 {
 	rate := records / time.Since(start).Seconds()
 	slices.Sort(times)
 	return map[string]float64{
