@@ -248,7 +248,7 @@ impl Caller {
             None => ResourceNames::new(name),
         };
         if let Some(alias) = alias.filter(|it| *it != name) {
-            names.alias = Some(alias.to_owned());
+            names.aliases = vec![alias.to_owned()];
         }
         names
     }

@@ -36,7 +36,7 @@ fn aliases(image: &MetadataImage) -> BTreeSet<String> {
     let topics = image.topics().map(|it| it.name.as_str());
     let names = topics.chain(image.group_configs.groups().map(|it| it.as_str()));
     names
-        .filter_map(|it| image.acl_names(ResourceType::Topic, it).alias)
+        .flat_map(|it| image.acl_names(ResourceType::Topic, it).aliases)
         .collect()
 }
 

@@ -8,8 +8,11 @@ const RESERVED_PREFIXES: [&str; 2] = ["exchange:", "key:"];
 pub struct ResourceNames<'a> {
     /// The name of the topic, the group or the transactional id.
     pub name: &'a str,
-    /// The name that a user gave the queue or the stream, or the former name of a topic.
-    pub alias: Option<String>,
+    /// The name that a user gave the queue or the stream, or the former name of a topic. The
+    /// groups of different streams can have one derived name.
+    pub aliases: Vec<String>,
+    /// Whether `name` has reached its limit, so that the aliases can lack their ends.
+    pub is_shortened: bool,
     /// The topic whose dead letters this one has. A denial of `Read` on it applies here too.
     pub source: Option<Box<ResourceNames<'a>>>,
 }
@@ -19,7 +22,8 @@ impl<'a> ResourceNames<'a> {
     pub fn new(name: &'a str) -> Self {
         Self {
             name,
-            alias: None,
+            aliases: Vec::new(),
+            is_shortened: false,
             source: None,
         }
     }

@@ -92,15 +92,28 @@ impl Rules {
         self.literals.get(name).copied().unwrap_or_default()
     }
 
-    /// Returns the union of all ACLs that match the name or the alias of a resource.
+    /// Returns the union of all ACLs that match the name or an alias of a resource.
     pub(crate) fn matching_any(&self, names: &ResourceNames<'_>) -> Masks {
         let mut masks = self.matching(names.name);
-        if let Some(alias) = &names.alias {
-            let from = |shortest| self.literal(alias) | self.prefixes_of(alias, shortest);
+        for alias in &names.aliases {
+            let whole = match names.is_shortened {
+                true => self.denials_that_continue(alias),
+                false => self.literal(alias),
+            };
+            let from = |shortest| whole | self.prefixes_of(alias, shortest);
             masks.allow |= shortest_grant(alias).map_or(0, |it| from(it).allow);
             masks.deny |= from(shortest_denial(alias)).deny;
         }
         masks
+    }
+
+    /// Returns the denials that can be meant for a name whose end is unknown.
+    fn denials_that_continue(&self, start: &str) -> Masks {
+        let longer = self.patterns().filter(|it| it.1.starts_with(start));
+        Masks {
+            allow: 0,
+            deny: longer.fold(0, |all, it| all | it.2.deny),
+        }
     }
 
     /// Returns the union of the ACLs that match all names with a prefix.

@@ -11,7 +11,8 @@ use quipu_model::TopicName;
 use crate::error::{BrokerError, Reason};
 
 const MARK: &str = "_.";
-const MAX_RESOURCE_BYTES: usize = 255;
+/// The length to which [`group_resource`] shortens a name.
+pub(crate) const MAX_RESOURCE_BYTES: usize = 255;
 
 /// Returns a name that has only the characters of topics.
 pub fn escape(name: &[u8]) -> String {
@@ -60,18 +61,56 @@ pub fn group_resource(topic: &TopicName, group: &[u8]) -> Result<GroupId, Broker
 
 /// Returns the key of a topic, if it has one.
 pub fn key_of(topic: &TopicName) -> Option<Vec<u8>> {
-    let (mut key, mut rest) = (Vec::new(), topic.as_str());
+    unescape(topic.as_str())
+}
+
+fn unescape(escaped: &str) -> Option<Vec<u8>> {
+    Some(unescape_start(escaped)).filter(|it| escape(it) == escaped)
+}
+
+/// Reverses [`escape`] up to the first incomplete mark.
+fn unescape_start(mut rest: &str) -> Vec<u8> {
+    let mut name = Vec::with_capacity(rest.len());
     while let Some((plain, escaped)) = rest.split_once(MARK) {
-        key.extend(plain.bytes());
+        name.extend(plain.bytes());
         let (byte, length) = match escaped.starts_with('_') {
-            true => (b':', 1),
-            false => (u8::from_str_radix(escaped.get(..2)?, 16).ok()?, 2),
+            true => (Some(b':'), 1),
+            false => (
+                escaped
+                    .get(..2)
+                    .and_then(|it| u8::from_str_radix(it, 16).ok()),
+                2,
+            ),
         };
-        key.push(byte);
+        let Some(byte) = byte else { return name };
+        name.push(byte);
         rest = &escaped[length..];
     }
-    key.extend(rest.bytes());
-    (escape(&key) == topic.as_str()).then_some(key)
+    name.extend(rest.bytes());
+    name
+}
+
+/// Returns each `KEY.GROUP` for which [`group_resource`] returns a name, or its start if the name
+/// can be shortened. Any dot can be the one after the key, even that of an apparent mark.
+pub(crate) fn group_aliases(resource: &str) -> impl Iterator<Item = String> {
+    resource.match_indices('.').filter_map(move |(at, _)| {
+        let (mut alias, group) = (unescape(&resource[..at])?, &resource[at + 1..]);
+        alias.push(b'.');
+        if resource.len() < MAX_RESOURCE_BYTES {
+            alias.extend(unescape(group)?);
+            return Some(String::from_utf8_lossy(&alias).into_owned());
+        }
+        alias.extend(unescape_start(group));
+        // The cut can be within a mark or a character.
+        let alias = String::from_utf8_lossy(&alias);
+        let start = alias.strip_suffix('_').unwrap_or(&alias);
+        Some(
+            start
+                .strip_suffix(char::REPLACEMENT_CHARACTER)
+                .unwrap_or(start)
+                .to_owned(),
+        )
+    })
 }
 
 #[cfg(test)]

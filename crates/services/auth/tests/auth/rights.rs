@@ -213,12 +213,26 @@ fn an_alias_gains_no_right_that_is_meant_for_other_resources() {
         ("__redis_keys", "__redis_keys", false, true),
     ] {
         let names = ResourceNames {
-            alias: Some(alias.to_owned()),
+            aliases: vec![alias.to_owned()],
             ..ResourceNames::new("topic")
         };
         assert_eq!(may_read(&names, pattern, "other"), grants, "{pattern}");
         assert_eq!(may_read(&names, "*", pattern), !denies, "{pattern}");
     }
+}
+
+#[test]
+fn a_shortened_alias_has_the_denials_of_each_possible_end() {
+    let names = ResourceNames {
+        aliases: vec!["pay:sl".to_owned()],
+        is_shortened: true,
+        ..ResourceNames::new("topic")
+    };
+    for pattern in ["pay:sl", "pay:slips", "pay:sli*"] {
+        assert!(!may_read(&names, "*", pattern), "{pattern}");
+        assert!(!may_read(&names, pattern, "other"), "{pattern}");
+    }
+    assert!(may_read(&names, "pay:*", "pay:sums"));
 }
 
 #[test]

@@ -5,7 +5,11 @@ use quipu_coordinator::group::GroupId;
 use quipu_model::{TopicName, acl::ResourceType};
 
 use super::{MetadataImage, renamed::former_name};
-use crate::{group_configs::AMQP_NAME_LABEL, role::Role, stream_names::key_of};
+use crate::{
+    group_configs::AMQP_NAME_LABEL,
+    role::Role,
+    stream_names::{MAX_RESOURCE_BYTES, group_aliases, key_of},
+};
 
 /// Returns whether a name has a mark of AMQP, of Redis or of a renamed topic. This spares all other
 /// names a lookup for each request.
@@ -19,7 +23,7 @@ impl MetadataImage {
         let mut names = ResourceNames::new(name);
         let has_aliases = matches!(kind, ResourceType::Topic | ResourceType::Group);
         // An exchange or a value has a colon.
-        if !has_aliases || name.len() > TopicName::MAX_LEN || name.contains(':') {
+        if !has_aliases || name.len() > MAX_RESOURCE_BYTES || name.contains(':') {
             return names;
         }
         // The default topic for dead letters is `TOPIC.GROUP.dead`, without a dot in `GROUP`.
@@ -29,37 +33,88 @@ impl MetadataImage {
         if let Some((source, _)) = source.filter(|_| kind == ResourceType::Topic) {
             names.source = Some(Box::new(self.acl_names(kind, source)));
         }
-        if is_derived(name)
-            && let Ok(topic) = TopicName::new(name)
-        {
-            let of_source = || {
-                let source = names.source.as_ref()?;
-                Some([source.alias.as_deref()?, &name[source.name.len()..]].concat())
-            };
-            // The group of a stream is escaped like its key.
-            let key = || Some(String::from_utf8_lossy(&key_of(&topic)?).into_owned());
-            let alias = self
-                .stored_alias(kind, &topic)
-                .or_else(of_source)
-                .or_else(key);
-            names.alias = alias.filter(|it| it != name);
+        // The cut can leave only the first half of the only mark.
+        let is_longest_group = kind == ResourceType::Group && name.len() == MAX_RESOURCE_BYTES;
+        if !is_derived(name) && !is_longest_group {
+            return names;
         }
+        let topic = TopicName::new(name).ok();
+        let former = || {
+            let topic = topic.as_ref().filter(|_| kind == ResourceType::Topic)?;
+            former_name(self.topic(topic)?)
+        };
+        let of_source = names.source.as_ref().and_then(|source| {
+            Some([source.aliases.first()?.as_str(), &name[source.name.len()..]].concat())
+        });
+        if let Some(queue) = topic.as_ref().and_then(|it| self.amqp_name(it)) {
+            names.aliases.push(queue.to_owned());
+        } else if let Some(former) = former() {
+            names.aliases.push(former);
+            names.is_shortened = name.len() == TopicName::MAX_LEN;
+        } else {
+            // A queue on a stream has a group with the name of the topic.
+            let key = || Some(String::from_utf8_lossy(&key_of(topic.as_ref()?)?).into_owned());
+            names.aliases.extend(of_source.or_else(key));
+            if kind == ResourceType::Group {
+                names.aliases.extend(group_aliases(name));
+                names.is_shortened = is_longest_group;
+            }
+        }
+        names.aliases.retain(|it| it != name);
+        names.aliases.dedup();
         names
     }
 
-    fn stored_alias(&self, kind: ResourceType, name: &TopicName) -> Option<String> {
+    /// Returns the name that a user gave the replicated AMQP queue with this topic or group.
+    pub fn amqp_name(&self, name: &TopicName) -> Option<&str> {
         let topic = self.topic(name);
         let owner = topic.and_then(|it| it.stored_owner());
         if let Some(owner) =
             owner.filter(|it| matches!(it.role, Role::AmqpQueue | Role::AmqpStream))
         {
-            return Some(owner.name.clone());
+            return Some(&owner.name);
         }
         // An AMQP queue on a log owns only its group.
         let group = GroupId::new(name.as_str()).ok()?;
-        match self.group_configs.setting(&group, AMQP_NAME_LABEL) {
-            Some(queue) => Some(queue.to_owned()),
-            None => former_name(topic.filter(|_| kind == ResourceType::Topic)?),
+        self.group_configs.setting(&group, AMQP_NAME_LABEL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_model::NodeId;
+
+    use super::*;
+    use crate::stream_names::{group_resource, topic_of};
+
+    #[test]
+    fn each_group_of_a_stream_has_the_name_of_its_user() {
+        let image = MetadataImage::empty(&[NodeId::new(1)]);
+        let odd = [
+            "g",
+            "_",
+            "a:b_",
+            "__g",
+            "_:",
+            ".",
+            "..",
+            "20g",
+            "a_.b",
+            "é€ :é€",
+        ];
+        let long = (228..=249).map(|it| "k".repeat(it));
+        for key in odd.map(str::to_owned).into_iter().chain(long) {
+            for group in odd {
+                let topic = topic_of(key.as_bytes()).unwrap();
+                let resource = group_resource(&topic, group.as_bytes()).unwrap();
+                let names = image.acl_names(ResourceType::Group, resource.as_str());
+                let known = format!("{key}.{group}");
+                let fits = |it: &str| it == known || names.is_shortened && known.starts_with(it);
+                assert!(
+                    names.name == known || names.aliases.iter().any(|it| fits(it)),
+                    "{known}: {names:?}"
+                );
+            }
         }
     }
 }

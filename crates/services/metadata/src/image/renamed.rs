@@ -171,9 +171,10 @@ mod tests {
                 let name = (*name).to_owned();
                 decide(&image, Change::DeleteTopic(DeleteTopic { name })).unwrap();
             }
-            for (new, old) in expected.iter().zip(&stored).take(3) {
+            for (new, old) in expected.iter().zip(&stored).take(4) {
                 let names = image.acl_names(ResourceType::Topic, new);
-                assert_eq!(names.alias.as_deref(), Some(*old));
+                assert!(old.starts_with(&names.aliases[0]));
+                assert_eq!(names.is_shortened, names.aliases != [*old]);
             }
             let note = renaming_note(&image).unwrap();
             assert!(note.starts_with("5 topic(s)"), "{note}");

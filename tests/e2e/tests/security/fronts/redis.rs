@@ -148,6 +148,29 @@ fn an_acl_with_the_key_of_a_stream_applies_to_it() -> Result<()> {
 }
 
 #[test]
+fn a_denial_finds_a_group_with_any_name() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    front.grant_only(vec!["--all --topic * --group *"])?;
+    let wire = &mut BufReader::new(front.connect()?);
+    call(wire, &format!("AUTH {USER} {}", front.password))?;
+    let long = "g:".repeat(100);
+    for (key, group) in [("pay:s_", "g"), ("pay:s", "__g"), ("pay:s", long.as_str())] {
+        assert_eq!(
+            call(wire, &format!("XGROUP CREATE {key} {group} 0 MKSTREAM"))?,
+            ["+OK"]
+        );
+        let acl = |verb: &str| format!("acl {verb} {USER} --read --group {key}.{group}");
+        front.site.run(ADMIN, &acl("deny"))?;
+        let refusal = call(wire, &format!("XACK {key} {group} 1-1"))?.concat();
+        assert!(refusal.starts_with("-NOPERM"), "{key} {group}: {refusal}");
+        front
+            .site
+            .refused(ADMIN, &acl("check"), "would be refused")?;
+    }
+    Ok(())
+}
+
+#[test]
 fn a_check_knows_the_rules_beside_the_acls_of_a_topic() -> Result<()> {
     let mut front = Front::start("--redis-listen")?;
     front.grant_only(vec!["--read --topic *", "--create --cluster"])?;
