@@ -8,7 +8,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, Guard};
-use quipu_auth::{Identity, Policy, Proof, ResourceNames, Rights};
+use quipu_auth::{Identity, Policy, Proof, ResourceNames, Rights, is_alias};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     TimestampMs,
@@ -320,13 +320,23 @@ impl Caller {
             ResourceType::Cluster => Reason::ClusterForbidden,
             ResourceType::TransactionalId => Reason::TransactionalIdForbidden,
         };
+        let names = self.names((resource_type, name), alias);
+        let advice =
+            match self.evaluate(|it| it.denies_resource(operation, resource_type, &names))? {
+                true => "an ACL denies it, which an administrator finds with `quipu acl check`",
+                false => "an administrator can grant it with `quipu acl allow`",
+            };
+        // The name of a queue would tell a stranger that it exists.
+        let is_visible =
+            self.evaluate(|it| it.allows_resource(Operation::Describe, resource_type, &names))?;
+        let shown = match names.aliases.iter().min_by_key(|it| it.len()) {
+            Some(known) if is_visible && is_alias(known) => format!("{resource_type} {known:?}"),
+            _ => shown.to_string(),
+        };
         let principal = &self.principal;
-        Err(BrokerError::new(
-            reason,
-            format!(
-                "{principal} is not authorized for {operation:?} on {shown}: an administrator can grant it with `quipu acl allow`"
-            ),
-        ))
+        let message =
+            format!("{principal} is not authorized for {operation:?} on {shown}: {advice}");
+        Err(BrokerError::new(reason, message))
     }
 
     /// Logs a change that the cluster metadata does not record. No limit omits this line.

@@ -163,6 +163,18 @@ impl Rights {
             .allows(operation)
     }
 
+    /// Returns whether an ACL denies an operation on a resource.
+    pub fn denies_resource(
+        &self,
+        operation: Operation,
+        resource_type: ResourceType,
+        names: &ResourceNames<'_>,
+    ) -> bool {
+        let names = self.deciding_resource(operation, resource_type, names);
+        self.union(resource_type, |it| it.matching_any(names))
+            .denies(operation)
+    }
+
     /// Returns the source of dead letters if the client is denied to read it, or else the resource
     /// itself. An ACL with the exact name of a dead-letter topic is a deliberate exception.
     fn deciding_resource<'a>(

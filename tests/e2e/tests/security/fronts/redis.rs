@@ -135,7 +135,12 @@ fn an_acl_with_the_key_of_a_stream_applies_to_it() -> Result<()> {
         for denied in names {
             assert_eq!(call(wire, "XACK pay:s g 1-1")?, [":0"]);
             front.site.run(ADMIN, &acl("deny", denied))?;
-            assert!(call(wire, "XACK pay:s g 1-1")?[0].starts_with("-NOPERM"));
+            let refusal = call(wire, "XACK pay:s g 1-1")?.concat();
+            assert!(refusal.starts_with("-NOPERM"), "{refusal}");
+            assert!(
+                refusal.contains("\"pay:s") && refusal.contains("an ACL denies it"),
+                "{refusal}"
+            );
             for checked in names {
                 front
                     .site
