@@ -6,7 +6,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use futures::{StreamExt, stream};
 use quipu_exchanges::Exchanges;
 use quipu_metadata::{
-    BrokerError, METADATA_KEY, MetadataImage, ROLES_LEVEL, Role, lacks_role, plan_roles,
+    BrokerError, IDENTITY_LEVEL, METADATA_KEY, MetadataImage, ROLES_LEVEL, Role, lacks_role,
+    plan_roles,
 };
 use quipu_node::Node;
 use quipu_proto::peer::v1::change_request::Change;
@@ -17,6 +18,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// The node of the client has this much time to end a deletion or a claim itself.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 const READERS_INTERVAL: Duration = Duration::from_secs(60);
+const NAMES_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_DELETIONS: usize = 64;
 /// The maximum number of roles in one batch of the metadata.
 const MAX_ROLES: usize = 1000;
@@ -51,6 +53,7 @@ impl OwnerUpkeep {
         tokio::join!(
             self.resume_deletions(),
             self.settle_roles(),
+            self.store_names(),
             self.forget_readers()
         );
     }
@@ -104,6 +107,21 @@ impl OwnerUpkeep {
                     break;
                 }
             }
+        }
+    }
+
+    /// Repeats, because a restore can bring further queues of an older release.
+    async fn store_names(&self) {
+        loop {
+            if self.next_image().await.supports(IDENTITY_LEVEL) {
+                for change in self.exchanges.missing_names() {
+                    let changing = async { self.node.controller()?.change(change).await };
+                    if let Err(error) = changing.await {
+                        tracing::debug!(%error, "could not store the name of an AMQP queue yet");
+                    }
+                }
+            }
+            sleep(NAMES_INTERVAL).await;
         }
     }
 

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use quipu_model::acl::ResourceType;
 use quipu_queues::{Deliveries, QueueConsumer, QueueName};
 
 use super::session::{Resource, Session};
@@ -42,6 +43,17 @@ impl Session {
 }
 
 impl<'a> MonitorCalls<'a> {
+    /// Returns a test for the right to describe a topic or a group. It also knows the names of
+    /// volatile queues, which the metadata lacks.
+    fn visibility(self) -> impl Fn(ResourceType, &str) -> bool {
+        let volatile = self.session.unrestricted().exchanges.volatile_names();
+        move |kind: ResourceType, name: &str| {
+            let alias = volatile.get(name).map_or(name, String::as_str);
+            self.session
+                .may_describe(Resource::Queue { kind, name, alias })
+        }
+    }
+
     /// Returns the current figures of the topics and groups that the client may describe. The
     /// result includes `usage` and `clients` only if the caller has `Describe` on the cluster. The
     /// call takes at most about a second.
@@ -53,11 +65,13 @@ impl<'a> MonitorCalls<'a> {
             if !self.session.may_describe(Resource::Cluster) {
                 (report.usage, report.clients) = (None, Vec::new());
             }
-            let is_visible = |topic: &str| self.session.may_describe(Resource::Topic(topic));
-            report.topics.retain(|it| is_visible(it.topic.as_str()));
+            let is_visible = self.visibility();
+            report
+                .topics
+                .retain(|it| is_visible(ResourceType::Topic, it.topic.as_str()));
             report.groups.retain(|it| {
-                is_visible(it.topic.as_str())
-                    && self.session.may_describe(Resource::Group(&it.group))
+                is_visible(ResourceType::Topic, it.topic.as_str())
+                    && is_visible(ResourceType::Group, it.group.as_str())
             });
             report
         })
@@ -65,6 +79,7 @@ impl<'a> MonitorCalls<'a> {
 
     /// Returns the history of this node. Series that the client may not describe have no values.
     pub fn statistics_history(self, query: HistoryQuery<'_>) -> HistoryColumns {
+        let is_visible = self.visibility();
         let history = self
             .session
             .unrestricted()
@@ -73,9 +88,11 @@ impl<'a> MonitorCalls<'a> {
             .history
             .lock();
         history.read(query, |topic, group| {
-            self.session
-                .may_describe(topic.map_or(Resource::Cluster, |it| Resource::Topic(it.as_str())))
-                && group.is_none_or(|group| self.session.may_describe(Resource::Group(group)))
+            let sees_topic = match topic {
+                Some(topic) => is_visible(ResourceType::Topic, topic.as_str()),
+                None => self.session.may_describe(Resource::Cluster),
+            };
+            sees_topic && group.is_none_or(|it| is_visible(ResourceType::Group, it.as_str()))
         })
     }
 

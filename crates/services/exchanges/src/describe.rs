@@ -1,6 +1,6 @@
 //! Describes the topology for the CLI, the console and the management routes.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -129,6 +129,19 @@ impl Exchanges {
             false => Some((queue.resource.clone(), figures)),
         });
         named.collect()
+    }
+
+    /// Returns the names that users gave volatile queues, by their derived names.
+    pub fn volatile_names(&self) -> HashMap<String, String> {
+        let topology = self.topology.read();
+        let queues = topology
+            .vhosts()
+            .into_values()
+            .flat_map(|it| it.queues.values());
+        queues
+            .filter(|it| it.volatile_on().is_some() && !is_server_named(it.name()))
+            .map(|it| (it.resource.group.as_str().to_owned(), it.ownership().name))
+            .collect()
     }
 
     pub fn discards(&self) -> &Arc<Discards> {
