@@ -120,7 +120,8 @@ impl Source {
                 return Ok((topic, None));
             }
         }
-        let group = self.group.as_ref().unwrap_or(&topic).clone();
+        let group = self.group.as_ref().unwrap_or(&topic);
+        let group = client.operations().resolve_group(&topic, group).await?;
         let queue = Queue::with_group(client, &topic, &group);
         let letters = match queue.dead_letter_topic().await {
             Ok(Some(letters)) => letters,

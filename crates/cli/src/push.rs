@@ -70,6 +70,7 @@ impl Target {
         let (client, topic) = self.connect.connect_to(&self.topic).await?;
         let group = self.group.clone().filter(|group| !group.is_empty());
         let group = group.unwrap_or_else(|| topic.clone());
+        let group = client.operations().resolve_group(&topic, &group).await?;
         Ok((client, topic, group))
     }
 }

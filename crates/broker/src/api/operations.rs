@@ -8,7 +8,10 @@ use quipu_metadata::{
     Reason, Resilience, UPGRADE_ADVICE, lost_partitions, partitions_to_replicate, shortened_topics,
     validate_change,
 };
-use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, TopicName, acl::Operation};
+use quipu_model::{
+    LeaderEpoch, NodeId, Offset, PartitionId, TopicName,
+    acl::{Operation, ResourceType},
+};
 use quipu_proto::{
     peer::v1::{DeclareLost, change_request::Change},
     v1::{
@@ -113,6 +116,28 @@ impl<'a> OperationCalls<'a> {
             .groups()
             .filter(|it| self.session.may_describe(Resource::Group(it)));
         visible.map(|it| it.as_str().to_owned()).collect()
+    }
+
+    /// Returns the derived groups of the AMQP queues that the client may describe, each with the
+    /// name of its queue.
+    pub fn amqp_groups(self) -> Vec<(String, String)> {
+        let services = self.session.unrestricted();
+        let image = services.node.metadata.image();
+        let replicated = image.group_configs.groups().filter_map(|group| {
+            let name = image.amqp_name(&TopicName::new(group.as_str()).ok()?)?;
+            Some((group.as_str().to_owned(), name.to_owned()))
+        });
+        let mut all: Vec<_> = replicated
+            .chain(services.exchanges.volatile_names())
+            .collect();
+        let kind = ResourceType::Group;
+        all.retain(|(name, alias)| {
+            name != alias
+                && self
+                    .session
+                    .may_describe(Resource::Queue { kind, name, alias })
+        });
+        all
     }
 
     /// Changes settings of the cluster. Returns the topics whose retention that shortens.

@@ -91,6 +91,17 @@ impl Field {
         }
     }
 
+    /// Returns the texts that a key has in this table, or in this list of tables.
+    pub(super) fn texts_mut(&mut self, key: &str) -> Vec<&mut String> {
+        match &mut self.value {
+            Value::Text(text) if self.key == key => vec![text],
+            Value::Text(_) => Vec::new(),
+            Value::List(fields) | Value::Table(fields) => {
+                fields.iter_mut().flat_map(|it| it.texts_mut(key)).collect()
+            }
+        }
+    }
+
     pub(super) fn parse<T>(&self, parse: impl Fn(&str) -> Result<T>) -> Result<T> {
         let parsed = self.text().and_then(parse);
         parsed.with_context(|| self.place())

@@ -25,9 +25,14 @@ pub(super) struct Wanted {
 }
 
 impl Wanted {
+    #[cfg(test)]
     pub(super) fn parse(text: &str, prunes: bool) -> Result<Self> {
+        Self::read(entry::parse(text)?, prunes)
+    }
+
+    pub(super) fn read(fields: Vec<entry::Field>, prunes: bool) -> Result<Self> {
         let (mut wanted, mut scope, mut last_line) = (Self::default(), None, 0);
-        for field in entry::parse(text)? {
+        for field in fields {
             if field.key == "prune" {
                 scope = Some(Scope::read(&field)?);
                 continue;

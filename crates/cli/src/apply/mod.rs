@@ -20,6 +20,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use quipu_client::Client;
+use quipu_model::TopicName;
 
 use self::{catalog::Catalog, file::Wanted, plan::Plan, queues::Queues, topics::WantedTopic};
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, files};
@@ -44,7 +45,11 @@ pub(crate) struct ApplyArgs {
 
 pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
     let path = || args.file.display().to_string();
-    let wanted = Wanted::parse(&files::read(&args.file)?, args.prune).with_context(path)?;
+    let mut fields = entry::parse(&files::read(&args.file)?).with_context(path)?;
+    resolve_topics(&mut fields, &args.connect)
+        .await
+        .with_context(path)?;
+    let wanted = Wanted::read(fields, args.prune).with_context(path)?;
     let client = args.connect.connect().await?;
     let planning = || make_plan(&client, &args.connect, &wanted);
     let plan = planning().await.with_context(path)?;
@@ -69,6 +74,26 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
     plan.execute(&client).await?;
     if !plan.is_empty() {
         writeln!(stdout(), "applied")?;
+    }
+    Ok(())
+}
+
+/// Lets a queue name the stream or the AMQP queue whose topic it reads. A file without such a name
+/// is checked before any connection.
+async fn resolve_topics(fields: &mut [entry::Field], connect: &ConnectArgs) -> Result<()> {
+    let queues = fields.iter_mut().filter(|it| it.key == "queue");
+    let mut names: Vec<_> = queues.flat_map(|it| it.texts_mut("topic")).collect();
+    names.retain(|it| TopicName::new(it).is_err());
+    if names.is_empty() {
+        return Ok(());
+    }
+    let operations = connect.connect().await?.operations();
+    for name in names {
+        match operations.resolve_topic(name).await {
+            // The check of the file reports it with its line.
+            Err(error) if error.is_unknown_resource() => {}
+            resolved => *name = resolved?,
+        }
     }
     Ok(())
 }

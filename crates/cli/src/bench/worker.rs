@@ -73,6 +73,10 @@ pub(crate) async fn run(mut args: BenchWorkerArgs) -> Result<()> {
     });
     let group = args.group.clone();
     let group = group.unwrap_or_else(|| format!("bench-{:016x}", rand::random::<u64>()));
+    let group = client
+        .operations()
+        .resolve_group(&args.topic, &group)
+        .await?;
     let config = WorkerConfig {
         concurrency: args.concurrency,
         prefetch: Some(args.prefetch),

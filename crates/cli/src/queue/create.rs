@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_client::QueueConfig;
+use quipu_client::{Queue, QueueConfig};
 
 use super::{Target, shared};
 use crate::{
@@ -104,8 +104,8 @@ impl QueueOptions {
 
 pub(super) async fn run(args: CreateArgs) -> Result<()> {
     let config = args.options.into_config()?;
-    let (client, topic) = args.target.connect.connect_to(&args.target.topic).await?;
-    let queue = args.target.queue(&client, &topic);
+    let (client, topic, group) = args.target.resolve().await?;
+    let queue = Queue::with_group(&client, &topic, &group);
     if args.existing.keeps {
         match queue.describe().await {
             Ok(_) => return existing::report(&args.target),
@@ -113,8 +113,7 @@ pub(super) async fn run(args: CreateArgs) -> Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
-    let group = args.target.group.as_deref().unwrap_or(&topic);
-    let others = shared::OtherQueues::changed_by(&client, (&topic, group), &config).await;
+    let others = shared::OtherQueues::changed_by(&client, (&topic, &group), &config).await;
     queue.create(config.clone()).await?;
     others.warn();
     shared::warn_of_inherited(&queue, &config.settings).await;

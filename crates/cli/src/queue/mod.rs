@@ -79,7 +79,7 @@ enum QueueCommand {
 struct Target {
     /// The topic of the queue, or the name of an SQS or AMQP queue
     topic: String,
-    /// The group of the queue [default: the name of the topic]
+    /// The group of the queue, or the name of an AMQP queue [default: the name of the topic]
     #[arg(long, short, value_name = "GROUP")]
     group: Option<String>,
     #[command(flatten)]
@@ -87,21 +87,25 @@ struct Target {
 }
 
 impl Target {
-    async fn connect(&self) -> Result<(Client, Queue)> {
+    /// Connects, and returns the topic and the group too.
+    async fn resolve(&self) -> Result<(Client, String, String)> {
         let (client, topic) = self.connect.connect_to(&self.topic).await?;
-        let queue = self.queue(&client, &topic);
-        Ok((client, queue))
+        let group = self.group.as_deref().unwrap_or(&topic);
+        let group = client.operations().resolve_group(&topic, group).await?;
+        Ok((client, topic, group))
     }
 
-    fn queue(&self, client: &Client, topic: &str) -> Queue {
-        Queue::with_group(client, topic, self.group.as_deref().unwrap_or(topic))
+    async fn connect(&self) -> Result<(Client, Queue)> {
+        let (client, topic, group) = self.resolve().await?;
+        let queue = Queue::with_group(&client, &topic, &group);
+        Ok((client, queue))
     }
 
     /// Opens the queue, and asks before its messages are discarded.
     async fn confirm(&self, confirm: &ConfirmArgs, question: &str) -> Result<Queue> {
-        let (client, topic) = self.connect.connect_to(&self.topic).await?;
+        let (client, topic, group) = self.resolve().await?;
         confirm.ask_about(&client, &topic, question).await?;
-        Ok(self.queue(&client, &topic))
+        Ok(Queue::with_group(&client, &topic, &group))
     }
 
     async fn open(&self) -> Result<Queue> {

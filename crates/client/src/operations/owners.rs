@@ -1,12 +1,14 @@
 //! The queues and streams that own topics, and the names that their users gave them.
 
+use std::collections::{BTreeSet, HashMap};
+
 use quipu_model::TopicName;
-use quipu_proto::v1::ListTopicOwnersRequest;
+use quipu_proto::v1::{ListQueuesRequest, ListTopicOwnersRequest};
 
 use super::Operations;
 use crate::{
     error::{Error, ErrorKind, ErrorReason, Result},
-    rpc::operations,
+    rpc::{operations, queue},
 };
 
 /// The owner of a topic that is not a plain log.
@@ -46,6 +48,62 @@ impl Operations {
             description: it.description,
         });
         Ok(owners.collect())
+    }
+
+    /// Returns the names that users gave AMQP queues, by the derived names of their groups. A
+    /// broker of 0.4.0 returns none.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Operations::topic_owners`].
+    pub async fn group_owners(&self) -> Result<HashMap<String, String>> {
+        let call = operations::LIST_TOPIC_OWNERS.with(&ListTopicOwnersRequest {});
+        let groups = self.cluster.call_idempotent(&call).await?.groups;
+        Ok(groups.into_iter().map(|it| (it.group, it.name)).collect())
+    }
+
+    /// Returns the group that a user means for a queue of `topic`. The name of an AMQP queue stands
+    /// for its group, and that of the topic's owner for the default group.
+    ///
+    /// Any other name is returned unchanged. So is a valid topic name, and the group of an existing
+    /// queue of `topic`.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds, or if several AMQP queues have the name.
+    pub async fn resolve_group(&self, topic: &str, name: &str) -> Result<String> {
+        if name.is_empty() || TopicName::new(name).is_ok() {
+            return Ok(name.to_owned());
+        }
+        let call = operations::LIST_TOPIC_OWNERS.with(&ListTopicOwnersRequest {});
+        let known = match self.cluster.call_idempotent(&call).await {
+            Err(error) if error.kind() == ErrorKind::Malformed => return Ok(name.to_owned()),
+            listed => listed?,
+        };
+        let mut owners = known.owners.iter();
+        let named = known.groups.iter().filter(|it| it.name == name);
+        let groups: BTreeSet<&str> =
+            match owners.any(|it| it.has_messages && it.topic == topic && it.name == name) {
+                true => BTreeSet::from([topic]),
+                false => named.map(|it| it.group.as_str()).collect(),
+            };
+        if groups.is_empty() || self.is_queue(topic, name).await? {
+            return Ok(name.to_owned());
+        }
+        match Vec::from_iter(groups).as_slice() {
+            [group] => Ok((*group).to_owned()),
+            several => Err(Error::invalid(format_args!(
+                "several AMQP queues have the name {name:?}: use the group {}",
+                several.join(", or ")
+            ))),
+        }
+    }
+
+    async fn is_queue(&self, topic: &str, group: &str) -> Result<bool> {
+        let call = queue::LIST_QUEUES.with(&ListQueuesRequest {
+            group: group.to_owned(),
+        });
+        let listed = self.cluster.call_idempotent(&call).await?.queues;
+        let mut names = listed.into_iter().filter_map(|it| it.queue);
+        Ok(names.any(|it| it.topic == topic && it.group == group))
     }
 
     /// Returns the topic of a queue or a stream, such as `orders_._new` for the Redis stream

@@ -7,7 +7,7 @@ use quipu_proto::v1::{
     CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
-    DescribeResilienceRequest, ListTopicOwnersRequest, ListTopicOwnersResponse,
+    DescribeResilienceRequest, GroupOwner, ListTopicOwnersRequest, ListTopicOwnersResponse,
     ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, ReclaimBucketRequest,
     ReclaimBucketResponse, RecoverPartitionsRequest, RecoverPartitionsResponse,
     ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota, Resilience,
@@ -267,7 +267,11 @@ impl Operations for OperationsService {
                 name: owner.name,
             }
         });
+        let groups = session.operations().amqp_groups().into_iter();
         Ok(Response::new(ListTopicOwnersResponse {
+            groups: groups
+                .map(|(group, name)| GroupOwner { group, name })
+                .collect(),
             owners: owners.collect(),
         }))
     }

@@ -14,13 +14,17 @@ use crate::{
     visit::{Console, Visit},
 };
 
-/// Like [`Path`], but replaces the name of a queue or a stream by the name of its topic.
+/// Like [`Path`], but replaces the name of a queue or a stream by that of its topic or group.
 #[derive(Debug)]
 pub(crate) struct TopicPath<T>(pub(crate) T);
 
 pub(crate) trait Segments: DeserializeOwned + Send + Sync {
     fn topic(&self) -> &str;
     fn with_topic(self, topic: String) -> Self;
+
+    fn group_mut(&mut self) -> Option<&mut String> {
+        None
+    }
 }
 
 impl Segments for String {
@@ -44,6 +48,10 @@ impl Segments for (String, String) {
             true => (topic.clone(), topic),
             false => (topic, self.1),
         }
+    }
+
+    fn group_mut(&mut self) -> Option<&mut String> {
+        Some(&mut self.1)
     }
 }
 
@@ -72,6 +80,11 @@ impl<T: Segments> FromRequestParts<Arc<Console>> for TopicPath<T> {
         let operations = visit.client().operations();
         let topic = operations.resolve_topic(segments.topic()).await;
         let topic = topic.map_err(|error| Error::from(error).into_response())?;
-        Ok(Self(segments.with_topic(topic)))
+        let mut segments = segments.with_topic(topic.clone());
+        if let Some(group) = segments.group_mut() {
+            let resolved = operations.resolve_group(&topic, group).await;
+            *group = resolved.map_err(|error| Error::from(error).into_response())?;
+        }
+        Ok(Self(segments))
     }
 }

@@ -160,3 +160,35 @@ fn a_deleted_stream_is_restored_by_its_key() -> Result<()> {
     });
     Ok(())
 }
+
+#[test]
+fn the_name_of_an_amqp_queue_stands_for_its_group() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    fronts.cli("queue create other -g am:q")?;
+    fronts.cli("topic create log --partitions 1")?;
+    fronts
+        .amqp()?
+        .declare("am:q", &[("x-quipu-topic", "log")])?;
+    fronts.amqp()?.declare("am:own", &[])?;
+    for (topic, group) in [("log", "am:q"), ("am:own", "am:own"), ("other", "am:q")] {
+        fronts.cli(&format!("queue describe {topic} -g {group}"))?;
+        let page = fronts
+            .broker
+            .get(&format!("/queues/{topic}/{group}"), None)?;
+        assert!(page.contains("share.delivery.count.limit"), "{page}");
+        fronts.cli(&format!("queue create {topic} -g {group}"))?;
+    }
+    let listed: Vec<Value> = serde_json::from_str(&fronts.cli("queue list --json")?)?;
+    assert_eq!(listed.len(), 3, "{listed:?}");
+    assert_refused(
+        fronts.cli("queue create log -g am:own"),
+        "AMQP queue \"am:own\"",
+    );
+
+    let file = directory.path().join("queues.toml");
+    std::fs::write(&file, "[[queue]]\ntopic = 'am:own'\ngroup = 'audit'")?;
+    fronts.cli(&format!("apply {}", file.display()))?;
+    fronts.cli("queue describe am:own -g audit")?;
+    Ok(())
+}
