@@ -11,6 +11,23 @@ impl<'a> OwnerColumn<'a> {
         Self(is_shown.then_some(owners))
     }
 
+    /// Like [`OwnerColumn::new`], for rows with a topic and a group.
+    pub(crate) fn of_groups<'t>(
+        owners: &'a Owners,
+        mut rows: impl Iterator<Item = (&'t str, &'t str)>,
+    ) -> Self {
+        let is_shown =
+            rows.any(|(topic, group)| owners.label(topic).or(owners.of_group(group)).is_some());
+        Self(is_shown.then_some(owners))
+    }
+
+    pub(crate) fn group_cell(&self, (topic, group): (&str, &str)) -> String {
+        match self.0.and_then(|it| it.of_group(group)) {
+            Some(name) => format!("AMQP queue {name:?}"),
+            None => self.cell(topic),
+        }
+    }
+
     pub(crate) fn heading(&self) -> &'static str {
         self.0.map_or("", |_| "OWNER")
     }

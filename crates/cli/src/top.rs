@@ -49,7 +49,7 @@ pub(crate) async fn run(args: TopArgs) -> Result<()> {
         let mut screen = Vec::new();
         match monitor.report(&StatisticsQuery::default()).await {
             Ok(current) => {
-                let owners = Owners::read(&client).await.unwrap_or_default();
+                let owners = Owners::read_with_groups(&client).await.unwrap_or_default();
                 write_tables(&mut screen, &current, &previous, &owners, args.rows)?;
                 previous = current.statistics;
             }
@@ -77,7 +77,12 @@ fn write_tables(
     max_rows: usize,
 ) -> io::Result<()> {
     let current = &report.statistics;
-    let owner = OwnerColumn::new(owners, current.topics.iter().map(|it| it.topic.as_str()));
+    let of_topics = current.topics.iter().map(|it| (it.topic.as_str(), ""));
+    let of_groups = current
+        .groups
+        .iter()
+        .map(|it| (it.topic.as_str(), it.group.as_str()));
+    let owner = OwnerColumn::of_groups(owners, of_topics.chain(of_groups));
     for node in &current.missing_nodes {
         writeln!(
             out,
@@ -238,7 +243,7 @@ fn group_row(
         of_queue(group.dead_letters),
         of_queue(details.unsent_dead_letters),
         details.lost.to_string(),
-        owner.cell(&group.topic),
+        owner.group_cell((&group.topic, &group.group)),
     ]
 }
 

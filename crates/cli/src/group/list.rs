@@ -16,12 +16,21 @@ use serde_json::{Value, json};
 use super::{kind, listing_json};
 use crate::{owner_column::OwnerColumn, table, units::format_seconds};
 
+/// Groups of different kinds can have one name, and each gets a row.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Family {
+    Consumers,
+    /// Queues and share groups.
+    Queues,
+    Stream,
+}
+
 #[derive(Default)]
 struct Row<'a> {
     /// `None` for a queue and for the group of a stream, which have no coordinator of groups.
     listing: Option<&'a GroupListing>,
     /// One entry for each topic.
-    figures: Vec<(&'a GroupStatistics, GroupDetails)>,
+    figures: Vec<(GroupStatistics, GroupDetails)>,
 }
 
 impl Row<'_> {
@@ -35,7 +44,7 @@ impl Row<'_> {
 
     /// Returns the topic after which the group is named, or an empty text.
     fn own_topic(&self) -> &str {
-        let mut figures = self.figures.iter().map(|it| it.0);
+        let mut figures = self.figures.iter().map(|it| &it.0);
         let own = figures.find(|it| self.listing.is_none() && (!it.queue || it.topic == it.group));
         own.map_or("", |it| it.topic.as_str())
     }
@@ -74,7 +83,8 @@ impl Row<'_> {
         if self.unmeasured() > 0 {
             object["unmeasured_partitions"] = json!(self.unmeasured());
         }
-        object["owner"] = json!(owners.get(self.own_topic()).map(|it| &it.name));
+        let of_topic = owners.get(self.own_topic()).map(|it| it.name.as_str());
+        object["owner"] = json!(owners.of_group(name).or(of_topic));
         object["lost"] = json!(self.troubles().map(|it| it.1));
         object
     }
@@ -90,7 +100,7 @@ impl Row<'_> {
             self.lag().map(|it| format_seconds(it.1)),
             self.troubles().map(|it| it.0.to_string()),
             self.troubles().map(|it| it.1.to_string()),
-            Some(owner.cell(self.own_topic())),
+            Some(owner.group_cell((self.own_topic(), name))),
         ]
         .map(|it| it.unwrap_or_else(|| "-".to_owned()))
     }
@@ -111,6 +121,8 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
         };
         is_own.then(|| format!("{}{rest}", it.topic))
     });
+    let of_amqp = client.operations().group_owners().await.unwrap_or_default();
+    let groups = groups.chain(of_amqp.into_iter().filter(|it| it.1 == name).map(|it| it.0));
     let query = StatisticsQuery {
         group: groups.min().unwrap_or_else(|| name.to_owned()),
         ..StatisticsQuery::default()
@@ -135,36 +147,84 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
     anyhow::Error::from(error).context(format!("group {name:?} is no consumer group, but {advice}"))
 }
 
+/// The statistics have one sum for a queue and a consumer group with the same name and topic. Only
+/// the consumer group has partitions in them. Returns the figures of the queue, and then its own.
+async fn split(client: &Client, sum: &GroupStatistics) -> Option<[GroupStatistics; 2]> {
+    let query = StatisticsQuery {
+        group: sum.group.clone(),
+        ..StatisticsQuery::default()
+    };
+    let all = client
+        .monitor()
+        .report(&query)
+        .await
+        .ok()?
+        .statistics
+        .groups;
+    let mut queue = all
+        .into_iter()
+        .find(|it| it.topic == sum.topic && !it.partitions.is_empty())?;
+    let consumers = GroupStatistics {
+        lag: queue.partitions.iter().map(|it| it.lag).sum(),
+        lag_seconds: queue
+            .partitions
+            .iter()
+            .map(|it| it.lag_seconds)
+            .fold(0.0, f64::max),
+        ..GroupStatistics::default()
+    };
+    queue.lag = queue.lag.saturating_sub(consumers.lag);
+    if queue.lag + queue.in_flight == 0 {
+        queue.lag_seconds = 0.0;
+    }
+    Some([queue, consumers])
+}
+
 pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
     let report = client.monitor().report(&StatisticsQuery::default()).await;
     let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<_, Row>::new());
     for listing in &listed {
-        rows.entry((&*listing.group, false)).or_default().listing = Some(listing);
+        let family = match kind(listing) {
+            "share" => Family::Queues,
+            _ => Family::Consumers,
+        };
+        rows.entry((&*listing.group, family)).or_default().listing = Some(listing);
     }
     for figures in &report.statistics.groups {
         // The name of a stream's group starts with its topic. The figures of another group can be a
         // second older than its deletion.
         let rest = figures.group.strip_prefix(&figures.topic);
         let is_of_stream = rest.is_some_and(|it| it.starts_with('.'));
-        let has_listing = rows
-            .get(&(&*figures.group, false))
-            .is_some_and(|it| it.listing.is_some());
-        if figures.queue || is_of_stream || has_listing {
-            // A queue `a.b` has the same name as the group `b` of a stream `a`.
-            rows.entry((&figures.group, !figures.queue && !has_listing))
-                .or_default()
-                .figures
-                .push((figures, report.details(figures)));
+        let family = if figures.queue {
+            Family::Queues
+        } else if rows.contains_key(&(&*figures.group, Family::Consumers)) {
+            Family::Consumers
+        } else if is_of_stream {
+            Family::Stream
+        } else {
+            continue;
+        };
+        let (mut own, mut details) = (figures.clone(), report.details(figures));
+        if figures.queue
+            && let Some(row) = rows.get_mut(&(&*figures.group, Family::Consumers))
+            && let Some([queue, consumers]) = split(client, figures).await
+        {
+            let mut of_consumers = GroupDetails::default();
+            of_consumers.unmeasured_partitions = std::mem::take(&mut details.unmeasured_partitions);
+            row.figures.push((consumers, of_consumers));
+            own = queue;
         }
+        let row = rows.entry((&*figures.group, family)).or_default();
+        row.figures.push((own, details));
     }
     for node in &report.statistics.missing_nodes {
         eprintln!(
             "warning: node {node} does not respond or has an older version: its queues, its groups of streams and their figures are missing"
         );
     }
-    let owners = Owners::read(client).await?;
+    let owners = Owners::read_with_groups(client).await?;
     let mut out = stdout().lock();
     if json {
         let groups: Value = rows
@@ -173,7 +233,10 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
             .collect();
         writeln!(out, "{groups}")?;
     } else {
-        let owner = OwnerColumn::new(&owners, rows.values().map(|it| it.own_topic()));
+        let owner = OwnerColumn::of_groups(
+            &owners,
+            rows.iter().map(|(key, row)| (row.own_topic(), key.0)),
+        );
         let rows: Vec<_> = rows
             .iter()
             .map(|(key, row)| row.cells(key.0, &owner))

@@ -31,7 +31,7 @@ pub(super) struct PendingArgs {
 
 pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
     let queues = Queue::list(client).await?;
-    let owners = Owners::read(client).await?;
+    let owners = Owners::read_with_groups(client).await?;
     match json {
         true => writeln!(
             stdout(),
@@ -49,7 +49,7 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
 pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Result<()> {
     let queue = queue.describe().await?;
     warn_of_held_messages(&queue);
-    let owners = Owners::read(client).await?;
+    let owners = Owners::read_with_groups(client).await?;
     if json {
         let mut object = queue_json(&queue, &owners);
         object["settings"] = json!(queue.settings);
@@ -85,8 +85,13 @@ fn topic_of(queue: &QueueDescription) -> &str {
     queue.queue.as_ref().map_or("", |name| name.topic.as_str())
 }
 
+fn names_of(queue: &QueueDescription) -> (&str, &str) {
+    let group = queue.queue.as_ref().map_or("", |name| name.group.as_str());
+    (topic_of(queue), group)
+}
+
 fn write_lengths(queues: &[QueueDescription], owners: &Owners) -> io::Result<()> {
-    let owner = OwnerColumn::new(owners, queues.iter().map(topic_of));
+    let owner = OwnerColumn::of_groups(owners, queues.iter().map(names_of));
     let row = |queue: &QueueDescription| {
         let name = queue.queue.clone().unwrap_or_default();
         let length = queue.length.unwrap_or_default();
@@ -98,7 +103,7 @@ fn write_lengths(queues: &[QueueDescription], owners: &Owners) -> io::Result<()>
             length.delayed.to_string(),
             length.dead.to_string(),
             time(length.oldest_timestamp_ms),
-            owner.cell(topic_of(queue)),
+            owner.group_cell(names_of(queue)),
         ]
     };
     let headings = [

@@ -33,6 +33,7 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
         &mut all.groups,
         |group| (&group.group, &group.topic),
         |sum, part| {
+            sum.queue |= part.queue;
             sum.lag += part.lag;
             sum.lag_seconds = sum.lag_seconds.max(part.lag_seconds);
             sum.retention_ratio = sum.retention_ratio.max(part.retention_ratio);

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 #[derive(Debug, Default)]
 pub struct Owners {
     by_topic: HashMap<String, TopicOwner>,
+    /// The names of AMQP queues, by their derived groups.
+    by_group: HashMap<String, String>,
     is_broker_too_old: bool,
 }
 
@@ -29,6 +31,23 @@ impl Owners {
             Err(error) => return Err(error),
         }
         Ok(owners)
+    }
+
+    /// Like [`Owners::read`], with the AMQP queues that own only a group.
+    ///
+    /// # Errors
+    /// Returns an error if no broker responds.
+    pub async fn read_with_groups(client: &Client) -> Result<Self, Error> {
+        let mut owners = Self::read(client).await?;
+        if !owners.is_broker_too_old {
+            owners.by_group = client.operations().group_owners().await?;
+        }
+        Ok(owners)
+    }
+
+    /// Returns the name of the AMQP queue from which that of a group is derived.
+    pub fn of_group(&self, group: &str) -> Option<&str> {
+        self.by_group.get(group).map(String::as_str)
     }
 
     /// Returns the owner of a topic. An unclaimed topic has none.

@@ -192,3 +192,31 @@ fn the_name_of_an_amqp_queue_stands_for_its_group() -> Result<()> {
     fronts.cli("queue describe am:own -g audit")?;
     Ok(())
 }
+
+#[test]
+fn a_consumer_group_and_a_queue_with_one_name_have_their_own_rows() -> Result<()> {
+    let directory = scratch()?;
+    let fronts = Fronts::start(directory.path())?;
+    fronts.cli("topic create log --partitions 1")?;
+    fronts.amqp()?.declare("jobs", &[])?;
+    fronts
+        .amqp()?
+        .declare("pay:all", &[("x-quipu-topic", "log")])?;
+    fronts.pipe("a\nb\nc", "produce jobs")?;
+    fronts.cli("consume jobs --group jobs --count 1")?;
+    let expected = [
+        json!(["-", 2, null]),
+        json!(["queue", 3, "jobs"]),
+        json!(["queue", 0, "pay:all"]),
+    ];
+    eventually("a row for each group", || {
+        let rows: Vec<Value> =
+            serde_json::from_str(&fronts.cli("group list --json").unwrap()).unwrap();
+        let rows = rows
+            .iter()
+            .map(|it| json!([it["kind"], it["lag"], it["owner"]]));
+        rows.eq(expected.clone())
+    });
+    assert!(fronts.cli("queue list")?.contains("AMQP queue \"pay:all\""));
+    Ok(())
+}
