@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_client::{Cron, ErrorKind, ErrorReason, OneTimeSchedule, Record, Scheduler, TimestampMs};
+use quipu_storage::io::{Clock, SystemClock};
 use serde_json::{Value, json};
 
 use crate::{
@@ -156,13 +157,18 @@ async fn create(args: CreateArgs) -> Result<()> {
     if let Some(key) = args.key {
         record = record.key(key);
     }
-    match (args.name.zip(args.cron), args.at) {
-        (Some((name, cron)), _) => scheduler.send_periodically(record, &name, &cron).await?,
-        (None, Some(time)) => scheduler.send_at(record, time).await?,
-        (None, None) => {
-            scheduler
-                .send_after(record, args.delay.unwrap_or_default())
-                .await?
+    if let Some((name, cron)) = args.name.zip(args.cron) {
+        scheduler.send_periodically(record, &name, &cron).await?;
+    } else {
+        let delayed = SystemClock::default()
+            .now()
+            .plus(args.delay.unwrap_or_default());
+        let id = scheduler
+            .create_one_time(record, args.at.unwrap_or(delayed))
+            .await?;
+        // A broker of 0.4.0 returns none. Scripts rely on the one line of the standard output.
+        if !id.is_empty() {
+            eprintln!("id: {}", table::escape(&id));
         }
     }
     Ok(writeln!(

@@ -124,6 +124,12 @@ fn schedules_are_created_listed_and_deleted() {
     assert_eq!(shell.json("schedule list jobs")[0]["name"], "clock");
     shell.run("schedule delete jobs clock");
     assert_eq!(shell.json("schedule list jobs"), json!([]));
+    let words = ["schedule", "create", "jobs", "cancelled", "--delay", "30d"];
+    let output = shell.broker.client(&words, b"").unwrap();
+    assert_eq!(output.stdout, b"scheduled a record for jobs\n");
+    let created = String::from_utf8(output.stderr).unwrap();
+    let (_, id) = created.trim().split_once("id: ").unwrap();
+    shell.run(&format!("schedule delete jobs {id}"));
     shell.run("schedule create jobs kept --at 2999-01-02T00:00:00Z");
     let listed = shell.run("schedule list jobs");
     let future = listed.lines().find(|it| it.contains("future")).unwrap();
