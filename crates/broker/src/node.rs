@@ -105,11 +105,11 @@ impl Broker {
             let clock = Arc::new(ClusterClock::new(Arc::new(SystemClock::default())));
             let mut registry = Registry::with_prefix("quipu");
             let security = transport_security(&config, &advertised, &clock, &mut registry)?;
-            // A wrong list of voters must not create a data directory.
-            BootstrapConfig::new(&config, advertised.clone())?;
             let (dir, node) = (config.data_dir.clone(), config.node_id);
             let checking = spawn_blocking(move || identity::check_unopened(&dir, node));
             checking.await?.map_err(StartError::Refused)?;
+            // A wrong list of voters must not create a data directory.
+            BootstrapConfig::new(&config, advertised.clone())?;
             let (stores, recovery) = open_stores(&config, Arc::clone(&clock) as _).await?;
             let connector = Connector::new(security.clone());
             let dir = config.data_dir.clone();

@@ -73,7 +73,7 @@ pub enum StartError {
     #[error("the cluster metadata: {0}")]
     Metadata(#[from] BrokerError),
     #[error(
-        "--voters does not include node {0}: list all initial nodes, including this one, as id@host:port"
+        "--voters does not include node {0}: correct --node-id, or add --join for a further node; change --voters only before the first start of a cluster"
     )]
     MissingVoter(NodeId),
     #[error("--voters lists node {0} twice")]

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, QuorumLost};
+use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, NodeState, QuorumLost};
 use quipu_model::{NodeId, PartitionId, PartitionKey};
 use quipu_node::{PeerChannel, plan};
 use quipu_proto::peer::v1::{
@@ -195,10 +195,13 @@ fn find_problems(
     }
     for mut problem in reported {
         // The node is already listed as unreachable. Report it again only if it was rejected.
+        // A rejoin has already followed the advice of that rejection.
+        let has_rejoined =
+            problem.node.and_then(|it| image.node_state(it)) == Some(NodeState::Replaced);
         let is_listed = problem
             .node
             .is_some_and(|node| unreachable.contains_key(&node));
-        if is_listed && problem.kind != ProblemKind::NodeRejected {
+        if is_listed && (has_rejoined || problem.kind != ProblemKind::NodeRejected) {
             continue;
         }
         if matches!(

@@ -118,7 +118,7 @@ fn survival(image: &MetadataImage, groups: &[Group<'_>], zones: usize) -> (Survi
     let reasons = summarize(groups, |group| {
         let fails =
             !group.known.is_led || group.voters().any(|node| !group.survives(|it| it == node));
-        fails.then(|| group.weakness())
+        fails.then(|| group.weakness(image))
     });
     if !reasons.is_empty() {
         return (Survives::NoFailure, reasons);
@@ -176,7 +176,7 @@ fn verdict(
     let mut own = groups.iter().filter(|it| it.voters().any(|it| it == node));
     let must_run = own.clone().find_map(|group| {
         if !group.survives(|it| it == node) {
-            return Some(format!("{group} {}", group.weakness()));
+            return Some(format!("{group} {}", group.weakness(image)));
         }
         let other = group.voters().find(|it| may_stop(*it))?;
         (!group.survives(|it| it == node || may_stop(it)))
@@ -187,7 +187,7 @@ fn verdict(
         let group = groups
             .iter()
             .find(|it| it.key == METADATA_KEY && !it.known.is_led)?;
-        Some(format!("{group} {}", group.weakness()))
+        Some(format!("{group} {}", group.weakness(image)))
     });
     let electing = own.find(|it| it.can_elect && !it.known.is_led);
     Some(NodeVerdict {
@@ -385,7 +385,7 @@ impl<'a> Group<'a> {
     }
 
     /// Explains why the group does not survive the failure of some voter.
-    fn weakness(&self) -> String {
+    fn weakness(&self, image: &MetadataImage) -> String {
         let fewest = self.sets.iter().map(Nodes::len).min().unwrap_or(0);
         match self.voters().find(|it| !self.sound.contains(it)) {
             // `quipu cluster status` recognizes these words.
@@ -399,8 +399,21 @@ impl<'a> Group<'a> {
                 )
             }
             _ => format!(
-                "has {fewest} replica(s), and needs {MIN_SPREAD}: `quipu topic alter --all --replication-factor {MIN_SPREAD}` adds replicas"
+                "has {fewest} replica(s), and needs {MIN_SPREAD}: {}",
+                self.growth_advice(image)
             ),
+        }
+    }
+
+    fn growth_advice(&self, image: &MetadataImage) -> String {
+        let nodes = image.nodes.keys().filter(|it| image.stays(**it)).count();
+        let grows = image.wanted_replicas(self.key, self.assignment) >= MIN_SPREAD;
+        match MIN_SPREAD.saturating_sub(nodes) {
+            0 if grows => "`quipu cluster status` shows what the missing ones wait for".to_owned(),
+            0 => {
+                format!("`quipu topic alter --all --replication-factor {MIN_SPREAD}` adds replicas")
+            }
+            missing => format!("first add {missing} node(s) with --join"),
         }
     }
 

@@ -39,6 +39,11 @@ fn directory_runs_only_as_its_node_and_in_its_cluster() {
 
     copy_files(&data, &copy);
     assert_exits(server(&data, 5), "belongs to node 2 of cluster");
+    let voters = format!("--voters 2@{}", free_address().unwrap());
+    assert_exits(
+        with(server(&data, 5), &voters),
+        "belongs to node 2 of cluster",
+    );
     let compared = Command::new("diff").arg("-r").args([&data, &copy]).status();
     assert!(compared.unwrap().success());
 

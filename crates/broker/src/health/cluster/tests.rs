@@ -179,3 +179,27 @@ fn draining_node_is_reported() {
     let problems = find_problems(&image, reports());
     assert_eq!(kinds(&problems), [(ProblemKind::NodeDraining, 3, &[][..])]);
 }
+
+#[test]
+fn rejoin_ends_the_advice_to_rejoin() {
+    let mut image = image();
+    let rejoined = Record::Node(NodeRegistered {
+        node_id: 1003,
+        replaces: 3,
+        feature_level: 1,
+        directory_id: vec![2; 16].into(),
+        ..NodeRegistered::default()
+    });
+    let record = Some(rejoined);
+    image.apply(MetadataRecord { record }).unwrap();
+    let mut reports = reports();
+    reports[0].1.as_mut().unwrap().problems.push(HealthProblem {
+        kind: ProblemKind::NodeRejected.into(),
+        node: 3,
+        ..HealthProblem::default()
+    });
+    reports[2].1 = Err("node 1003 responds at this address".to_owned());
+    let problems = find_problems(&image, reports);
+    let kinds: Vec<_> = problems.iter().map(HealthProblem::kind).collect();
+    assert_eq!(kinds, [ProblemKind::NodeUnreachable, ProblemKind::NoLeader]);
+}

@@ -216,3 +216,15 @@ fn node_without_a_report_of_the_controller_is_not_ready() {
         );
     }
 }
+
+#[test]
+fn more_replicas_are_advised_only_with_enough_nodes() {
+    let mut world = World::new(&[""], vec![GIB]);
+    world.reassign(0, &[1]);
+    let advice = |world: &World| check(world, &[1], &[]).reasons.concat();
+    assert!(advice(&world).contains("add 2 node(s)"));
+    assert!(!advice(&world).contains("--replication-factor"));
+    world.join(2, "");
+    world.join(3, "");
+    assert!(advice(&world).contains("--replication-factor 3"));
+}
