@@ -25,7 +25,10 @@ mod status;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::AtomicBool},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use parking_lot::Mutex;
@@ -54,6 +57,8 @@ pub(crate) struct Tiering {
     /// The result of the last comparison. It does not affect the health, because a new key needs a
     /// rolling restart, whose steps wait for a healthy cluster.
     have_keys_differed: AtomicBool,
+    /// The time that the last look for an inquiry has taken.
+    inquiry_latency_ms: AtomicU64,
     cache_bytes: usize,
     volumes: Volumes,
     metrics: TierMetrics,
@@ -93,6 +98,7 @@ impl Tiering {
             first_bucket: config.first_bucket.clone(),
             key: config.bucket_key.clone(),
             have_keys_differed: AtomicBool::default(),
+            inquiry_latency_ms: AtomicU64::default(),
             cache_bytes: config.memory_bytes / 4,
             volumes: Volumes::new(config.data_dirs()),
             metrics: TierMetrics::new(registry),

@@ -1,7 +1,8 @@
 //! Moves the bucket from one cluster to another.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
+use futures::future::join_all;
 use quipu_bucket::{
     INQUIRY_INTERVAL, answer_inquiry, check_writable, is_owner_alive, list_points, read_owner,
     write_owner,
@@ -13,13 +14,16 @@ use quipu_proto::{
     v1::{ReclaimBucketRequest, ReclaimBucketResponse},
 };
 use quipu_remote::{Bucket, BucketError};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use uuid::Uuid;
 
 use super::{Tiering, broker_error, claim::Proof, points::newest_intact, refused};
 
 /// The time that a restore point can take.
 const POINT_MARGIN: Duration = Duration::from_secs(120);
+
+/// The number of looks for an inquiry that can overlap. Each has as many intervals to end.
+const MAX_LOOKS: u32 = 16;
 
 /// How a cluster treats the owner of a bucket that it takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,13 +36,32 @@ impl Tiering {
     /// Needs no quorum, and also runs while the bucket is read-only.
     pub(super) async fn answer_inquiries(&self) {
         self.wait_for_bucket().await;
+        // A slow answer must not be cancelled, and a request that hangs must not delay the next.
+        join_all((0..MAX_LOOKS).map(|turn| self.look_for_inquiries(turn))).await;
+    }
+
+    async fn look_for_inquiries(&self, turn: u32) {
+        let mut next = Instant::now() + INQUIRY_INTERVAL * turn;
         loop {
-            if let (Ok(bucket), Ok(cluster)) = (self.bucket(), self.cluster_id()) {
-                // The routine check reports a bucket that fails.
-                drop(timeout(INQUIRY_INTERVAL, answer_inquiry(&*bucket, cluster)).await);
+            sleep_until(next).await;
+            let started = Instant::now();
+            // The turns stay apart after a pause of the process.
+            while next <= started {
+                next += INQUIRY_INTERVAL * MAX_LOOKS;
             }
-            sleep(INQUIRY_INTERVAL).await;
+            let (Ok(bucket), Ok(cluster)) = (self.bucket(), self.cluster_id()) else {
+                continue;
+            };
+            // The routine check reports a bucket that fails.
+            if let Ok(Ok(())) = timeout_at(next, answer_inquiry(&*bucket, cluster)).await {
+                self.inquiry_latency_ms
+                    .store(started.elapsed().as_millis() as u64, Relaxed);
+            }
         }
+    }
+
+    pub(super) fn inquiry_latency_ms(&self) -> u64 {
+        self.inquiry_latency_ms.load(Relaxed)
     }
 
     /// Succeeds if this cluster may write itself into the bucket as the owner. `advice` ends the
@@ -122,6 +145,7 @@ async fn sign_of_life(
         return Ok(None);
     };
     let newest = newest_intact(bucket, &list_points(bucket).await?, owner).await?;
+    let latency_ms = newest.as_ref().map_or(0, |it| it.1.inquiry_latency_ms);
     if let Some((name, point)) = newest.filter(|it| !it.1.answers_inquiries) {
         let overdue = next_point_overdue_at(name.time, &point);
         if now < overdue {
@@ -131,7 +155,7 @@ async fn sign_of_life(
             )));
         }
     }
-    let is_alive = is_owner_alive(bucket, asker).await?;
+    let is_alive = is_owner_alive(bucket, asker, Duration::from_millis(latency_ms)).await?;
     let current = read_owner(bucket).await?.filter(|it| *it != asker);
     let running = current.filter(|it| is_alive || *it != owner);
     Ok(running.map(|it| format!("the owner of the bucket, the cluster {it}, is running")))

@@ -179,6 +179,7 @@ impl Tiering {
         let mut point = RestorePoint {
             topics: cut.topics,
             answers_inquiries: true,
+            inquiry_latency_ms: self.inquiry_latency_ms(),
             ..self.settings_point(&image)
         };
         if point.topics.iter().any(|it| !it.unstable.is_empty()) {

@@ -8,12 +8,13 @@ mod verify;
 use std::{
     io::{Write, stdout},
     path::Path,
+    time::Duration,
 };
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
 use quipu_broker::SecretsKey;
-use quipu_client::operations::RestorePointSummary;
+use quipu_client::operations::{Operations, RestorePointSummary};
 use quipu_model::TimestampMs;
 
 pub(crate) use self::restore::{
@@ -21,7 +22,16 @@ pub(crate) use self::restore::{
 };
 use crate::{connect::ConnectArgs, files, progress};
 
-const ASKING: &str = "waiting for a sign of life from the owner of the bucket";
+/// Exceeds the longest wait of a node for a slow owner.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Connects for a call that asks the owner of the bucket whether it is running.
+async fn connect_to_ask(connect: &ConnectArgs) -> Result<Operations> {
+    eprintln!("waiting for a sign of life from the owner of the bucket");
+    let mut patient = connect.clone();
+    patient.timeout.get_or_insert(TAKE_OVER_TIMEOUT);
+    Ok(patient.connect().await?.operations())
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoteArgs {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use clap::Args;
 use quipu_client::operations::ReclaimOptions;
 
-use super::{ASKING, save};
+use super::{connect_to_ask, save};
 use crate::{confirm::ApproveArgs, connect::ConnectArgs};
 
 #[derive(Debug, Args)]
@@ -26,7 +26,7 @@ pub(super) struct ReclaimArgs {
 }
 
 pub(super) async fn run(args: ReclaimArgs) -> Result<()> {
-    let operations = args.connect.connect().await?.operations();
+    let mut operations = args.connect.connect().await?.operations();
     let mut options = ReclaimOptions::default();
     (options.force, options.dry_run) = (args.force, true);
     let owner = operations.reclaim_bucket(options).await?;
@@ -44,7 +44,7 @@ pub(super) async fn run(args: ReclaimArgs) -> Result<()> {
     if owner.is_some() {
         args.approve.ask("Take the bucket back?")?;
         if !args.force {
-            eprintln!("{ASKING}");
+            operations = connect_to_ask(&args.connect).await?;
         }
         options.dry_run = false;
         operations.reclaim_bucket(options).await?;

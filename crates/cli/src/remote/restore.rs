@@ -17,7 +17,7 @@ use quipu_model::{
 };
 use quipu_storage::io::{Clock, SystemClock};
 
-use super::{ASKING, bucket_url, time_of};
+use super::{bucket_url, connect_to_ask, time_of};
 use crate::{confirm::ApproveArgs, connect::ConnectArgs, progress, table};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -96,7 +96,7 @@ pub(crate) async fn restore_topic(args: RestoreTopicArgs) -> Result<()> {
 }
 
 async fn restore(scope: RestoreScope, args: &Shared, is_forced: bool) -> Result<()> {
-    let operations = args.connect.connect().await?.operations();
+    let mut operations = args.connect.connect().await?.operations();
     let takes_over = matches!(&scope, RestoreScope::Cluster(it) if it.take_over);
     let mut request = RestoreRequest {
         scope: Some(scope),
@@ -127,7 +127,7 @@ async fn restore(scope: RestoreScope, args: &Shared, is_forced: bool) -> Result<
     }
     (request.at_ms, request.dry_run) = (Some(point.time_ms), false);
     if takes_over && !is_forced {
-        eprintln!("{ASKING}");
+        operations = connect_to_ask(&args.connect).await?;
     }
     match is_forced {
         true => operations.force_restore(&request).await?,

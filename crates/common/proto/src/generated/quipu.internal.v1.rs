@@ -767,6 +767,9 @@ pub struct RestorePoint {
     /// Whether the author's version answers the inquiry before a take-over.
     #[prost(bool, tag = "9")]
     pub answers_inquiries: bool,
+    /// The time that the author's last look for an inquiry has taken. A take-over allows for it.
+    #[prost(uint64, tag = "10")]
+    pub inquiry_latency_ms: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Records {

@@ -7534,6 +7534,17 @@ pub struct ListTopicOwnersResponse {
     /// Sorted by topic.
     #[prost(message, repeated, tag = "1")]
     pub owners: ::prost::alloc::vec::Vec<TopicOwner>,
+    /// The AMQP queues whose groups have derived names. Such a queue need not own a topic.
+    #[prost(message, repeated, tag = "2")]
+    pub groups: ::prost::alloc::vec::Vec<GroupOwner>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GroupOwner {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    /// The name that the user gave the queue: NAME, or VHOST/NAME.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicOwner {
