@@ -182,7 +182,7 @@ impl Error {
     /// The error for a queue whose settings the broker has omitted.
     pub(crate) fn settings_forbidden(group: &str) -> Self {
         let message = format_args!(
-            "the client is not authorized for DescribeConfigs on group {group:?}: an administrator can grant it with `quipu acl allow`"
+            "the client is not authorized for DescribeConfigs on group {group:?}: an administrator finds the cause with `quipu acl check`"
         );
         Self::definite(
             ErrorKind::Broker(ErrorReason::GroupForbidden),
@@ -330,7 +330,7 @@ impl Error {
         };
         match status.code() {
             Code::Unimplemented => Self::malformed(format_args!(
-                "{address} does not support this call: check that it is the gRPC address (port 9093) of a Quipu broker of this version"
+                "{address} does not support this call: if it runs an older version, finish the upgrade of all nodes first; if no call works, check that it is the gRPC address (port 9093) of a Quipu broker"
             )),
             Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied => {
                 Self::definite(
@@ -402,6 +402,13 @@ mod tests {
         assert_eq!(error.outcome(), Outcome::Definite);
         assert_eq!(error.leader(), Some("other:9093"));
         assert_eq!(error.to_string(), "ask other");
+    }
+
+    #[test]
+    fn unknown_call_advises_the_upgrade() {
+        let error = Error::from_status("here:9093", &Status::unimplemented(""));
+        assert_eq!(error.kind(), ErrorKind::Malformed);
+        assert!(error.to_string().contains("finish the upgrade"));
     }
 
     #[test]
