@@ -14,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use quipu_broker::{ClusterClock, api::StandaloneCoordinator};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicId};
-use quipu_replication::{AppendError, Partition, Replicator, StartMode};
+use quipu_replication::{AppendError, Partition, Replicator, StartMode, Timing};
 use quipu_storage::{
     PartitionDamage, Store, UnrecoveredStore,
     io::{Clock, FaultyDisk},
@@ -295,6 +295,13 @@ impl Cluster {
         }
     }
 
+    pub(crate) fn timing(&self, node: NodeId) -> Option<Arc<Timing>> {
+        match &self.states.lock().get(&node)?.status {
+            NodeStatus::Running(up) => Some(Arc::clone(up.replicator.timing())),
+            NodeStatus::Down | NodeStatus::Starting => None,
+        }
+    }
+
     /// Returns the current disk of a node.
     pub(crate) fn faulty_disk(&self, node: NodeId) -> Option<FaultyDisk> {
         Some(self.states.lock().get(&node)?.faulty_disk.clone())
@@ -400,7 +407,7 @@ impl Cluster {
         let transport = SimTransport {
             node,
             boot,
-            cluster: self.clone(),
+            cluster: Arc::new(self.clone()),
         };
         let replicator = Replicator::new(node, Arc::clone(&store), Arc::new(transport))
             .quiesce_after(self.quiesce_after())

@@ -1,9 +1,9 @@
 //! Notifies replicas of unreachable nodes and of round trips, as the broker's connections do.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use quipu_model::NodeId;
-use quipu_replication::{PeerReport, Timing};
+use quipu_replication::PeerReport;
 use tokio::time::Instant;
 
 use crate::{cluster::Cluster, mutants::Mutant, trace::note};
@@ -63,8 +63,7 @@ pub(crate) async fn watch(cluster: Cluster) {
 
 /// Lets a node measure its round trip to another one, and learn of that node's disk.
 pub(crate) fn ping(cluster: &Cluster, node: NodeId, other: NodeId) {
-    let timing_of = |node| Some(Arc::<Timing>::clone(cluster.up(node)?.replicator.timing()));
-    let (Some(timing), Some(theirs)) = (timing_of(node), timing_of(other)) else {
+    let (Some(timing), Some(theirs)) = (cluster.timing(node), cluster.timing(other)) else {
         return;
     };
     if cluster.mutant == Some(Mutant::FixedTimes) {

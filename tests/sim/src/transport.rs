@@ -40,7 +40,8 @@ const MAX_DUPLICATE_DELAY_MS: u64 = 2500;
 pub(crate) struct SimTransport {
     pub(crate) node: NodeId,
     pub(crate) boot: u64,
-    pub(crate) cluster: Cluster,
+    /// Each message clones it.
+    pub(crate) cluster: Arc<Cluster>,
 }
 
 impl SimTransport {
