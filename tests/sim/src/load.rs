@@ -16,7 +16,7 @@ use quipu_model::{
     batch::{BatchBuilder, Compression},
 };
 use quipu_replication::{Acks, AppendError};
-use tokio::{task::JoinHandle, time::timeout};
+use tokio::{sync::watch, task::JoinHandle, time::timeout};
 
 use crate::{
     cluster::Cluster,
@@ -91,12 +91,25 @@ pub(crate) fn value(producer: ProducerId, number: u64) -> Vec<u8> {
     value
 }
 
+/// How long a producer rests after its batches are acknowledged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Pace {
+    #[default]
+    Full,
+    /// Heartbeats keep the lease between the batches.
+    Light,
+    /// Batches arrive while a group quiesces, falls asleep or sleeps.
+    Sparse,
+    Paused,
+}
+
 /// Stops a producer and counts its progress.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     pub(crate) stop: AtomicBool,
     /// The number of acknowledged batches.
     pub(crate) batches: AtomicU64,
+    pace: watch::Sender<Pace>,
 }
 
 /// The interval at which a paused producer checks whether it may continue.
@@ -145,6 +158,11 @@ impl RunningProducer {
             }
         }
         all
+    }
+
+    /// Also ends the current rest, unless the producer is to pause.
+    pub(crate) fn set_pace(&self, pace: Pace) {
+        self.progress.pace.send_replace(pace);
     }
 
     pub(crate) fn batches(&self) -> u64 {
@@ -210,9 +228,26 @@ impl Producer {
                     sequence += batch.records as i32;
                 }
             }
+            if good {
+                self.rest().await;
+            }
             let pause = if good { 0..150 } else { 5..120 };
             tokio::time::sleep(self.rng.millis(pause)).await;
         }
+    }
+
+    async fn rest(&mut self) {
+        let mut changes = self.progress.pace.subscribe();
+        let pace = *changes.borrow();
+        let time = match pace {
+            Pace::Full => return,
+            Pace::Light => self.rng.millis(0..4000),
+            Pace::Sparse => self.rng.millis(0..40_000),
+            Pace::Paused => Duration::ZERO,
+        };
+        // The producer keeps the sender alive.
+        let _ = timeout(time, changes.changed()).await;
+        let _ = changes.wait_for(|it| *it != Pace::Paused).await;
     }
 
     fn is_quiet(&self) -> bool {

@@ -159,6 +159,8 @@ impl Options {
         };
         let groups = match self.mutant {
             Some(mutant) => mutant.needs_groups(),
+            // The members keep their partition awake, which is most of the work of a light load.
+            None if slow => seed % 3 == 2,
             None => !queues && !transactions && seed % 3 != 1,
         };
         let brokers = self.brokers || self.mutant.is_some_and(Mutant::needs_brokers);

@@ -32,7 +32,7 @@ use crate::{
         violated,
     },
     liveness,
-    load::RunningProducer,
+    load::{Pace, RunningProducer},
     mutants::{self, Mutant},
     operator,
     queues::{self, QueueLoad},
@@ -362,15 +362,7 @@ impl Simulation {
     async fn keep_slow(&self, producers: &[RunningProducer]) {
         self.for_each_key(50_000, reassignments::drive_reassignments);
         tokio::spawn(liveness::watch(self.cluster.clone()));
-        let acknowledged = || {
-            let mut batches = slowness::Acknowledged::new();
-            for producer in producers {
-                *batches.entry(producer.key).or_default() += producer.batches();
-            }
-            batches
-        };
-        let rng = Rng::stream(self.plan.seed, 90_000);
-        slowness::run(&self.cluster, rng, self.plan.fault_duration, acknowledged).await;
+        slowness::run(&self.cluster, &self.plan, producers).await;
     }
 
     /// Spawns a task for every partition, each with its own random number generator.
@@ -448,6 +440,7 @@ impl Simulation {
 
     /// Waits until every producer has had another batch acknowledged.
     async fn wait_for_producers(&self, producers: &[RunningProducer]) {
+        producers.iter().for_each(|it| it.set_pace(Pace::Full));
         let before: Vec<u64> = producers.iter().map(RunningProducer::batches).collect();
         let behind = || {
             let pairs = producers.iter().zip(&before);

@@ -1,17 +1,26 @@
 //! Keeps links, disks or processors slow for minutes, and checks progress while that lasts.
 //!
-//! Each spell has one cause. Groups may fall asleep in it, and a node may be killed.
+//! Each spell has one cause and one load. Groups may fall asleep in it, and a node may be killed.
+//!
+//! | Invariant | Promise |
+//! |---|---|
+//! | `progress` | Each partition acknowledges a batch within 30 s, and within 10 s after a spell |
+//! | `leader-stays` | A slowness that all nodes share moves no leader |
+//! | `confirmed` | Such a leader, awake or asleep, waits for its quorum and sends no client away |
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use quipu_model::{NodeId, PartitionKey};
 use tokio::time::{Instant, advance, sleep};
 
 use crate::{
     cluster::{Cluster, CrashKind},
-    invariants::{progress, violated},
+    invariants::{progress::PRODUCE_TIMEOUT, violated},
+    load::{Pace, RunningProducer},
     rng::Rng,
+    run::Plan,
     trace::note,
+    workers::DiskLatency,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,9 +31,33 @@ const ADAPTATION_TIME: Duration = Duration::from_secs(20);
 const TIME_SLICE: Duration = Duration::from_millis(10);
 
 #[derive(Clone, Copy, Debug)]
+enum Cause {
+    Links,
+    Syncs,
+    Disks,
+    Processors,
+    Throttled,
+    HangingDisk,
+    OneWay,
+}
+
+/// Consecutive seeds begin with one after another, so that a few short runs have them all.
+const CAUSES: [Cause; 7] = [
+    Cause::Disks,
+    Cause::Links,
+    Cause::Syncs,
+    Cause::Throttled,
+    Cause::HangingDisk,
+    Cause::OneWay,
+    Cause::Processors,
+];
+
+#[derive(Clone, Copy, Debug)]
 enum Slowness {
     /// Each message takes this time.
     Links(Duration),
+    /// Each step of each disk takes this time.
+    Syncs(Duration),
     /// Each step of each disk takes this time on average.
     Disks(Duration),
     /// Each message and each step of a disk waits for up to this time.
@@ -36,39 +69,58 @@ enum Slowness {
     HangingDisk(NodeId),
     /// The messages from the first node to the second are lost.
     OneWay(NodeId, NodeId),
+    /// The messages from all other nodes to this one are lost.
+    Deaf(NodeId),
+    /// The messages from this node to all others are lost.
+    Mute(NodeId),
 }
 
 impl Slowness {
-    fn draw(rng: &mut Rng, replicas: &[NodeId]) -> Self {
-        let first = rng.within(0..replicas.len() as u64) as usize;
-        let (node, next) = (replicas[first], replicas[(first + 1) % replicas.len()]);
-        match rng.within(0..10) {
-            0..3 => Self::Links(rng.millis(100..600)),
-            3..5 => Self::Disks(rng.millis(200..1000)),
-            5 => Self::Processors(rng.millis(200..800)),
-            6 => Self::HangingDisk(node),
-            7 => Self::OneWay(node, next),
-            _ => Self::Throttled(rng.millis(100..1000)),
+    fn draw(cause: Cause, cluster: &Cluster, key: PartitionKey, rng: &mut Rng) -> Self {
+        let mut replicas = cluster.placement.replicas(key);
+        replicas.sort_by_cached_key(|_| rng.next());
+        if let Some((leader, _)) = cluster.leader(key).filter(|_| rng.per_mille(600)) {
+            replicas.sort_by_key(|it| *it != leader);
+        }
+        let (node, other) = (replicas[0], replicas[replicas.len() - 1]);
+        match cause {
+            Cause::Links => Self::Links(rng.millis(100..600)),
+            Cause::Syncs => Self::Syncs(rng.millis(500..2001)),
+            Cause::Disks => Self::Disks(rng.millis(200..1000)),
+            Cause::Processors => Self::Processors(rng.millis(200..800)),
+            Cause::Throttled => Self::Throttled(rng.millis(100..1000)),
+            Cause::HangingDisk => Self::HangingDisk(node),
+            Cause::OneWay => *rng.pick(&[
+                Self::OneWay(node, other),
+                Self::OneWay(other, node),
+                Self::Deaf(node),
+                Self::Mute(node),
+            ]),
         }
     }
 
     /// Returns whether all nodes are equally slow. Otherwise, a majority needs all the others.
     fn is_uniform(self) -> bool {
-        !matches!(self, Self::HangingDisk(_) | Self::OneWay(..))
+        !matches!(
+            self,
+            Self::HangingDisk(_) | Self::OneWay(..) | Self::Deaf(_) | Self::Mute(_)
+        )
     }
 
     /// Never returns.
     async fn last(self, cluster: &Cluster) {
+        let others = |node: NodeId| cluster.nodes.iter().filter(move |it| **it != node);
         match self {
             Self::Throttled(pause) => loop {
                 sleep(TIME_SLICE).await;
                 advance(pause).await;
             },
             Self::Links(latency) => cluster.network.set_latency(latency),
-            Self::Disks(step) => slow_down_disks(cluster, step),
+            Self::Syncs(step) => for_each_disk(cluster, |it| it.throttle(step)),
+            Self::Disks(step) => for_each_disk(cluster, |it| it.slow_down(step)),
             Self::Processors(wait) => {
                 cluster.network.delay(wait.as_millis() as u64);
-                slow_down_disks(cluster, wait / 2);
+                for_each_disk(cluster, |it| it.slow_down(wait / 2));
             }
             Self::HangingDisk(node) => {
                 if let Some(up) = cluster.up(node) {
@@ -77,6 +129,8 @@ impl Slowness {
                 leave_hanging_disk(cluster, node).await;
             }
             Self::OneWay(from, to) => cluster.network.block(from, to),
+            Self::Deaf(node) => others(node).for_each(|it| cluster.network.block(*it, node)),
+            Self::Mute(node) => others(node).for_each(|it| cluster.network.block(node, *it)),
         }
         std::future::pending().await
     }
@@ -95,114 +149,180 @@ async fn leave_hanging_disk(cluster: &Cluster, node: NodeId) {
     }
 }
 
-fn slow_down_disks(cluster: &Cluster, step: Duration) {
+fn for_each_disk(cluster: &Cluster, change: impl Fn(&DiskLatency)) {
     for up in cluster.nodes.iter().filter_map(|it| cluster.up(*it)) {
-        up.disk_latency.slow_down(step);
+        change(&up.disk_latency);
     }
 }
 
-/// The number of batches that each partition has acknowledged.
-pub(crate) type Acknowledged = BTreeMap<PartitionKey, u64>;
-
-/// Runs spells of slowness for at least `duration`.
-pub(crate) async fn run(
-    cluster: &Cluster,
-    mut rng: Rng,
-    duration: Duration,
-    acknowledged: impl Fn() -> Acknowledged,
-) {
-    let (end, checker) = (
-        Instant::now() + duration,
-        Checker {
-            cluster,
-            acknowledged,
-        },
-    );
-    checker.progress(RECOVERY_TIMEOUT, "the start").await;
+/// Runs spells of slowness for at least the planned time.
+pub(crate) async fn run(cluster: &Cluster, plan: &Plan, producers: &[RunningProducer]) {
+    let end = Instant::now() + plan.fault_duration;
+    let mut spells = Spells {
+        cluster,
+        producers,
+        rng: Rng::stream(plan.seed, 90_000),
+        pace: Pace::Light,
+    };
+    spells.check_progress(RECOVERY_TIMEOUT, "the start").await;
+    let mut cause = CAUSES[(plan.seed % CAUSES.len() as u64) as usize];
     while Instant::now() < end {
-        let key = *rng.pick(&cluster.keys);
-        let slowness = Slowness::draw(&mut rng, &cluster.placement.replicas(key));
-        note!(cluster.trace, "SLOW {slowness:?}");
+        spells.run_one(cause).await;
+        cause = *spells.rng.pick(&CAUSES);
+    }
+}
+
+struct Spells<'a> {
+    cluster: &'a Cluster,
+    producers: &'a [RunningProducer],
+    rng: Rng,
+    /// The load between the pauses.
+    pace: Pace,
+}
+
+impl Spells<'_> {
+    async fn run_one(&mut self, cause: Cause) {
+        let cluster = self.cluster;
+        // A full load renews each lease with its batches, which hides late heartbeats and wakes.
+        self.pace = match self.rng.within(0..8) {
+            0 => Pace::Full,
+            1..4 => Pace::Light,
+            _ => Pace::Sparse,
+        };
+        match self.rng.per_mille(300) {
+            true => self.pause().await,
+            false => self.set_pace(self.pace),
+        }
+        let key = *self.rng.pick(&cluster.keys);
+        let slowness = Slowness::draw(cause, cluster, key, &mut self.rng);
+        note!(cluster.trace, "SLOW {slowness:?}, {:?}", self.pace);
         tokio::select! {
             biased;
             () = slowness.last(cluster) => {}
-            () = checker.spell(slowness, key, &mut rng) => {}
+            () = self.check_during(slowness, key) => {}
         }
         note!(cluster.trace, "SLOW ends");
         cluster.network.heal();
-        slow_down_disks(cluster, Duration::ZERO);
+        for_each_disk(cluster, |it| it.slow_down(Duration::ZERO));
         for node in &cluster.nodes {
             cluster.start(*node).await;
         }
         let after = format!("the end of {slowness:?}");
-        checker.progress(RECOVERY_TIMEOUT, &after).await;
+        self.check_progress(RECOVERY_TIMEOUT, &after).await;
+        self.set_pace(Pace::Sparse);
         sleep(RECOVERY_TIMEOUT).await;
     }
-}
 
-struct Checker<'a, F> {
-    cluster: &'a Cluster,
-    acknowledged: F,
-}
-
-impl<F: Fn() -> Acknowledged> Checker<'_, F> {
-    async fn spell(&self, slowness: Slowness, key: PartitionKey, rng: &mut Rng) {
-        let (cluster, limit) = (self.cluster, progress::PRODUCE_TIMEOUT);
+    async fn check_during(&mut self, slowness: Slowness, key: PartitionKey) {
+        let name = format!("{slowness:?}");
         sleep(ADAPTATION_TIME).await;
-        self.progress(limit, &format!("{slowness:?}")).await;
-        if slowness.is_uniform() {
-            self.check_leader_stays(slowness, key).await;
+        self.check_progress(PRODUCE_TIMEOUT, &name).await;
+        match slowness.is_uniform() {
+            true => self.check_leader_stays(slowness, key).await,
+            false => sleep(ADAPTATION_TIME).await,
         }
-        if rng.per_mille(500) {
-            cluster.quiet.store(true, Ordering::Relaxed);
-            sleep(rng.millis(5000..40_000)).await;
-            cluster.quiet.store(false, Ordering::Relaxed);
-            self.progress(limit, &format!("a pause in {slowness:?}"))
+        self.check_progress(PRODUCE_TIMEOUT, &name).await;
+        for _ in 0..self.rng.within(0..5) {
+            self.pause().await;
+            // Otherwise, a batch wakes the group.
+            if slowness.is_uniform() && self.rng.per_mille(500) {
+                self.check_confirmation(slowness, key).await;
+            }
+            self.check_progress(PRODUCE_TIMEOUT, &format!("a pause in {name}"))
                 .await;
         }
-        if let Some((leader, _)) = cluster.leader(key).filter(|_| slowness.is_uniform()) {
-            cluster.crash(leader, CrashKind::Kill);
-            // Acknowledgements that are on their way prove nothing.
-            sleep(Duration::from_secs(1)).await;
-            let after = format!("the kill of node {leader} in {slowness:?}");
-            self.progress(limit - Duration::from_secs(1), &after).await;
+        if slowness.is_uniform() {
+            self.check_failover(slowness, key).await;
         }
     }
 
-    /// Checks that each partition acknowledges another batch in time.
-    async fn progress(&self, limit: Duration, after: &str) {
-        let (before, began) = ((self.acknowledged)(), Instant::now());
-        let stalled = || {
-            (self.acknowledged)()
-                .into_iter()
-                .find(|(key, now)| before[key] == *now)
+    fn set_pace(&self, pace: Pace) {
+        self.cluster
+            .quiet
+            .store(pace == Pace::Paused, Ordering::Relaxed);
+        self.producers.iter().for_each(|it| it.set_pace(pace));
+    }
+
+    /// Stops the clients until the next check of progress, and lets some time pass.
+    async fn pause(&mut self) {
+        self.set_pace(Pace::Paused);
+        sleep(self.rng.millis(2000..60_000)).await;
+    }
+
+    /// Lets each producer send, and checks that each partition acknowledges a batch in time.
+    async fn check_progress(&self, limit: Duration, after: &str) {
+        self.set_pace(self.pace);
+        let (cluster, began) = (self.cluster, Instant::now());
+        let batches = |key: PartitionKey| -> u64 {
+            let own = self.producers.iter().filter(|it| it.key == key);
+            own.map(RunningProducer::batches).sum()
         };
-        while let Some((key, _)) = stalled() {
+        let before = Vec::from_iter(cluster.producer_partitions().map(|it| (it, batches(it))));
+        while let Some(&(key, _)) = before.iter().find(|it| batches(it.0) == it.1) {
             if began.elapsed() >= limit {
-                let state = self.cluster.describe(key);
+                let state = cluster.describe(key);
                 let detail =
                     format!("{key} acknowledged nothing for {limit:?} after {after}: {state}");
-                return self.cluster.invariants.note(violated("progress", detail));
+                return cluster.invariants.note(violated("progress", detail));
             }
             sleep(POLL_INTERVAL).await;
         }
         note!(
-            self.cluster.trace,
+            cluster.trace,
             "SLOW progress {:?} after {after}",
             began.elapsed()
         );
     }
 
     /// Checks that a slowness that all nodes share and have measured moves no leader.
-    async fn check_leader_stays(&self, slowness: Slowness, key: PartitionKey) {
-        let leader = || self.cluster.leader(key).map(|(node, _)| node);
-        let before = leader();
-        sleep(ADAPTATION_TIME).await;
+    async fn check_leader_stays(&mut self, slowness: Slowness, key: PartitionKey) {
+        let cluster = self.cluster;
+        let leader = || cluster.leader(key).map(|(node, _)| node);
+        let (before, end) = (leader(), Instant::now() + ADAPTATION_TIME);
+        while Instant::now() < end {
+            sleep(self.rng.millis(0..8000)).await;
+            self.check_confirmation(slowness, key).await;
+        }
         if before.is_some() && leader() != before {
             let detail = format!("{key} has lost its leader {before:?} in {slowness:?}");
-            self.cluster
-                .invariants
-                .note(violated("leader-stays", detail));
+            cluster.invariants.note(violated("leader-stays", detail));
         }
+    }
+
+    /// Confirms the leadership, as a coordinator does before it answers.
+    async fn check_confirmation(&self, slowness: Slowness, key: PartitionKey) {
+        let Some((node, leader)) = self.cluster.leader(key) else {
+            return;
+        };
+        let (epoch, began) = (leader.leader().1, Instant::now());
+        if let Err(error) = leader.confirm_leadership(epoch, PRODUCE_TIMEOUT).await {
+            let took = began.elapsed();
+            let detail = format!("node {node} answers after {took:?} in {slowness:?}: {error}");
+            self.cluster.invariants.note(violated("confirmed", detail));
+        }
+    }
+
+    async fn check_failover(&mut self, slowness: Slowness, key: PartitionKey) {
+        let cluster = self.cluster;
+        if self.rng.per_mille(300) {
+            self.pause().await;
+        }
+        let Some((leader, _)) = cluster.leader(key) else {
+            return;
+        };
+        cluster.crash(leader, CrashKind::Kill);
+        // A machine that still runs refuses connections, so the others know of the exit.
+        if self.rng.per_mille(500) {
+            note!(cluster.trace, "SLOW the exit of node {leader} is known");
+            for up in cluster.nodes.iter().filter_map(|it| cluster.up(*it)) {
+                up.replicator.node_exited(leader);
+            }
+        }
+        // Acknowledgements that are on their way prove nothing.
+        let in_transit = Duration::from_secs(1);
+        sleep(in_transit).await;
+        let after = format!("the kill of node {leader} in {slowness:?}");
+        self.check_progress(PRODUCE_TIMEOUT - in_transit, &after)
+            .await;
     }
 }

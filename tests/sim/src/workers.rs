@@ -43,6 +43,7 @@ pub(crate) struct NodeWorkers {
 pub(crate) struct DiskLatency {
     rng: Mutex<Rng>,
     slow_us: AtomicU64,
+    steady_us: AtomicU64,
     hangs: AtomicBool,
 }
 
@@ -51,6 +52,7 @@ impl DiskLatency {
         Self {
             rng: Mutex::new(rng),
             slow_us: AtomicU64::new(0),
+            steady_us: AtomicU64::new(0),
             hangs: AtomicBool::new(false),
         }
     }
@@ -58,7 +60,15 @@ impl DiskLatency {
     /// Sets the average additional delay of each step.
     pub(crate) fn slow_down(&self, by: Duration) {
         self.slow_us.store(by.as_micros() as u64, Ordering::Relaxed);
+        self.throttle(Duration::ZERO);
         self.hangs.store(false, Ordering::Relaxed);
+    }
+
+    /// Adds the same delay to each step until the next call of [`Self::slow_down`], so that no
+    /// attempt is quick by chance.
+    pub(crate) fn throttle(&self, by: Duration) {
+        self.steady_us
+            .store(by.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Holds back all steps until the next call of [`Self::slow_down`].
@@ -70,6 +80,7 @@ impl DiskLatency {
         let slow = self.slow_us.load(Ordering::Relaxed);
         let mut rng = self.rng.lock();
         rng.micros(200..3000 + 2 * slow)
+            + Duration::from_micros(self.steady_us.load(Ordering::Relaxed))
     }
 }
 
