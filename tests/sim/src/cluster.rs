@@ -392,7 +392,8 @@ impl Cluster {
         note!(self.trace, "node {node} starts, boot {boot}");
         let disk = NodeDisk::new(faulty_disk.clone(), self.random_u64(), self.mutant);
         let disk_latency = Arc::new(DiskLatency::new(Rng::new(self.random_u64())));
-        let workers = NodeWorkers::new(Arc::clone(&disk_latency), faulty_disk);
+        let mut workers = NodeWorkers::new(Arc::clone(&disk_latency), faulty_disk);
+        workers.mutant = self.mutant;
         let opened = may_block(|| {
             UnrecoveredStore::open(Arc::new(disk.clone()), clock, self.sizes.store_config())
                 .and_then(|store| store.with_workers(Arc::new(workers)).recover())

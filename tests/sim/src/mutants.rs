@@ -5,7 +5,8 @@ mod messages;
 use clap::ValueEnum;
 
 pub(crate) use self::messages::{
-    alter_batches, alter_lists, answer_before_flush, claim_match, drop_key, skip_joint_consensus,
+    alter_batches, alter_lists, answer_before_flush, claim_match, drop_key, limit_heartbeat,
+    skip_joint_consensus,
 };
 
 use crate::brokers::fronts::Front;
@@ -58,10 +59,16 @@ pub(crate) enum Mutant {
     TransfersToLaggingReplica,
     /// Replicas are not notified of lost nodes.
     HidesLostNodes,
-    /// Nodes measure no round trips, so the times of Raft never grow.
+    /// Nodes measure no round trips, and cannot tell a late node from a lost one.
     FixedTimes,
-    /// An answer counts only if it arrives within the shortest election timeout.
-    DropsLateAnswers,
+    /// The answer to a heartbeat counts only until the next one is due.
+    DropsLateHeartbeats,
+    /// A vote counts only if it is stored and arrives within the shortest election timeout.
+    DropsLateVotes,
+    /// Replicas call their disk on the threads of the runtime.
+    BlocksRuntime,
+    /// A leader stays although its disk hangs.
+    KeepsHangingDisk,
     /// Raft groups never quiesce.
     NeverQuiesces,
     /// The checksums of a segment are changed to match its corruption.
@@ -236,7 +243,14 @@ pub(crate) enum Mutant {
 
 impl Mutant {
     pub(crate) fn needs_slowness(self) -> bool {
-        matches!(self, Self::FixedTimes | Self::DropsLateAnswers)
+        matches!(
+            self,
+            Self::FixedTimes
+                | Self::DropsLateHeartbeats
+                | Self::DropsLateVotes
+                | Self::BlocksRuntime
+                | Self::KeepsHangingDisk
+        )
     }
 
     pub(crate) fn needs_operator(self) -> bool {
@@ -446,7 +460,11 @@ impl Mutant {
             ],
             Self::TransfersToLaggingReplica => &["leadership-transfer"],
             Self::HidesLostNodes => &["wake-up"],
-            Self::FixedTimes | Self::DropsLateAnswers => &["progress", "leader-stays"],
+            Self::FixedTimes | Self::DropsLateHeartbeats | Self::DropsLateVotes => {
+                &["progress", "leader-stays", "confirmed"]
+            }
+            Self::BlocksRuntime => &["panic"],
+            Self::KeepsHangingDisk => &["progress"],
             Self::NeverQuiesces => &["silent"],
             // The corrupt replica may have no readers, but other replicas may copy its data.
             Self::HidesCorruption => &["unchanged", "equal", "repaired"],

@@ -17,6 +17,7 @@ use crate::{
     cluster::{Cluster, CrashKind},
     invariants::{progress::PRODUCE_TIMEOUT, violated},
     load::{Pace, RunningProducer},
+    mutants::Mutant,
     rng::Rng,
     run::Plan,
     trace::note,
@@ -39,6 +40,19 @@ enum Cause {
     Throttled,
     HangingDisk,
     OneWay,
+}
+
+impl Cause {
+    /// A mutant gets only the cause that it is about, so that nothing else detects it first.
+    fn of(mutant: Mutant) -> Option<Self> {
+        match mutant {
+            Mutant::FixedTimes => Some(Self::Processors),
+            Mutant::DropsLateHeartbeats => Some(Self::Links),
+            Mutant::DropsLateVotes => Some(Self::Syncs),
+            Mutant::BlocksRuntime | Mutant::KeepsHangingDisk => Some(Self::HangingDisk),
+            _ => None,
+        }
+    }
 }
 
 /// Consecutive seeds begin with one after another, so that a few short runs have them all.
@@ -126,7 +140,9 @@ impl Slowness {
                 if let Some(up) = cluster.up(node) {
                     up.disk_latency.hang();
                 }
-                leave_hanging_disk(cluster, node).await;
+                if cluster.mutant != Some(Mutant::KeepsHangingDisk) {
+                    leave_hanging_disk(cluster, node).await;
+                }
             }
             Self::OneWay(from, to) => cluster.network.block(from, to),
             Self::Deaf(node) => others(node).for_each(|it| cluster.network.block(*it, node)),
@@ -167,7 +183,9 @@ pub(crate) async fn run(cluster: &Cluster, plan: &Plan, producers: &[RunningProd
     spells.check_progress(RECOVERY_TIMEOUT, "the start").await;
     let mut cause = CAUSES[(plan.seed % CAUSES.len() as u64) as usize];
     while Instant::now() < end {
-        spells.run_one(cause).await;
+        spells
+            .run_one(plan.mutant.and_then(Cause::of).unwrap_or(cause))
+            .await;
         cause = *spells.rng.pick(&CAUSES);
     }
 }
@@ -185,6 +203,14 @@ impl Spells<'_> {
         let cluster = self.cluster;
         // A full load renews each lease with its batches, which hides late heartbeats and wakes.
         self.pace = match self.rng.within(0..8) {
+            // A leader needs its own disk only when its files are full.
+            _ if matches!(
+                cluster.mutant,
+                Some(Mutant::BlocksRuntime | Mutant::KeepsHangingDisk)
+            ) =>
+            {
+                Pace::Full
+            }
             0 => Pace::Full,
             1..4 => Pace::Light,
             _ => Pace::Sparse,

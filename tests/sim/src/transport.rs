@@ -54,14 +54,6 @@ impl SimTransport {
         }
     }
 
-    /// Returns the time for which an answer counts.
-    fn limit(&self, within: Duration) -> Duration {
-        match self.cluster.mutant {
-            Some(Mutant::DropsLateAnswers) => within.min(Duration::from_millis(450)),
-            _ => within,
-        }
-    }
-
     /// Sends a request and waits for its response.
     fn round_trip<F>(
         &self,
@@ -73,7 +65,7 @@ impl SimTransport {
     where
         F: Future<Output = Result<Response, AppendError>> + Send + 'static,
     {
-        let (link, within) = (self.link(to), self.limit(within));
+        let link = self.link(to);
         let calling = {
             let link = link.clone();
             async move {
@@ -148,6 +140,10 @@ impl SimTransport {
                 }
             });
         }
+        let within = match mutant {
+            Some(Mutant::DropsLateVotes) => Duration::from_millis(450),
+            _ => within,
+        };
         self.round_trip(to, key, within, deliver)
     }
 
@@ -184,7 +180,11 @@ impl Transport for SimTransport {
         requests: BoxStream<'static, AppendRequest>,
         within: Duration,
     ) -> TransportFuture<'_, AppendResponseStream> {
-        let (link, within) = (self.link(target), self.limit(within));
+        let link = self.link(target);
+        let (requests, limit) = match self.cluster.mutant {
+            Some(Mutant::DropsLateHeartbeats) => mutants::limit_heartbeat(requests),
+            _ => (requests, None),
+        };
         let open = Arc::new(AtomicU64::new(0));
         let (transport, request_link, taken) = (self.clone(), link.clone(), Arc::clone(&open));
         let (requests, owner) = lend(requests);
@@ -236,13 +236,18 @@ impl Transport for SimTransport {
                     let _lives_with_the_answers = &owner;
                 })
                 .boxed();
+            let answers: AppendResponseStream = match limit {
+                Some(limit) => answers.take_until(tokio::time::sleep(limit)).boxed(),
+                None => answers,
+            };
             Ok(end_when_silent(answers, open, within, link))
         }
         .boxed()
     }
 
     fn has_answered(&self, node: NodeId, _: Duration) -> bool {
-        self.cluster.network.are_connected(self.node, node)
+        self.cluster.mutant != Some(Mutant::FixedTimes)
+            && self.cluster.network.are_connected(self.node, node)
     }
 
     fn call(

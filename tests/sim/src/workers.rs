@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use crate::{
     blocking::{assert_may_block, may_block},
+    mutants::Mutant,
     rng::Rng,
 };
 
@@ -36,6 +37,7 @@ pub(crate) struct NodeWorkers {
     all: Arc<Mutex<Vec<Arc<Task>>>>,
     disk_latency: Arc<DiskLatency>,
     disk: FaultyDisk,
+    pub(crate) mutant: Option<Mutant>,
 }
 
 /// The simulated latency of a disk.
@@ -146,6 +148,7 @@ impl NodeWorkers {
             all: Arc::default(),
             disk_latency,
             disk,
+            mutant: None,
         }
     }
 
@@ -209,7 +212,13 @@ impl Workers for NodeWorkers {
     }
 
     fn run_inline(&self, work: &mut dyn FnMut()) {
-        may_block(work);
+        match self.mutant {
+            // A panic during the first start would end the simulation itself.
+            Some(Mutant::BlocksRuntime) if self.disk_latency.hangs.load(Ordering::Relaxed) => {
+                work()
+            }
+            _ => may_block(work),
+        }
     }
 }
 

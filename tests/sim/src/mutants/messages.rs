@@ -1,12 +1,20 @@
 //! Breaks the messages of Raft groups and the batches in them.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    iter,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
-use futures::{FutureExt, StreamExt, channel::mpsc, stream::BoxStream};
+use futures::{
+    FutureExt, StreamExt,
+    channel::mpsc,
+    stream::{self, BoxStream},
+};
 use quipu_model::{
     ProducerEpoch, TimestampMs,
     batch::{RetainResult, split_batches},
@@ -55,6 +63,19 @@ pub(crate) fn answer_before_flush(
         let _lives_with_the_answers = &owner;
     });
     answers.boxed()
+}
+
+/// Returns the requests of a call, and the time for which its answer counts if it is a heartbeat:
+/// a single request without entries.
+pub(crate) fn limit_heartbeat(
+    requests: BoxStream<'static, AppendRequest>,
+) -> (BoxStream<'static, AppendRequest>, Option<Duration>) {
+    let mut rest = requests.fuse();
+    let ready = iter::from_fn(|| rest.next().now_or_never().flatten());
+    let first: Vec<AppendRequest> = ready.take(2).collect();
+    let is_heartbeat = rest.is_done() && first.iter().all(|it| it.entries.is_empty());
+    let limit = is_heartbeat.then_some(Duration::from_millis(200));
+    (stream::iter(first).chain(rest).boxed(), limit)
 }
 
 /// Removes all records of the first key.
