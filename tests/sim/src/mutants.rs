@@ -239,6 +239,8 @@ pub(crate) enum Mutant {
     IgnoresSurvivors,
     /// Copied files start like the original.
     TrustsCopiedFiles,
+    /// A node that is cut off keeps the connections of its clients.
+    KeepsClients,
 }
 
 impl Mutant {
@@ -267,6 +269,7 @@ impl Mutant {
                 | Self::AdvisesErasure
                 | Self::IgnoresSurvivors
                 | Self::TrustsCopiedFiles
+                | Self::KeepsClients
         )
     }
 
@@ -549,6 +552,7 @@ impl Mutant {
             Self::IgnoresMissingObjects => &["replaced"],
             Self::DeletesFormerPoints => &["window"],
             Self::ReadyWhileEmpty | Self::AdvisesErasure => &["kept"],
+            Self::KeepsClients => &["dismissed"],
             Self::ForgetsOwner => &["owned"],
             Self::IgnoresSurvivors => &["undivided"],
             Self::TrustsCopiedFiles => &["kept"],

@@ -86,6 +86,7 @@ struct State {
     service: Option<AbortHandle>,
     /// The disk as the current process sees it.
     mounted: Option<NodeDisk>,
+    disk_latency: Option<Arc<DiskLatency>>,
     stores: Option<Stores>,
     registry: Registry,
     /// The reason for the last exit since the operator has started the service.
@@ -108,6 +109,7 @@ impl Machine {
             volume,
             service: None,
             mounted: None,
+            disk_latency: None,
             stores: None,
             registry: Registry::default(),
             exit: String::new(),
@@ -172,6 +174,11 @@ impl Machine {
             rest.lines().next()?.parse().ok()?,
             disk.writes() + disk.syncs(),
         ])
+    }
+
+    /// Returns the latency of the disk until the next start.
+    pub(super) fn disk_latency(&self) -> Option<Arc<DiskLatency>> {
+        self.state.lock().disk_latency.clone()
     }
 
     /// Returns a snapshot of the volume.
@@ -274,6 +281,7 @@ impl Machine {
         let disk = NodeDisk::new(state.volume.disk.clone(), site.random(), None);
         state.mounted = Some(disk.clone());
         let latency = Arc::new(DiskLatency::new(Rng::new(site.random())));
+        state.disk_latency = Some(Arc::clone(&latency));
         let workers = Arc::new(NodeWorkers::new(latency, state.volume.disk.clone()));
         let config = StoreConfig {
             wal_file_bytes: 64 << 10,

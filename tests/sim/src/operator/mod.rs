@@ -13,6 +13,8 @@
 //! | `unharmed` | A claim to the id of a running node does not drain or remove it |
 //! | `owned` | A volume under another id is refused, with the id of its owner |
 //! | `undivided` | Founders that have lost their disks form no second cluster |
+//! | `progress` | Partitions and the metadata work while machines are slow, or one is cut off |
+//! | `dismissed` | A node that is cut off ends the connections of its clients, and is not ready |
 
 mod checks;
 mod commands;
@@ -27,6 +29,7 @@ mod records;
 mod recovery;
 mod remedies;
 mod site;
+mod slowness;
 mod steps;
 mod transport;
 

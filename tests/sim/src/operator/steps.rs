@@ -34,10 +34,12 @@ pub(super) enum Step {
     ChangeMetadata,
     CheckPromise,
     MakeWhole,
+    SlowDown,
+    Isolate,
 }
 
 /// The steps with their weights.
-const STEPS: [(Step, usize); 24] = [
+const STEPS: [(Step, usize); 26] = [
     (Step::Join, 3),
     (Step::Interrupt, 5),
     (Step::LoseZone, 2),
@@ -62,6 +64,8 @@ const STEPS: [(Step, usize); 24] = [
     (Step::ChangeMetadata, 1),
     (Step::CheckPromise, 6),
     (Step::MakeWhole, 2),
+    (Step::SlowDown, 3),
+    (Step::Isolate, 1),
 ];
 
 /// Returns the steps of a run, each as often as it is likely. Every third seed favours a few of
@@ -70,6 +74,9 @@ pub(super) fn mix(seed: u64, mutant: Option<Mutant>) -> Vec<Step> {
     let mut rng = Rng::stream(seed, 91_001);
     let weighted = STEPS.into_iter().flat_map(|(step, weight)| {
         let is_favoured = match mutant {
+            Some(Mutant::KeepsClients) => matches!(step, Step::Isolate),
+            // Their checks could detect another mutant before its own invariant does.
+            Some(_) if matches!(step, Step::SlowDown | Step::Isolate) => return Vec::new(),
             Some(Mutant::ForgetsAddresses) => matches!(step, Step::Wipe | Step::CutAllPower),
             Some(Mutant::SkipsDrainingLostNodes) => {
                 matches!(step, Step::Disaster | Step::Join | Step::MakeWhole)
@@ -183,6 +190,8 @@ impl Operator {
             }
             Step::CheckPromise => self.check_promise().await?,
             Step::MakeWhole => self.make_whole().await?,
+            Step::SlowDown => self.slow_down().await?,
+            Step::Isolate => self.isolate().await?,
         }
         Ok(())
     }

@@ -136,6 +136,11 @@ impl Transport for LinkTransport {
         })
     }
 
+    fn has_answered(&self, node: NodeId, _: Duration) -> bool {
+        let link = self.links.to(node);
+        link.is_some_and(|(it, _)| it.network.are_connected(it.from, it.to))
+    }
+
     fn pace_catch_up(&self, _: NodeId, bytes: usize, _: f64) -> BoxFuture<'static, ()> {
         let mut until = self.paced_until.lock();
         let turn = Instant::now().max(*until);

@@ -1,0 +1,115 @@
+//! Slowness and isolation of whole brokers, which must move leaders and clients by themselves.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use quipu_replication::PeerReport;
+use tokio::time::{sleep, timeout};
+
+use super::{Operator, fleet::Outage, records::SINGLE};
+use crate::{
+    invariants::{Check, violated},
+    mutants::Mutant,
+    trace::note,
+    workers::DiskLatency,
+};
+
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// After this time, a node has forgotten the delays that it has measured.
+const SETTLING_TIME: Duration = Duration::from_secs(10);
+/// The time for which a node that is cut off may keep a connection.
+const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+impl Operator {
+    /// Slows all links or all disks of a healthy cluster, or lets one disk hang.
+    pub(super) async fn slow_down(&mut self) -> Check {
+        self.make_whole().await?;
+        let (site, machines) = (Arc::clone(&self.site), self.fleet.machines.values());
+        let disks: Vec<Arc<DiskLatency>> = machines.filter_map(|it| it.disk_latency()).collect();
+        match self.rng.within(0..3) {
+            0 => {
+                let latency = self.rng.millis(100..300);
+                note!(site.trace, "SLOW each message takes {latency:?}");
+                site.network.set_latency(latency);
+            }
+            1 => {
+                let sync = self.rng.millis(300..1000);
+                note!(site.trace, "SLOW each sync takes {sync:?}");
+                disks.iter().for_each(|it| it.throttle(sync));
+            }
+            _ => {
+                let place = self.any_place();
+                note!(site.trace, "SLOW the disk of machine {place} hangs");
+                if let Some(disk) = self.fleet.machines[&place].disk_latency() {
+                    disk.hang();
+                }
+            }
+        }
+        let pause = self.rng.millis(5000..40_000);
+        let checking = async {
+            self.check_progress().await?;
+            sleep(pause).await;
+            self.check_progress().await?;
+            note!(site.trace, "SLOW ends");
+            site.network.set_latency(Duration::ZERO);
+            disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
+            sleep(SETTLING_TIME).await;
+            Check::Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = self.ping() => Ok(()),
+            checked = checking => checked,
+        }
+    }
+
+    /// Never returns. The links send no pings, because healthy machines have nothing to measure.
+    async fn ping(&self) {
+        let network = &self.site.network;
+        loop {
+            let places = self.fleet.places().into_iter();
+            let hosts: Vec<_> = places.filter_map(|it| network.host(it)).collect();
+            for other in &hosts {
+                let node = other.identity().node;
+                let report = PeerReport {
+                    disk: other.timing().delays().disk,
+                    cannot_reach_back: false,
+                };
+                for host in hosts.iter().filter(|it| !Arc::ptr_eq(it, other)) {
+                    host.timing()
+                        .record_ping(node, network.round_trip(), report);
+                }
+            }
+            sleep(PING_INTERVAL).await;
+        }
+    }
+
+    /// Cuts a machine off from the others. Its client asks no other node while it is connected.
+    pub(super) async fn isolate(&mut self) -> Check {
+        self.make_whole().await?;
+        let place = self.any_place();
+        let Some(broker) = self.site.broker(place) else {
+            return Ok(());
+        };
+        self.fleet.interrupt(&[place], Outage::NetworkCut).await;
+        let api = broker.parts.api();
+        let connection = async {
+            match self.site.mutant {
+                Some(Mutant::KeepsClients) => pending::<String>().await,
+                _ => api.dismissal().await,
+            }
+        };
+        if timeout(DISMISSAL_TIMEOUT, connection).await.is_err() {
+            return violated("dismissed", format!("machine {place} keeps its client"));
+        }
+        if broker.parts.not_ready_reason().is_none() {
+            return violated("dismissed", format!("machine {place} is still ready"));
+        }
+        self.check_progress().await
+    }
+
+    async fn check_progress(&self) -> Check {
+        let mut logs = self.records.logs.clone();
+        logs.retain(|it| it.0 != SINGLE);
+        self.check_writes("progress", &logs).await
+    }
+}
