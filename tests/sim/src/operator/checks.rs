@@ -113,7 +113,11 @@ impl Operator {
     }
 
     pub(super) async fn check_records(&self) -> Check {
-        for log in &self.records.logs {
+        self.check_records_of(&self.records.logs).await
+    }
+
+    pub(super) async fn check_records_of(&self, logs: &[Log]) -> Check {
+        for log in logs {
             let missing = until("healthy", async || self.records.missing(*log).await).await?;
             if let Some(first) = missing.first() {
                 self.trace_replicas();

@@ -20,7 +20,7 @@ impl Operator {
         self.site.on_any(describe).await.unwrap_or_default()
     }
 
-    pub(super) async fn configure(&self, name: &str, value: u64) -> Result<(), String> {
+    pub(super) async fn configure(&self, name: &str, value: impl ToString) -> Result<(), String> {
         let alter = AlterClusterConfigRequest {
             set: [(name.to_owned(), value.to_string())].into(),
             ..AlterClusterConfigRequest::default()
@@ -34,7 +34,7 @@ impl Operator {
     pub(super) async fn change_metadata(&self) -> Result<(), String> {
         self.configure(
             "quipu.compaction.rate.bytes",
-            (1 << 20) + (self.site.random() >> 34),
+            (1_u64 << 20) + (self.site.random() >> 34),
         )
         .await
     }

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prometheus_client::{encoding::text::encode, registry::Registry};
 use quipu_broker::{
     BrokerConfig, ClusterClock, Membership, NodeFailure, StartError,
-    assembly::{Environment, ObjectStores, Parts},
+    assembly::{Environment, Parts},
     resolve_identity,
 };
 use quipu_model::NodeId;
@@ -31,6 +31,7 @@ use super::{
 use crate::{
     blocking::may_block,
     brokers::{
+        bucket::Access,
         calls::SimDialer,
         node::{Broker, address_of},
     },
@@ -340,6 +341,7 @@ impl Machine {
             _ => BTreeSet::new(),
         };
         let varied = own.boot % 4000 * 1777 + place.get() * 613;
+        let bucket = Access::new(site.cluster.clone(), own.clone());
         let links = MachineLinks::new(Arc::clone(site), own, voters);
         let transport = LinkTransport {
             site: Arc::clone(site),
@@ -362,7 +364,7 @@ impl Machine {
             clock: Arc::new(ClusterClock::new(Arc::clone(&site.clock) as _)),
             links: Arc::clone(&links) as _,
             dialer: Arc::new(dialer),
-            buckets: Arc::new(ObjectStores),
+            buckets: Arc::new(bucket),
             security: None,
         };
         let mut registry = Registry::default();

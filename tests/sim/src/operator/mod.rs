@@ -13,6 +13,7 @@
 //! | `unharmed` | A claim to the id of a running node does not drain or remove it |
 //! | `owned` | A volume under another id is refused, with the id of its owner |
 //! | `undivided` | Founders that have lost their disks form no second cluster |
+//! | `owner` | A running cluster loses its bucket only by force, and gets it back |
 //! | `progress` | Partitions and the metadata work while machines are slow, or one is cut off |
 //! | `dismissed` | A node that is cut off ends the connections of its clients, and is not ready |
 
@@ -31,6 +32,7 @@ mod remedies;
 mod site;
 mod slowness;
 mod steps;
+mod take_over;
 mod transport;
 
 use std::{
@@ -118,6 +120,9 @@ async fn run(cluster: &Cluster, seed: u64, duration: Duration) -> Check {
     }
     note!(cluster.trace, "operator: no more steps");
     operator.make_whole().await?;
+    if cluster.mutant.is_none() && seed % 4 == 2 {
+        operator.take_over_by_mistake().await?;
+    }
     operator.check_resilience().await?;
     operator.check_promise().await?;
     operator.make_whole().await
@@ -127,6 +132,7 @@ impl Operator {
     fn new(cluster: &Cluster, seed: u64) -> Self {
         let mut rng = Rng::stream(seed, 91_000);
         let site = Arc::new(Site {
+            cluster: cluster.clone(),
             network: cluster.network.clone(),
             invariants: cluster.invariants.clone(),
             trace: cluster.trace.clone(),

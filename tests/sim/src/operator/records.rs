@@ -139,7 +139,7 @@ async fn read(session: Session, (topic, partition): Log) -> Result<Contents, Bro
     let (mut found, mut offset) = (Contents::new(), Offset::ZERO);
     loop {
         let fetch = Fetch {
-            waits_for_bucket: false,
+            waits_for_bucket: true,
             rack: "",
             topic,
             partition,

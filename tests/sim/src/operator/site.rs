@@ -14,6 +14,7 @@ use tonic::service::Routes;
 use crate::{
     brokers::{calls::Servers, node::Broker},
     clock::NodeClock,
+    cluster::Cluster,
     invariants::Invariants,
     mutants::Mutant,
     network::Network,
@@ -29,6 +30,8 @@ pub(super) type Place = NodeId;
 
 #[derive(Debug)]
 pub(super) struct Site {
+    /// Has the bucket. Its own nodes do not run.
+    pub(super) cluster: Cluster,
     pub(super) network: Network,
     pub(super) invariants: Invariants,
     pub(super) trace: Trace,

@@ -58,8 +58,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-pub(super) use self::store::Access;
-pub(crate) use self::store::FaultyBucket;
+pub(crate) use self::store::{Access, FaultyBucket};
 use self::{
     history::History, lists::Lists, losses::Losses, readers::Scan, relay::Relay, restores::Restored,
 };

@@ -97,7 +97,7 @@ impl FaultyBucket {
         }
     }
 
-    pub(super) fn for_test_cluster(&self) -> Self {
+    pub(crate) fn for_test_cluster(&self) -> Self {
         Self {
             is_of_test_cluster: true,
             ..self.clone()
@@ -105,7 +105,7 @@ impl FaultyBucket {
     }
 
     /// Returns the newest URL.
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         format!("{URL_PREFIX}{}", self.urls.lock().end - 1)
     }
 
@@ -117,6 +117,11 @@ impl FaultyBucket {
     pub(super) fn delete_old_urls(&self) {
         let mut urls = self.urls.lock();
         urls.start = urls.end - 1;
+    }
+
+    /// Returns the id of the cluster that may write.
+    pub(crate) fn stored_owner(&self) -> Option<String> {
+        self.contents().stored_owner()
     }
 
     pub(super) fn contents(&self) -> MutexGuard<'_, Contents> {
@@ -147,7 +152,7 @@ impl FaultyBucket {
 
 /// The access of one boot of a node to the bucket.
 #[derive(Clone)]
-pub(in crate::brokers) struct Access {
+pub(crate) struct Access {
     cluster: Cluster,
     own: Link,
     /// The number of the URL.
@@ -183,7 +188,7 @@ fn holds_records(path: &str) -> bool {
 }
 
 impl Access {
-    pub(in crate::brokers) fn new(cluster: Cluster, own: Link) -> Self {
+    pub(crate) fn new(cluster: Cluster, own: Link) -> Self {
         let url = 0;
         Self { cluster, own, url }
     }
