@@ -210,3 +210,30 @@ fn restarted_survivor_serves_its_records_and_names_the_recovery() {
         "{status:?}"
     );
 }
+
+#[test]
+fn queue_delivers_the_new_messages_at_reused_offsets() {
+    let dir = scratch().unwrap();
+    let mut cluster = start(&dir, 3);
+    ok(&cluster, "queue create jobs");
+    let pass_through_node_1 = |cluster: &Cluster, message: &str| {
+        ok(cluster, "cluster reassign jobs --partition 0 --replicas 1");
+        until(cluster, "cluster status", is_healthy_and_still);
+        cluster
+            .client_ok(&words("queue send jobs"), message.as_bytes())
+            .unwrap();
+        assert_eq!(
+            ok(cluster, "queue receive jobs --count 1 --format raw"),
+            message
+        );
+    };
+    pass_through_node_1(&cluster, "old\n");
+    ok(&cluster, "cluster reassign jobs --partition 0 --replicas 3");
+    until(&cluster, "cluster status", is_healthy_and_still);
+    cluster.take(3).unwrap().kill().unwrap();
+    until(&cluster, "cluster status", |it| {
+        it["problems"].to_string().contains("node 3 is unreachable")
+    });
+    ok(&cluster, "cluster recover --lost 3 --yes");
+    pass_through_node_1(&cluster, "new\n");
+}
