@@ -147,6 +147,9 @@ fn single_partitions_recover_while_the_cluster_runs() {
         );
         produce(&cluster, topic, 0..50);
     }
+    let (reset, file) = ("group reset-offsets g", dir.path().join("offsets"));
+    ok(&cluster, &format!("{reset} --topic gone --to 5"));
+    ok(&cluster, &format!("{reset} --to-file {}", file.display()));
     until(&cluster, "cluster status", is_healthy_and_still);
     let command = "cluster recover --lost 4,5 --yes";
     assert_refused(cluster.client(&words(command), b""), "node 4 is running");
@@ -176,6 +179,8 @@ fn single_partitions_recover_while_the_cluster_runs() {
     }
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..60));
     assert_eq!(consume(&cluster, "gone"), Vec::from_iter(50..60));
+    let stale = format!("{reset} --from-file {}", file.display());
+    assert_refused(cluster.client(&words(&stale), b""), "older than a recovery");
 }
 
 #[test]

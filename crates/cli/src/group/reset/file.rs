@@ -42,13 +42,18 @@ fn hash(record: &ConsumerRecord) -> String {
 
 /// Returns the first record from an offset on. It is `None` also if the client may not read it.
 async fn first_record(client: &Client, of: &GroupOffset, from: u64) -> Option<ConsumerRecord> {
+    read_first(client, of, from).await.ok()?
+}
+
+async fn read_first(
+    client: &Client,
+    of: &GroupOffset,
+    from: u64,
+) -> Result<Option<ConsumerRecord>> {
     let read = async {
         let start = StartOffset::Offset(Offset::new(from));
         let admin = client.admin();
-        let start = admin
-            .resolve_offset(&of.topic, of.partition, start)
-            .await
-            .ok()?;
+        let start = admin.resolve_offset(&of.topic, of.partition, start).await?;
         let assignment = Assignment::new(&of.topic, of.partition, StartOffset::Offset(start));
         let mut consumer = client.consumer(ConsumerConfig {
             fetch_max_bytes: 1,
@@ -57,11 +62,10 @@ async fn first_record(client: &Client, of: &GroupOffset, from: u64) -> Option<Co
         });
         consumer
             .assign([assignment.until(EndOffset::Latest)])
-            .await
-            .ok()?;
-        consumer.recv().await?.ok()
+            .await?;
+        anyhow::Ok(consumer.recv().await.transpose()?)
     };
-    timeout(READ_TIMEOUT, read).await.ok()?
+    timeout(READ_TIMEOUT, read).await?
 }
 
 async fn landmark(client: &Client, of: &GroupOffset) -> Option<Landmark> {
@@ -163,7 +167,26 @@ async fn check_fit(client: &Client, line: &Line) -> Result<()> {
     Ok(())
 }
 
-/// Fails if the offsets may not fit a topic with another id, unless `is_forced`.
+/// Fails if a forced recovery has given the offset of the saved record to another one. A record
+/// that is missing proves nothing here, because retention and compaction remove records.
+async fn check_unchanged(client: &Client, line: &Line) -> Result<()> {
+    let Some(saved) = &line.record else {
+        return Ok(());
+    };
+    let found = read_first(client, &line.offset, saved.offset).await.unwrap_or_else(|error| {
+        eprintln!("warning: the saved record of partition {} of topic {:?} cannot be compared, so after a forced recovery the group could skip records: {error}", line.offset.partition, line.offset.topic);
+        None
+    });
+    let found = found.filter(|it| it.offset.get() == saved.offset);
+    ensure!(
+        found.is_none_or(|it| hash(&it) == saved.hash && it.timestamp.to_rfc3339() == saved.time),
+        "it has a different record at offset {}",
+        saved.offset
+    );
+    Ok(())
+}
+
+/// Fails if the offsets may not fit their topics, unless `is_forced`.
 pub(super) async fn read(
     client: &Client,
     path: &Path,
@@ -182,12 +205,19 @@ pub(super) async fn read(
         !lines.is_empty(),
         "{path} has no offsets: give a file that --to-file has written for a group with offsets"
     );
-    let of_others = lines.iter().filter(|(_, line)| {
+    let is_of_other = &|line: &Line| {
         let pair = line.topic_id.as_ref().zip(ids.get(&line.offset.topic));
         pair.is_some_and(|(saved, current)| saved != current)
-    });
-    let topics: BTreeSet<_> = of_others.clone().map(|it| &it.1.offset.topic).collect();
-    let checks = stream::iter(of_others.filter(|_| !is_forced)).map(|(number, line)| async move {
+    };
+    let of_others = lines.iter().filter(|it| is_of_other(&it.1));
+    let topics: BTreeSet<_> = of_others.map(|it| &it.1.offset.topic).collect();
+    let identified = lines
+        .iter()
+        .filter(|it| !is_forced && it.1.topic_id.is_some());
+    let checks = stream::iter(identified).map(|(number, line)| async move {
+        if !is_of_other(line) {
+            return (number, line, check_unchanged(client, line).await);
+        }
         let checked = timeout(3 * READ_TIMEOUT, check_fit(client, line)).await;
         let checked = checked.context("its records could not be compared in time");
         (number, line, checked.flatten())
@@ -197,8 +227,12 @@ pub(super) async fn read(
         if let Err(doubt) = checked {
             let (topic, partition) = (&line.offset.topic, line.offset.partition);
             let time = line.record.as_ref().and_then(|it| it.time.as_deref());
+            let origin = match is_of_other(line) {
+                true => "belongs to another topic with the name",
+                false => "is older than a recovery of topic",
+            };
             bail!(
-                "line {number} of {path} belongs to another topic with the name {topic:?}, and the group could skip records in partition {partition}: {doubt}. No offset was changed. In a copy that has kept its timestamps, continue with --topic {topic} --partition {partition} --to @{}. --force applies the file as it is, which is right after a restore",
+                "line {number} of {path} {origin} {topic:?}, and the group could skip records in partition {partition}: {doubt}. No offset was changed. If the records have kept their timestamps, continue with --topic {topic} --partition {partition} --to @{}. --force applies the file as it is, even if that skips records",
                 time.unwrap_or("TIME"),
             );
         }
