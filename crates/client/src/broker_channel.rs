@@ -38,7 +38,7 @@ pub(crate) struct BrokerChannel {
 }
 
 impl BrokerChannel {
-    async fn send(self, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
+    pub(crate) async fn send(self, mut request: Request<Body>) -> Result<Response<Body>, BoxError> {
         if let Some(id) = self.cluster_id.get() {
             request.headers_mut().insert(CLUSTER_ID, id.clone());
         }

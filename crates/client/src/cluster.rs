@@ -12,10 +12,8 @@ use std::{
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quipu_model::TopicConfig;
 use quipu_proto::v1::{
-    self, DescribeTopicRequest, groups_client::GroupsClient, log_client::LogClient,
-    queue_client::QueueClient,
+    self, DescribeTopicRequest, groups_client::GroupsClient, queue_client::QueueClient,
 };
 use tokio::{sync::oneshot, time::Instant};
 use tonic::metadata::{Ascii, MetadataValue};
@@ -27,14 +25,9 @@ use crate::{
     dial::{CONNECTION_WINDOW_BYTES, Dial, Link, Patience, Silence},
     duration::bounded,
     error::{Error, ErrorKind, Result},
-    rpc,
+    rpc::{self, log_streams::MAX_MESSAGE_BYTES},
     topics::CachedTopic,
 };
-
-/// The largest message that the client accepts from a broker: the largest batch that a topic may
-/// allow, and 64 KiB for the fields around it.
-pub(crate) const MAX_MESSAGE_BYTES: usize =
-    TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize + (64 << 10);
 
 /// The queue service accepts requests of 1 MiB. This leaves 4 KiB for the names in a request.
 pub(crate) const MAX_QUEUE_PAYLOAD_BYTES: usize = 1020 << 10;
@@ -83,10 +76,6 @@ impl fmt::Debug for Cluster {
             .field("config", &self.config)
             .finish_non_exhaustive()
     }
-}
-
-pub(crate) fn log_client(channel: BrokerChannel) -> LogClient<BrokerChannel> {
-    LogClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES)
 }
 
 /// Responses can be large: a node may coordinate many groups, and a group may read many partitions.

@@ -7,14 +7,15 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use http::HeaderMap;
 use parking_lot::Mutex;
-use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::split_batches};
+use quipu_model::{Isolation, Offset, RecordBatch, TopicId};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
     time::{Instant, sleep},
 };
-use tonic::metadata::MetadataMap;
 
 use super::{
     ConsumerConfig, OffsetReset,
@@ -27,9 +28,10 @@ use crate::{
     admin::{Freshness, isolation_to_proto, list_offset},
     backoff::backoff,
     broker_channel::BrokerChannel,
-    cluster::{Cluster, log_client},
+    cluster::Cluster,
     error::{Error, ErrorReason},
     leaders::LEADER_SILENCE_TIMEOUT,
+    rpc::log_streams::{self, Fetched},
     topics::PartitionLeader,
 };
 
@@ -235,22 +237,21 @@ impl Fetcher {
             },
         };
         let channel = self.channel(&address)?;
-        let mut client = log_client(BrokerChannel::clone(&channel));
+        let request = self.cluster.with_client_id(request);
         let timeout = self.cluster.request_timeout();
-        let response = tokio::select! {
-            stream = client.fetch_stream(self.cluster.with_client_id(request)) => stream.map_err(failed)?,
+        let mut stream = tokio::select! {
+            stream = log_streams::fetch(BrokerChannel::clone(&channel), request) => stream.map_err(failed)?,
             new_leader = self.newer_leader(&address) => return Err(Error::leader_replaced(&address, new_leader.address)),
             () = self.counters.silence(timeout) => {
                 return Err(Error::no_response(&address, timeout));
             }
             () = batches.closed() => return Ok(StreamEnd::Finished),
         };
-        self.check_topic_id(response.metadata())?;
+        self.check_topic_id(&stream.headers)?;
         self.outage.on_stream_opened();
-        let mut stream = response.into_inner();
         loop {
             let message = tokio::select! {
-                message = self.buffer.admit(stream.message(), MAX_STALL) => match message {
+                message = self.buffer.admit(stream.fetched(), MAX_STALL) => match message {
                     Some(message) => message.map_err(failed)?,
                     None => return Ok(StreamEnd::BufferFull),
                 },
@@ -260,7 +261,11 @@ impl Fetcher {
                 }
                 () = batches.closed() => return Ok(StreamEnd::Finished),
             };
-            let Some(message) = message else {
+            let Some(Fetched {
+                response,
+                batches: unchecked,
+            }) = message
+            else {
                 // The broker ends a stream with an end offset when it has sent everything, even if
                 // the last offsets contain no record.
                 return Ok(match self.end {
@@ -268,10 +273,12 @@ impl Fetcher {
                     None => StreamEnd::Closed,
                 });
             };
-            let throttle = Duration::from_millis(message.throttle_time_ms.into());
+            let throttle = Duration::from_millis(response.throttle_time_ms.into());
             let before = self.position;
-            let space = self.buffer.take(message.batches.len());
-            let fetched = self.decode_batches(message)?;
+            let bytes = unchecked.iter().map(Bytes::len).sum();
+            let space = self.buffer.take(bytes);
+            let fetched = self.decode_batches(response, unchecked)?;
+            self.counters.count_fetched(bytes);
             if self.position > before {
                 self.outage.end();
                 let fetched = Ok(FetchEvent::Batches(fetched, self.position, space));
@@ -297,7 +304,7 @@ impl Fetcher {
 
     /// Fails if a stream reads another topic than the one to which the position belongs. Brokers
     /// before 0.4.0 send no id.
-    fn check_topic_id(&self, headers: &MetadataMap) -> Result<()> {
+    fn check_topic_id(&self, headers: &HeaderMap) -> Result<()> {
         let header = headers.get(TOPIC_ID).and_then(|it| it.to_str().ok());
         let Some(id) = header.and_then(TopicId::parse) else {
             return Ok(());
@@ -330,19 +337,22 @@ impl Fetcher {
     }
 
     /// Validates the batches of a message, and moves the position past them.
-    fn decode_batches(&mut self, message: FetchResponse) -> Result<Vec<RecordBatch>> {
+    fn decode_batches(
+        &mut self,
+        message: FetchResponse,
+        batches: Vec<Bytes>,
+    ) -> Result<Vec<RecordBatch>> {
         if let Some(error) = message.error {
             return Err(Error::from_proto(error));
         }
-        self.counters.count_fetched(message.batches.len());
         let end = match (self.config.isolation, message.last_stable_offset) {
             (Isolation::ReadCommitted, Some(stable)) => stable,
             _ => message.high_watermark,
         };
         *self.readable_end.lock() = Some(Offset::new(end));
-        let mut fetched = Vec::new();
-        for batch in split_batches(message.batches) {
-            let batch = batch.map_err(|error| {
+        let mut fetched = Vec::with_capacity(batches.len());
+        for batch in batches {
+            let batch = RecordBatch::from_bytes(batch).map_err(|error| {
                 Error::malformed(format_args!(
                     "{}/{} at offset {}: the broker sent an invalid record batch: {error}",
                     self.topic, self.partition, self.position

@@ -8,10 +8,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::event::Event;
 use crate::{
-    Result,
-    broker_channel::BrokerChannel,
-    cluster::{Cluster, log_client},
-    error::Error,
+    Result, broker_channel::BrokerChannel, cluster::Cluster, error::Error, rpc::log_streams,
 };
 
 /// A produce stream. Its responses and its end are reported as [`Event`]s. Dropping it closes the
@@ -80,9 +77,9 @@ async fn exchange(
     let failed = |status: tonic::Status| cluster.reachability.on_failure(address, &status);
     let requests = UnboundedReceiverStream::new(requests);
     let requests = cluster.with_client_id(requests);
-    let answer = log_client(channel).produce_stream(requests).await;
-    let mut responses = answer.map_err(failed)?.into_inner();
-    while let Some(response) = responses.message().await.map_err(failed)? {
+    let answer = log_streams::produce(channel, requests).await;
+    let mut responses = answer.map_err(failed)?;
+    while let Some(response) = responses.produced().await.map_err(failed)? {
         respond(response);
     }
     Ok(())

@@ -2,8 +2,10 @@
 //!
 //! A generated client compiles tonic's whole call path for each method, and again in each crate
 //! that awaits it. Here a request is encoded first, so all methods share one path and one set of
-//! retry loops. Streams use the generated clients.
+//! retry loops. Streams without record batches use the generated clients.
 
+mod chunks;
+pub(crate) mod log_streams;
 mod methods;
 
 use std::sync::atomic::{AtomicU32, Ordering};
