@@ -104,7 +104,7 @@ async fn each_protocol_passes_segment_ends_and_reads_a_recreated_topic() -> Resu
             assert!(read == values, "{protocol:?}");
             if old_id.is_empty() {
                 fronts.cli(&format!("topic delete {topic} --yes"))?;
-            } else if [Fetch, FetchRecords, Records].contains(&protocol) {
+            } else if [Fetch, FetchRecords, Records, Http].contains(&protocol) {
                 let error = protocol.read(&fronts, with_id(&old_id)).await.unwrap_err();
                 assert!(error.to_string().contains("was deleted"), "{error}");
             }

@@ -160,7 +160,8 @@ impl Protocol {
                 )
             }
             Self::Http => {
-                let line = format!("GET /api/v1/topics/{topic}/records?cursor=0:{offset}");
+                let query = format!("cursor=0:{offset}&topic_id={}", request.topic_id);
+                let line = format!("GET /api/v1/topics/{topic}/records?{query}");
                 (
                     strings(&fronts.http(&line, &Value::Null)?["records"], "value"),
                     0,

@@ -24,6 +24,7 @@ struct SetOffsets {
     topic: String,
     to: Option<String>,
     cursor: Option<String>,
+    topic_id: Option<String>,
 }
 
 pub(super) async fn list(visit: Visit) -> Result<Response> {
@@ -74,7 +75,12 @@ pub(super) async fn set_offsets(
 ) -> Result<Response> {
     visit.params.accept_only(&["dry_run"])?;
     let is_applied = !visit.params.flag("dry_run")?;
-    let SetOffsets { topic, to, cursor } = parse_body(&body)?;
+    let SetOffsets {
+        topic,
+        to,
+        cursor,
+        topic_id,
+    } = parse_body(&body)?;
     let topic = visit.client().operations().resolve_topic(&topic).await?;
     let targets: Cursor = match (to, cursor) {
         (Some(to), None) => offsets::resolve(&visit, &topic, to.parse()?).await?,
@@ -85,6 +91,9 @@ pub(super) async fn set_offsets(
             ));
         }
     };
+    if let Some(id) = topic_id.as_deref() {
+        Cursor::topic_id(&visit.admin(), &topic, Some(id)).await?;
+    }
     targets.check(&visit.admin(), &topic).await?;
     let plan = offsets::compare(&visit, &group, &topic, &targets).await?;
     if is_applied {

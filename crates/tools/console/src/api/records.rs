@@ -19,8 +19,10 @@ use crate::{
 const KEPT_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
 
 pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
+    let admin = visit.admin();
+    let id = records::Cursor::topic_id(&admin, &topic, visit.params.get("topic_id")).await?;
     let (records, cursor) = records::consume(&visit, &topic).await?;
-    reply(json!({ "records": records, "cursor": cursor.to_string() }))
+    reply(json!({ "records": records, "cursor": cursor.to_string(), "topic_id": id }))
 }
 
 pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {

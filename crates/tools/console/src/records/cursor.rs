@@ -65,6 +65,26 @@ impl Cursor {
         Ok(())
     }
 
+    /// Returns the id of a topic. Fails if a cursor belongs to a topic with another id.
+    pub(crate) async fn topic_id(
+        admin: &Admin,
+        topic: &str,
+        expected: Option<&str>,
+    ) -> Result<String> {
+        let id = admin
+            .describe_topic(topic)
+            .await?
+            .topic
+            .unwrap_or_default()
+            .id;
+        if expected.is_some_and(|it| it != id) {
+            return Err(Error::not_found(format_args!(
+                "the topic with this topic_id was deleted, and {topic:?} has the id {id}: start without the cursor"
+            )));
+        }
+        Ok(id)
+    }
+
     pub(crate) fn get(&self, partition: u32) -> Option<Offset> {
         self.0.get(&partition).copied()
     }
