@@ -33,3 +33,20 @@ async fn latest_group_reads_old_timestamps_only_in_an_added_partition() -> Resul
     assert_eq!(consume("new")?, "");
     Ok(())
 }
+
+#[test]
+fn a_group_whose_records_were_deleted_learns_how_to_continue() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str| broker.client_ok(&Vec::from_iter(line.split(' ')), b"");
+    run("topic create t --partitions 1")?;
+    broker.client_ok(&["produce", "t"], b"a\nb\nc\n")?;
+    run("consume t --group g --count 1")?;
+    run("topic delete-records t --partition 0 --before 2 --yes")?;
+    let error = run("consume t --group g").unwrap_err().to_string();
+    let advice = "group reset-offsets g --topic t --shift-by 0";
+    assert!(error.contains(advice), "{error}");
+    run(advice)?;
+    assert_eq!(run("consume t --group g --format raw")?, "c\n");
+    Ok(())
+}
