@@ -100,7 +100,8 @@ impl Partition {
             }
             let deadline = Instant::now() + timeout;
             let waking = tokio::time::timeout_at(deadline, self.leading_instance());
-            let (raft_handle, term) = waking.await.map_err(|_| self.not_leader(None))??;
+            let (raft_handle, term) =
+                waking.await.map_err(|_| AppendError::TimedOut(timeout))??;
             self.check_epoch(&raft_handle, epoch)?;
             self.confirm_lease(&raft_handle, term, deadline).await
         })
@@ -149,8 +150,8 @@ impl Partition {
     }
 
     /// Ensures that openraft does not reject the next proposal because acknowledgements from a
-    /// quorum are missing. Uses at most half of the remaining time, so that the caller can still
-    /// return a definite error instead of a timeout.
+    /// quorum are missing. Uses at most half of the remaining time, so that a leader without
+    /// a quorum still returns a definite error instead of a timeout.
     pub(crate) fn confirm_quorum<'a>(
         &'a self,
         raft_handle: &'a RaftHandle,
@@ -199,6 +200,10 @@ impl Partition {
                 return Ok(());
             },
             _ = giving_up => {}
+        }
+        let waited = began.elapsed();
+        if !timeout.is_zero() && waited >= timeout && self.is_quorum_slow(raft_handle, waited) {
+            return Err(AppendError::TimedOut(timeout));
         }
         Err(self.not_leader(raft_handle.leading().err().flatten()))
     }
