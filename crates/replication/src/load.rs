@@ -33,7 +33,7 @@ pub(crate) enum Level {
     Full,
 }
 
-/// Counts the replicas that use one resource.
+/// Counts the replicas or batches that use one resource.
 #[derive(Debug)]
 pub(crate) struct Gauge {
     /// Has one further reference for each replica.
@@ -48,7 +48,7 @@ pub(crate) struct Counted {
 }
 
 impl Gauge {
-    fn new(room: usize) -> Self {
+    pub(crate) fn new(room: usize) -> Self {
         Self {
             users: Arc::default(),
             room: room.into(),

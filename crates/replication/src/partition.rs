@@ -84,7 +84,7 @@ pub(crate) struct Inner {
     pub(crate) repairer: Repairer,
     pub(crate) node_replicas: Arc<NodeReplicas>,
     pub(crate) wakes: Arc<Wakes>,
-    pub(crate) rounds: Arc<Rounds>,
+    pub(crate) rounds: Arc<Rounds<Partition>>,
 }
 
 impl Inner {

@@ -76,7 +76,7 @@ pub struct Replicator {
     metrics: Arc<Metrics>,
     node_replicas: Arc<NodeReplicas>,
     wakes: Arc<Wakes>,
-    rounds: Arc<Rounds>,
+    rounds: Arc<Rounds<Partition>>,
     options: ReplicaOptions,
     announces_commits: bool,
     awaits_restore: bool,
@@ -166,8 +166,8 @@ impl Replicator {
         self
     }
 
-    /// Sets the number of groups with batches in flight above which leaders hold their batches and
-    /// take turns. The default is 64.
+    /// Sets the number of groups in a turn. A node takes turns while more than half as many batches
+    /// are in flight. The default is 64.
     pub fn max_busy_groups(mut self, groups: usize) -> Self {
         self.rounds = Arc::new(Rounds::new(groups));
         self

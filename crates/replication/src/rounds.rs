@@ -1,9 +1,8 @@
-//! Limits the groups of a node that replicate at the same time.
+//! Lets the batches of a busy node share their rounds through Raft.
 //!
-//! A round through Raft costs about the same for one small batch as for ten. Without a limit, an
-//! overload on many partitions queues up between the tasks of Raft, where it delays heartbeats
-//! until leases expire. With the limit, it queues up in front of Raft, where the batches of a
-//! partition meet and then share a round.
+//! A round costs about the same for one small batch as for ten. So a busy node holds batches in
+//! front of Raft, where those of a partition meet. An overload waits there too. Between the tasks
+//! of Raft, it would delay heartbeats until leases expire.
 //!
 //! A held batch has its place in the order of its partition. To the sequencer it is in flight, like
 //! a batch in the queue of Raft.
@@ -11,7 +10,7 @@
 use std::{
     fmt,
     sync::{
-        Arc, Weak,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -20,18 +19,17 @@ use futures::future::BoxFuture;
 use quipu_model::{RecordBatch, Term};
 use quipu_storage::Reservation;
 use tokio::{
-    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
+    sync::{Mutex, mpsc},
     task::unconstrained,
 };
 
 use crate::{
+    load::{Gauge, Level},
     pending_append::PendingAppend,
     raft_handle::RaftHandle,
     type_config::{CallbackResponder, Proposal, WriteResult},
 };
 
-/// An overloaded node has fewer turns than places, so that little work queues before heartbeats.
-const PLACES_PER_TURN: usize = 4;
 /// So many bytes are worth a round of their own.
 pub(crate) const MAX_HELD_BYTES: usize = 256 << 10;
 /// Held batches have reserved room in the write-ahead log, which followers need too.
@@ -45,24 +43,26 @@ pub(crate) fn is_appending(lock: &AppendLock) -> bool {
     !lock.try_lock().is_ok_and(|it| !it.holds_batches())
 }
 
-/// The places for the rounds of all groups that a node leads.
+/// The groups that wait for a turn. The task that gives the turns owns it.
+pub(crate) type Line<Group> = mpsc::UnboundedReceiver<Group>;
+
+/// The batches of all groups that a node leads.
 #[derive(Debug)]
-pub(crate) struct Rounds {
-    /// For groups whose batches go to Raft at once. A group without a quorum keeps its place.
-    direct: Arc<Semaphore>,
-    /// For groups that have held their batches.
-    pub(crate) turns: Semaphore,
+pub(crate) struct Rounds<Group> {
+    pub(crate) groups_per_turn: usize,
+    /// The batches that may wait for a turn, and have no result yet.
+    pub(crate) in_flight: Gauge,
+    /// The end of the line, while the node takes turns.
+    line: parking_lot::Mutex<Option<mpsc::UnboundedSender<Group>>>,
     held_bytes: AtomicUsize,
 }
 
 /// What the append lock protects.
 #[derive(Debug, Default)]
 pub(crate) struct Appends {
-    /// The place that the batches in flight share.
-    place: Weak<OwnedSemaphorePermit>,
     held: Vec<Write>,
     held_bytes: usize,
-    /// Whether a task waits for the turn of this partition.
+    /// Whether this partition waits for a turn.
     pub(crate) is_in_line: bool,
 }
 
@@ -105,25 +105,42 @@ impl Write {
     }
 }
 
-impl Rounds {
+impl<Group> Rounds<Group> {
     pub(crate) fn new(groups: usize) -> Self {
         Self {
-            direct: Arc::new(Semaphore::new(groups)),
-            turns: Semaphore::new((groups / PLACES_PER_TURN).max(1)),
+            groups_per_turn: groups.max(1),
+            in_flight: Gauge::new(groups / 2),
+            line: parking_lot::Mutex::default(),
             held_bytes: AtomicUsize::new(0),
         }
     }
 
-    /// Returns a place for a batch, or `None` if it must be held.
-    pub(crate) fn place_for(&self, appends: &mut Appends) -> Option<Arc<OwnedSemaphorePermit>> {
-        if !appends.held.is_empty() || self.turns.available_permits() == 0 {
-            return None;
-        }
-        appends.place.upgrade().or_else(|| {
-            let place = Arc::new(Arc::clone(&self.direct).try_acquire_owned().ok()?);
-            appends.place = Arc::downgrade(&place);
-            Some(place)
-        })
+    /// Returns whether so many batches are in flight that they should share their rounds.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.in_flight.level() >= Level::Crowded
+    }
+
+    /// Returns whether a new batch waits for a turn.
+    pub(crate) fn must_hold(&self) -> bool {
+        self.is_busy() || self.line.lock().is_some()
+    }
+
+    /// Puts a group in line. Returns the line if it is new, and needs a task.
+    pub(crate) fn line_up(&self, group: Group) -> Option<Line<Group>> {
+        let (mut end, mut new) = (self.line.lock(), None);
+        let end = end.get_or_insert_with(|| {
+            let (end, line) = mpsc::unbounded_channel();
+            new = Some(line);
+            end
+        });
+        // Only the end of the node drops an open line.
+        drop(end.send(group));
+        new
+    }
+
+    /// Closes the line if it is empty. Returns whether it did.
+    pub(crate) fn close(&self, line: &Line<Group>) -> bool {
+        self.line.lock().take_if(|_| line.is_empty()).is_some()
     }
 
     /// Holds a batch. Returns whether the held batches may wait for a turn.

@@ -1,26 +1,65 @@
 //! Passes checked batches to Raft, at once or in the turn of their group. See `rounds`.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use futures::poll;
 use openraft::errors::ClientWriteError;
 use quipu_model::NodeId;
 use tokio::{
-    sync::{MutexGuard, OwnedSemaphorePermit},
-    time::Instant,
+    sync::{MutexGuard, oneshot},
+    task::unconstrained,
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
+    load::Counted,
     partition::Partition,
-    pending_append::{PendingAppend, ProposalFailure},
-    rounds::{Appends, CheckedBatch, Write},
+    pending_append::{PendingAppend, ProposalFailure, ProposalResult},
+    rounds::{Appends, CheckedBatch, Line, Rounds, Write},
     type_config::{CallbackResponder, WriteResult},
 };
 
-/// A turn ends after this time without a result. A group that waits for a slow disk, a distant node
-/// or a lost quorum does not load the processor, and must not hold up the others.
-const MAX_TURN: Duration = Duration::from_millis(10);
+/// A turn ends after this time without its results. Groups that wait for a slow disk, a distant
+/// node or a lost quorum do not load the processor, and must not hold up the others.
+const MAX_TURN: Duration = Duration::from_millis(128);
+/// The resolution of Tokio's timers.
+const PAUSE: Duration = Duration::from_millis(1);
 /// A slow quorum has half of this time to confirm the leader of held batches.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(20);
+
+/// Gives turns to the groups in line until none is left.
+pub(crate) async fn give_turns(rounds: Arc<Rounds<Partition>>, mut line: Line<Partition>) {
+    let mut groups = Vec::new();
+    while !rounds.close(&line) {
+        let size = line.recv_many(&mut groups, rounds.groups_per_turn).await;
+        let (began, in_flight, is_busy) =
+            (Instant::now(), rounds.in_flight.count(), rounds.is_busy());
+        let mut results = Vec::with_capacity(size);
+        for group in groups.drain(..) {
+            // Groups that begin together share their messages and their flushes.
+            results.extend(unconstrained(group.take_turn()).await);
+        }
+        if !is_busy {
+            continue;
+        }
+        let finishing = async {
+            for result in results.into_iter().rev() {
+                let _ = result.await;
+            }
+            // The producers that have their answers are about to send again.
+            let until = Instant::now() + began.elapsed() / 2;
+            while Instant::now() + PAUSE <= until
+                && line.len() < rounds.groups_per_turn
+                && rounds.in_flight.count() < in_flight * 9 / 10
+            {
+                sleep(PAUSE).await;
+            }
+        };
+        // A turn that is less than half full has its share of that time.
+        let limit = MAX_TURN.min(MAX_TURN * 2 * size as u32 / rounds.groups_per_turn as u32);
+        let _ = timeout(limit, finishing).await;
+    }
+}
 
 impl Partition {
     /// Passes a batch to Raft, or holds it until the turn of its group if it `may_wait`.
@@ -32,45 +71,49 @@ impl Partition {
     ) {
         let may_wait = may_wait && checked.raft_handle.leads_others();
         let rounds = &self.inner().rounds;
-        let place = may_wait.then(|| rounds.place_for(appends));
-        let must_wait = matches!(place, Some(None));
-        let responder = self.responder(Arc::clone(&checked.pending_append), place.flatten());
+        let counted = may_wait.then(|| rounds.in_flight.add());
+        let must_wait = may_wait && (appends.is_in_line || rounds.must_hold());
+        let responder = self.responder(Arc::clone(&checked.pending_append), counted);
         let write = Write { checked, responder };
         if !must_wait && !appends.holds_batches() {
             return write.send().await;
         }
         if !(rounds.hold(appends, write) && must_wait) {
             rounds.send_held(appends).await;
-        } else if !std::mem::replace(&mut appends.is_in_line, true) {
-            let taking = Box::pin(self.clone().take_turn());
-            self.tasks().spawn("turn of a partition", taking);
+        } else if !std::mem::replace(&mut appends.is_in_line, true)
+            && let Some(line) = rounds.line_up(self.clone())
+        {
+            let giving = Box::pin(give_turns(Arc::clone(rounds), line));
+            self.tasks().spawn("turns of partitions", giving);
         }
     }
 
-    async fn take_turn(self) {
-        // The semaphore is never closed.
-        let turn = self.inner().rounds.turns.acquire().await;
-        let mut round = pin!(self.replicate_held());
-        if tokio::time::timeout(MAX_TURN, &mut round).await.is_err() {
-            drop(turn);
-            round.await;
+    /// Passes the held batches to Raft, and returns the result of the last one.
+    async fn take_turn(self) -> Option<oneshot::Receiver<ProposalResult>> {
+        let result = self
+            .inner()
+            .append_lock
+            .try_lock()
+            .ok()
+            .and_then(|appends| Some(appends.last_held()?.pending_append.wait(false)));
+        let mut sending = Box::pin(self.clone().replicate_held());
+        // A group that waits for its lock or its lease must not hold up the others.
+        if poll!(&mut sending).is_pending() {
+            self.tasks().spawn("turn of a partition", sending);
         }
+        result
     }
 
-    /// Passes the held batches to Raft, and waits for the result of the last one.
-    async fn replicate_held(&self) {
+    async fn replicate_held(self) {
         let mut appends = self.inner().append_lock.lock().await;
         appends.is_in_line = false;
-        let Some(last) = appends.last_held() else {
+        let Some(raft_handle) = appends.last_held().map(|it| it.raft_handle.clone()) else {
             return;
         };
-        let (raft_handle, result) = (last.raft_handle.clone(), last.pending_append.wait(false));
         // The lease may have aged in the line. Without a new one, Raft refuses the batches.
         let confirming = self.confirm_quorum(&raft_handle, Instant::now() + CONFIRMATION_TIME);
         drop(confirming.await);
         self.inner().rounds.send_held(&mut appends).await;
-        drop((appends, raft_handle));
-        drop(tokio::time::timeout(MAX_TURN, result).await);
     }
 
     /// Stops further appends, and passes the held batches to Raft.
@@ -84,7 +127,7 @@ impl Partition {
     fn responder(
         &self,
         pending_append: Arc<PendingAppend>,
-        place: Option<Arc<OwnedSemaphorePermit>>,
+        counted: Option<Counted>,
     ) -> CallbackResponder<WriteResult> {
         let replica = Arc::clone(&self.inner().replica);
         CallbackResponder::new(move |result| {
@@ -98,7 +141,7 @@ impl Partition {
                 Some(Err(_)) => Some(ProposalFailure::Superseded),
                 None => Some(ProposalFailure::Stopped),
             };
-            drop(place);
+            drop(counted);
             replica.settle(&pending_append, failure);
         })
     }

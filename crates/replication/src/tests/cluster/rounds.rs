@@ -1,6 +1,6 @@
 //! Tests of batches that a busy leader holds until the turn of their group.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
 use futures::{
     FutureExt,
@@ -8,21 +8,22 @@ use futures::{
     poll,
 };
 use quipu_model::{Offset, RecordBatch, TopicConfig};
-use tokio::{sync::SemaphorePermit, time::timeout};
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
     super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
     Cluster,
 };
-use crate::{Acks, AppendError, Partition, rounds::MAX_HELD_BYTES};
+use crate::{Acks, AppendError, Partition, rounds::MAX_HELD_BYTES, turns::give_turns};
 
 type Outcome = Result<Option<Offset>, AppendError>;
 
-/// Occupies all turns of a node, as other groups would.
-fn occupy(partition: &Partition) -> SemaphorePermit<'_> {
-    let turns = &partition.inner().rounds.turns;
-    let all = turns.available_permits().try_into().unwrap();
-    turns.try_acquire_many(all).unwrap()
+/// Keeps a node in the turn of other groups until the result is dropped.
+fn occupy(partition: &Partition) -> oneshot::Sender<()> {
+    let (rounds, (occupied, freed)) = (Arc::clone(&partition.inner().rounds), oneshot::channel());
+    let line = rounds.line_up(partition.clone()).unwrap();
+    tokio::spawn(freed.then(|_| give_turns(rounds, line)));
+    occupied
 }
 
 fn append(leader: &Partition, batch: RecordBatch) -> BoxFuture<'_, Outcome> {
@@ -161,14 +162,37 @@ async fn group_without_a_quorum_gives_up_its_turn() {
     cluster.fill(0, 2).await;
     let (leading, leader) = cluster.leader().await;
     let occupied = occupy(leader);
-    let all = occupied.num_permits().try_into().unwrap();
+    let rounds = &leader.inner().rounds;
+    let others = vec![rounds.in_flight.add(); rounds.groups_per_turn];
     let mut held = hold(leader, &[2]).await;
     cluster.cut_off(leading);
     drop(occupied);
-    // The semaphore is fair, so this waits behind the turn of the group.
-    drop(leader.inner().rounds.turns.acquire_many(all).await);
+    while leader.end_offset().get() == 2 {
+        tokio::task::yield_now().await;
+    }
+    drop(others);
+    while rounds.must_hold() {
+        tokio::task::yield_now().await;
+    }
     assert!(poll!(&mut held).is_pending());
     drop(held);
     cluster.heal();
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn only_a_busy_node_holds_a_batch() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 2).await;
+    let (_, leader) = cluster.leader().await;
+    let (rounds, lock) = (&leader.inner().rounds, &leader.inner().append_lock);
+    for others in [0, rounds.groups_per_turn] {
+        let _others = vec![rounds.in_flight.add(); others];
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+        let proposing = leader.propose_batch(None, None, plain_batch(2), Acks::All, deadline);
+        let proposed = proposing.await.unwrap();
+        assert_eq!(lock.try_lock().unwrap().holds_batches(), others > 0);
+        leader.acknowledge(proposed, Acks::All).await.unwrap();
+    }
     cluster.stop().await;
 }
