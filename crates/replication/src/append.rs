@@ -6,10 +6,18 @@ use std::{
     time::Duration,
 };
 
-use futures::{FutureExt, future::BoxFuture, poll};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, select},
+    poll,
+};
 use quipu_model::{LeaderEpoch, Offset, RecordBatch, Term, TimestampMs, TransactionNumber};
 use quipu_storage::{Reservation, ReserveError};
-use tokio::{sync::oneshot, task::unconstrained, time::Instant};
+use tokio::{
+    sync::oneshot,
+    task::unconstrained,
+    time::{Instant, error::Elapsed, timeout_at},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
@@ -17,6 +25,7 @@ use crate::{
     error::{Acks, AppendError, Appended},
     partition::Partition,
     pending_append::{PendingAppend, ProposalFailure, ProposalResult},
+    quorum::QUORUM_CHECK_INTERVAL,
     rounds::CheckedBatch,
     sequencer::{SequenceCheck, SequenceError, Sequencer},
 };
@@ -81,66 +90,75 @@ impl Partition {
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
         let deadline = Instant::now() + timeout;
-        let appending = self.append_before_deadline(epoch, batch, acks, deadline);
-        match tokio::time::timeout_at(deadline, appending).await {
-            Ok(result) => result,
-            Err(_) => Err(AppendError::TimedOut(timeout)),
-        }
-    }
-
-    async fn append_before_deadline(
-        &self,
-        epoch: Option<LeaderEpoch>,
-        batch: RecordBatch,
-        acks: Acks,
-        deadline: Instant,
-    ) -> Result<Appended, AppendError> {
         let partition = self.clone();
         let proposing = async move {
             partition
                 .propose_batch(epoch, None, batch, acks, deadline)
                 .await
         };
-        let proposed = self.propose_independently(proposing.boxed()).await?;
-        self.acknowledge(proposed, acks).await
+        let timed_out = |_| AppendError::TimedOut(timeout);
+        let proposing = timeout_at(deadline, self.propose_independently(proposing.boxed()));
+        let proposed = proposing.await.map_err(timed_out)??;
+        self.acknowledge(proposed, acks, deadline)
+            .await
+            .map_err(timed_out)?
     }
 
-    /// Waits until a proposed batch meets the condition of `acks`.
+    /// Waits until a proposed batch meets the condition of `acks`, or until `deadline`.
     pub(crate) async fn acknowledge(
         &self,
         proposed: ProposeOutcome,
         acks: Acks,
-    ) -> Result<Appended, AppendError> {
+        deadline: Instant,
+    ) -> Result<Result<Appended, AppendError>, Elapsed> {
         let (base, duplicate, append_time) = match proposed {
-            ProposeOutcome::Unacknowledged => (None, false, None),
+            ProposeOutcome::Unacknowledged => (Ok(None), false, None),
             ProposeOutcome::Proposed {
                 outcome,
                 duplicate,
                 append_time,
             } => {
-                let outcome = tokio::select! {
-                    biased;
-                    outcome = outcome => outcome.unwrap_or(Err(ProposalFailure::Stopped)),
-                    () = self.quorum_lost() => Err(ProposalFailure::Superseded),
-                };
-                let base = outcome.map_err(|failure| self.proposal_error(failure))?;
-                (Some(base), duplicate, append_time)
+                let base = self.outcome_by(deadline, outcome).await?.map(Some);
+                (
+                    base.map_err(|it| self.proposal_error(it)),
+                    duplicate,
+                    append_time,
+                )
             }
-            ProposeOutcome::InLog { base, term } => {
-                if acks == Acks::All {
-                    self.wait_committed_in(term, base).await?;
-                }
-                (Some(base), true, None)
+            ProposeOutcome::InLog { base, term } if acks == Acks::All => {
+                let committing = timeout_at(deadline, self.wait_committed_in(term, base));
+                (Box::pin(committing).await?.map(|()| Some(base)), true, None)
             }
+            ProposeOutcome::InLog { base, .. } => (Ok(Some(base)), true, None),
         };
-        if duplicate {
+        if duplicate && base.is_ok() {
             self.inner().metrics.duplicates.inc();
         }
-        Ok(Appended {
+        Ok(base.map(|base| Appended {
             base_offset: base.filter(|_| acks != Acks::None),
             duplicate,
             append_time,
-        })
+        }))
+    }
+
+    /// Nearly all outcomes arrive before the quorum is in doubt, and need only one timer.
+    async fn outcome_by(
+        &self,
+        deadline: Instant,
+        outcome: oneshot::Receiver<ProposalResult>,
+    ) -> Result<ProposalResult, Elapsed> {
+        let mut outcome = outcome.map(|it| it.unwrap_or(Err(ProposalFailure::Stopped)));
+        let soon = deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL);
+        if let Ok(outcome) = timeout_at(soon, &mut outcome).await {
+            return Ok(outcome);
+        }
+        let lost = self
+            .quorum_lost()
+            .map(|()| Err(ProposalFailure::Superseded));
+        Ok(timeout_at(deadline, select(outcome, lost))
+            .await?
+            .factor_first()
+            .0)
     }
 
     /// Proposes a batch. The caller may stop polling this future, for example because its client

@@ -151,8 +151,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let entries = entries.into_iter();
         let mut appending = PreparedAppend {
-            entries: Vec::new(),
+            entries: Vec::with_capacity(entries.size_hint().0),
             pending_appends: Vec::new(),
             reservation: Vec::new(),
             end: self.replica.log.state().end_offset,

@@ -108,10 +108,10 @@ impl PendingAppend {
     pub(crate) fn appended(&self) {
         let mut state = self.state.lock();
         let Some(base) = state.base else { return };
-        let (enough, rest) = std::mem::take(&mut state.waiters)
-            .into_iter()
-            .partition(|w| w.notify_on_append);
-        state.waiters = rest;
+        let enough = state
+            .waiters
+            .extract_if(.., |it| it.notify_on_append)
+            .collect();
         drop(state);
         notify(enough, Ok(base));
     }

@@ -21,6 +21,8 @@ use crate::{
 
 /// The time for which a leader waits for a heartbeat before it asks whether its quorum is slow.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 / 2);
+/// A request that waits for its result checks the quorum this often.
+pub(crate) const QUORUM_CHECK_INTERVAL: Duration = CONFIRMATION_TIMEOUT;
 /// If no quorum has responded for this long, the leader assumes that it has been replaced.
 const QUORUM_LOSS_TIMEOUT: Duration = LEASE.saturating_mul(2);
 /// After this silence, the replicas of a quorum have failed, although their nodes answer.
@@ -152,16 +154,24 @@ impl Partition {
     /// Ensures that openraft does not reject the next proposal because acknowledgements from a
     /// quorum are missing. Uses at most half of the remaining time, so that a leader without
     /// a quorum still returns a definite error instead of a timeout.
-    pub(crate) fn confirm_quorum<'a>(
+    pub(crate) async fn confirm_quorum(
+        &self,
+        raft_handle: &RaftHandle,
+        deadline: Instant,
+    ) -> Result<(), AppendError> {
+        self.inner().quiescence.wake();
+        match raft_handle.accepts_proposals() {
+            true => Ok(()),
+            false => self.renew_lease(raft_handle, deadline).await,
+        }
+    }
+
+    fn renew_lease<'a>(
         &'a self,
         raft_handle: &'a RaftHandle,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(), AppendError>> {
         Box::pin(async move {
-            self.inner().quiescence.wake();
-            if raft_handle.accepts_proposals() {
-                return Ok(());
-            }
             let now = Instant::now();
             let deadline = now + deadline.saturating_duration_since(now) / 2;
             // An answer renews the lease from the time of its request, which can be too long ago.
@@ -219,7 +229,6 @@ impl Partition {
             }
             let mut deposed_at = None;
             loop {
-                tokio::time::sleep(LEASE / 2).await;
                 match self.view() {
                     Ok(view) if view.leading().is_ok() => {
                         deposed_at = None;
@@ -234,6 +243,7 @@ impl Partition {
                         }
                     }
                 }
+                tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
             }
         })
     }

@@ -41,15 +41,15 @@ impl Partition {
             .clone()
             .propose_registered(batch, deadline, register)
             .boxed();
-        let appending = async {
-            match self.propose_independently(proposing).await? {
-                Ok(proposed) => self.acknowledge(proposed, Acks::All).await.map(Ok),
-                Err(error) => Ok(Err(error)),
+        let timed_out = |_| AppendError::TimedOut(timeout);
+        let proposing = timeout_at(deadline, self.propose_independently(proposing));
+        match proposing.await.map_err(timed_out)?? {
+            Ok(proposed) => {
+                let appended = self.acknowledge(proposed, Acks::All, deadline).await;
+                appended.map_err(timed_out)?.map(Ok)
             }
-        };
-        timeout_at(deadline, appending)
-            .await
-            .unwrap_or(Err(AppendError::TimedOut(timeout)))
+            Err(error) => Ok(Err(error)),
+        }
     }
 
     async fn propose_registered<E>(

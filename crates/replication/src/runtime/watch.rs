@@ -37,6 +37,18 @@ struct Waiting<T> {
     digest: Option<Box<Digest<T>>>,
 }
 
+impl<T> Waiting<T> {
+    /// Keeps the room for a few receivers, which wait again for each batch.
+    fn take_wakers(&mut self) -> impl Iterator<Item = (u64, Waker)> + use<T> {
+        let (last, before) = (self.wakers.pop(), self.wakers.pop());
+        let others = match self.wakers.is_empty() {
+            true => Vec::new(),
+            false => std::mem::take(&mut self.wakers),
+        };
+        others.into_iter().chain(before).chain(last)
+    }
+}
+
 /// See [`Receiver::notify_only_of`].
 struct Digest<T> {
     of: fn(&T) -> u64,
@@ -126,9 +138,9 @@ impl<T> Sender<T> {
             .is_none_or(|it| it.has_changed(&value))
         {
             self.0.version.fetch_add(1, Ordering::Release);
-            let wakers = std::mem::take(&mut waiting.wakers);
+            let wakers = waiting.take_wakers();
             drop((waiting, value));
-            wakers.into_iter().for_each(|(_, waker)| waker.wake());
+            wakers.for_each(|(_, waker)| waker.wake());
         }
         true
     }

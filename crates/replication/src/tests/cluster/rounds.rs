@@ -192,7 +192,8 @@ async fn only_a_busy_node_holds_a_batch() {
         let proposing = leader.propose_batch(None, None, plain_batch(2), Acks::All, deadline);
         let proposed = proposing.await.unwrap();
         assert_eq!(lock.try_lock().unwrap().holds_batches(), others > 0);
-        leader.acknowledge(proposed, Acks::All).await.unwrap();
+        let appended = leader.acknowledge(proposed, Acks::All, deadline).await;
+        appended.unwrap().unwrap();
     }
     cluster.stop().await;
 }
