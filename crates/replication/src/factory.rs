@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use crate::{
+    completions::Completions,
     config::config,
     log_store::LogStore,
     network::{Network, Peers},
@@ -50,6 +51,7 @@ pub(crate) struct ReplicaFactory {
     /// The initial voters that should form the group rather than this one.
     pub(crate) preferred: Box<[NodeId]>,
     pub(crate) node_status: Arc<NodeStatus>,
+    pub(crate) completions: Arc<Completions>,
 }
 
 impl ReplicaFactory {
@@ -60,7 +62,7 @@ impl ReplicaFactory {
     ) -> BoxFuture<'a, Result<RaftHandle, String>> {
         let (network, clock) = (Arc::clone(&self.network), Clock::new());
         let log_store = LogStore::new(Arc::clone(replica), membership);
-        let log_store = log_store.timed_by(Arc::clone(&network.timing), Arc::clone(&clock));
+        let log_store = log_store.connected_to(self, Arc::clone(&clock));
         let peers = Peers {
             network,
             clock: Arc::clone(&clock),

@@ -1,7 +1,7 @@
 //! openraft's log store, implemented by the partition's log.
 //!
-//! An append queues the entries and returns. The thread of the write-ahead log reports when they
-//! are durable. If this node is the only voter, the entries are then committed, and the same thread
+//! An append queues the entries and returns. A task of `completions` reports when they
+//! are durable. If this node is the only voter, the entries are then committed, and the same task
 //! advances the high watermark and notifies the waiting callers. openraft's own path (I/O
 //! forwarder, core and state machine worker) takes three more task switches and follows later.
 
@@ -21,10 +21,12 @@ use openraft::{
 };
 use quipu_model::{LogId, Offset, RaftIndex};
 use quipu_storage::{ControlKind, LogEntry, Payload, ReadError, Reservation};
-use tokio::sync::oneshot;
+use tokio::{runtime::Handle, sync::oneshot};
 
 use crate::{
     blocking::blocking,
+    completions::Completions,
+    factory::ReplicaFactory,
     pending_append::PendingAppend,
     replica::Replica,
     runtime::Clock,
@@ -51,6 +53,7 @@ pub(crate) struct LogStore {
     sole_voter: bool,
     timing: Arc<Timing>,
     clock: Arc<Clock>,
+    completions: Arc<Completions>,
 }
 
 impl LogStore {
@@ -62,13 +65,15 @@ impl LogStore {
             sole_voter,
             timing: Arc::default(),
             clock: Clock::new(),
+            completions: Arc::default(),
         }
     }
 
-    /// Makes the flushes count for the times of the node and of the instance.
-    pub(crate) fn timed_by(self, timing: Arc<Timing>, clock: Arc<Clock>) -> Self {
+    /// Connects the store to its node, and to the clock of its instance.
+    pub(crate) fn connected_to(self, factory: &ReplicaFactory, clock: Arc<Clock>) -> Self {
         Self {
-            timing,
+            timing: Arc::clone(&factory.network.timing),
+            completions: Arc::clone(&factory.completions),
             clock,
             ..self
         }
@@ -173,9 +178,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let committed_by_flush = self
             .sole_voter
             .then(|| (Arc::clone(&self.replica), pending_appends.clone()));
-        let timed = self.timing.time_flush();
         let done = Box::new(move |result: Result<(), quipu_storage::StorageFailure>| {
-            drop(timed);
             if result.is_ok()
                 && let Some((replica, pending_appends)) = committed_by_flush
             {
@@ -185,6 +188,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 }
             }
             callback.io_completed(result.map_err(io::Error::other));
+        });
+        let (completions, runtime) = (Arc::clone(&self.completions), Handle::current());
+        let timed = self.timing.time_flush();
+        let done = Box::new(move |result| {
+            drop(timed);
+            completions.pass(&runtime, done, result);
         });
         let appending = self.replica.append(entries, reservation, done);
         appending.await.map_err(io::Error::other)?;

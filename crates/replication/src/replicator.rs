@@ -17,6 +17,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use crate::{
     agenda::Agenda,
     blocking::blocking,
+    completions::Completions,
     error::AppendError,
     factory::{ReplicaFactory, StartedRaft},
     failover::Failover,
@@ -77,6 +78,7 @@ pub struct Replicator {
     node_replicas: Arc<NodeReplicas>,
     wakes: Arc<Wakes>,
     rounds: Arc<Rounds<Partition>>,
+    completions: Arc<Completions>,
     options: ReplicaOptions,
     announces_commits: bool,
     awaits_restore: bool,
@@ -87,7 +89,7 @@ pub struct Replicator {
 impl Replicator {
     /// Creates a replicator for the replicas of node `node`, whose logs are in `stores`.
     pub fn new(node: NodeId, stores: impl Into<Stores>, transport: Arc<dyn Transport>) -> Self {
-        let node_replicas = Arc::default();
+        let node_replicas = Arc::<NodeReplicas>::default();
         let wakes = Wakes::new(Arc::clone(&node_replicas), DEFAULT_MAX_CONCURRENT_ELECTIONS);
         let stores: Stores = stores.into();
         Self {
@@ -96,6 +98,7 @@ impl Replicator {
             stores,
             transport,
             metrics: Arc::default(),
+            completions: Arc::new(Completions::new(node_replicas.tasks.clone())),
             node_replicas,
             wakes: Arc::new(wakes),
             rounds: Arc::new(Rounds::new(DEFAULT_MAX_BUSY_GROUPS)),
@@ -363,6 +366,7 @@ impl Replicator {
                 log: Arc::clone(&log),
                 transport: Arc::clone(&self.transport),
             }),
+            completions: Arc::clone(&self.completions),
             initial_voters: initial_voters.into(),
             preferred,
             node_status: Arc::clone(self.node_replicas.status()),
