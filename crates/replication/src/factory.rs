@@ -17,6 +17,7 @@ use crate::{
     completions::Completions,
     config::config,
     log_store::LogStore,
+    metrics::Metrics,
     network::{Network, Peers},
     node_status::NodeStatus,
     raft_handle::{Raft, RaftHandle},
@@ -52,6 +53,7 @@ pub(crate) struct ReplicaFactory {
     pub(crate) preferred: Box<[NodeId]>,
     pub(crate) node_status: Arc<NodeStatus>,
     pub(crate) completions: Arc<Completions>,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl ReplicaFactory {
@@ -62,7 +64,12 @@ impl ReplicaFactory {
     ) -> BoxFuture<'a, Result<RaftHandle, String>> {
         let (network, clock) = (Arc::clone(&self.network), Clock::new());
         let log_store = LogStore::new(Arc::clone(replica), membership);
-        let log_store = log_store.connected_to(self, Arc::clone(&clock));
+        let log_store = log_store.connected_to(
+            Arc::clone(&network.timing),
+            Arc::clone(&self.completions),
+            self.metrics.appends.clone(),
+            Arc::clone(&clock),
+        );
         let peers = Peers {
             network,
             clock: Arc::clone(&clock),

@@ -19,6 +19,7 @@ use openraft::{
     entry::RaftEntry as _,
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
+use prometheus_client::metrics::counter::Counter;
 use quipu_model::{LogId, Offset, RaftIndex};
 use quipu_storage::{ControlKind, LogEntry, Payload, ReadError, Reservation};
 use tokio::{runtime::Handle, sync::oneshot};
@@ -26,7 +27,6 @@ use tokio::{runtime::Handle, sync::oneshot};
 use crate::{
     blocking::blocking,
     completions::Completions,
-    factory::ReplicaFactory,
     pending_append::PendingAppend,
     replica::Replica,
     runtime::Clock,
@@ -54,6 +54,7 @@ pub(crate) struct LogStore {
     timing: Arc<Timing>,
     clock: Arc<Clock>,
     completions: Arc<Completions>,
+    appends: Counter,
 }
 
 impl LogStore {
@@ -66,14 +67,22 @@ impl LogStore {
             timing: Arc::default(),
             clock: Clock::new(),
             completions: Arc::default(),
+            appends: Counter::default(),
         }
     }
 
     /// Connects the store to its node, and to the clock of its instance.
-    pub(crate) fn connected_to(self, factory: &ReplicaFactory, clock: Arc<Clock>) -> Self {
+    pub(crate) fn connected_to(
+        self,
+        timing: Arc<Timing>,
+        completions: Arc<Completions>,
+        appends: Counter,
+        clock: Arc<Clock>,
+    ) -> Self {
         Self {
-            timing: Arc::clone(&factory.network.timing),
-            completions: Arc::clone(&factory.completions),
+            timing,
+            completions,
+            appends,
             clock,
             ..self
         }
@@ -175,6 +184,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             reservation,
             end,
         } = appending;
+        if !reservation.is_empty() {
+            self.appends.inc();
+        }
         let committed_by_flush = self
             .sole_voter
             .then(|| (Arc::clone(&self.replica), pending_appends.clone()));

@@ -21,6 +21,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
     pub(crate) restarts: Counter,
+    pub(crate) appends: Counter,
     pub(crate) duplicates: Counter,
     pub(crate) append_backpressure: Counter,
     /// The last refusal of each full data directory, by its id.
@@ -77,6 +78,11 @@ impl Metrics {
             "replica_restarts",
             "Restarts of replicas on this node after a failure. Any increase is a fault; the log has the reason",
             self.restarts.clone(),
+        );
+        registry.register(
+            "replica_appends",
+            "Times that a replica on this node appended batches to its log. The batches of a busy node share their appends",
+            self.appends.clone(),
         );
         registry.register(
             "duplicate_batches",

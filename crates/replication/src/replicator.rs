@@ -367,6 +367,7 @@ impl Replicator {
                 transport: Arc::clone(&self.transport),
             }),
             completions: Arc::clone(&self.completions),
+            metrics: Arc::clone(&self.metrics),
             initial_voters: initial_voters.into(),
             preferred,
             node_status: Arc::clone(self.node_replicas.status()),
