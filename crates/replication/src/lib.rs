@@ -14,6 +14,7 @@ mod blocking;
 mod catch_up;
 mod catch_up_source;
 mod checkpoints;
+mod commit_news;
 mod completions;
 mod config;
 mod confirmed_end;

@@ -27,6 +27,7 @@ use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
 
 use crate::{
+    commit_news::CommitNews,
     config::{APPEND_TIMEOUT, LEASE},
     conflicts::ConflictTracker,
     first_election::{ANSWER_TIMEOUT, FirstElection},
@@ -341,17 +342,12 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 };
                 ready(request.map_err(|reason| cut.set(reason)).ok())
             });
-            let mut follows_batch = false;
-            let requests = requests.filter(move |request| {
-                let Some(last) = request.entries.last() else {
-                    // The next append or heartbeat carries the commit index. A message of its own
-                    // would double the messages of a batch.
-                    return ready(
-                        shared.announces_commits.load(Ordering::Relaxed) || !follows_batch,
-                    );
-                };
-                follows_batch = !matches!(last.payload, Payload::Control(_));
-                ready(true)
+            let mut news = CommitNews::default();
+            let requests = requests.filter_map(move |request| {
+                ready(match shared.announces_commits.load(Ordering::Relaxed) {
+                    true => Some(request),
+                    false => news.ration(request),
+                })
             });
             let requests = network.paced(target, requests.boxed(), !peer.heartbeats);
             let answers = transport

@@ -192,8 +192,8 @@ impl Replicator {
     }
 
     /// Makes leaders report each commit to their followers at once, for a group whose followers act
-    /// on its records. By default, a follower learns of the commit of a batch with the next append
-    /// or heartbeat, within half a second.
+    /// on its records. By default, a follower learns of the commit of a batch with a later append
+    /// or heartbeat, within about half a second.
     pub fn announce_commits(mut self) -> Self {
         self.announces_commits = true;
         self
