@@ -246,7 +246,8 @@ fn print(
     }
     print_activity(out, activity)?;
     let (replicas, leaders) = (health.uneven_replicas, health.uneven_leaders);
-    if replicas + leaders > 0 {
+    // A node that is down or being replaced makes the load uneven too, and needs another remedy.
+    if replicas + leaders > 0 && health.problems.is_empty() {
         writeln!(
             out,
             "the load is uneven: `quipu cluster rebalance` would move {replicas} replica(s) and {leaders} leader(s)"
