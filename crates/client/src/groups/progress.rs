@@ -40,6 +40,8 @@ pub(super) struct Progress {
     drained: Notify,
     /// The ids of the topics in the newest assignment.
     topic_ids: Mutex<HashMap<String, TopicId>>,
+    /// The ids under which this member first started its topics.
+    first_topic_ids: Mutex<HashMap<String, TopicId>>,
     /// The metadata for the commits in partition 0 of each topic.
     metadata: Mutex<HashMap<String, String>>,
     /// Serializes commits, so that an older offset never overwrites a newer one.
@@ -61,6 +63,7 @@ impl Progress {
             lost: Mutex::default(),
             drained: Notify::new(),
             topic_ids: Mutex::default(),
+            first_topic_ids: Mutex::default(),
             metadata: Mutex::default(),
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
@@ -107,6 +110,14 @@ impl Progress {
     pub(super) fn is_replaced(&self, topic: &str, id: Option<TopicId>) -> bool {
         id.zip(self.topic_id(topic))
             .is_some_and(|(id, newest)| id != newest)
+    }
+
+    /// Notes the start of a topic. Returns whether an earlier one had another topic of this name.
+    pub(super) fn starts_recreated(&self, topic: &str) -> bool {
+        self.topic_id(topic).is_some_and(|id| {
+            let mut first = self.first_topic_ids.lock();
+            *first.entry(topic.to_owned()).or_insert(id) != id
+        })
     }
 
     pub(super) fn set_metadata(&self, topic: &str, metadata: String) {

@@ -1,7 +1,9 @@
 //! Where a group starts in a partition without a commit.
 
+use std::time::Duration;
+
 use anyhow::Result;
-use quipu_client::{Client, ProducerConfig, Record, TimestampMs};
+use quipu_client::{Client, GroupConfig, ProducerConfig, Record, StartOffset, TimestampMs};
 use quipu_tests::{Launch, scratch};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -48,5 +50,31 @@ fn a_group_whose_records_were_deleted_learns_how_to_continue() -> Result<()> {
     assert!(error.contains(advice), "{error}");
     run(advice)?;
     assert_eq!(run("consume t --group g --format raw")?, "c\n");
+    Ok(())
+}
+
+/// The commands block the only thread, so the member learns of the new topic after its records.
+#[tokio::test]
+async fn running_member_reads_all_of_a_recreated_topic() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let create = |lines: &[u8]| {
+        broker.client_ok(&["topic", "create", "t", "--partitions", "1"], b"")?;
+        broker.client_ok(&["produce", "t"], lines)
+    };
+    create(b"a\nb\n")?;
+    let client = Client::connect(broker.grpc()).await?;
+    let mut member = client.group_consumer(GroupConfig {
+        start: StartOffset::FromEnd(1),
+        ..GroupConfig::new("g", "t")
+    })?;
+    let mut next = async || {
+        let batch = tokio::time::timeout(Duration::from_secs(120), member.next_batch()).await?;
+        anyhow::Ok(batch.unwrap()?.records[0].offset.get())
+    };
+    assert_eq!(next().await?, 1);
+    broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
+    create(b"c\nd\ne\n")?;
+    assert_eq!(next().await?, 0);
     Ok(())
 }

@@ -36,9 +36,11 @@ pub(super) async fn start_offset(
     let began = now();
     let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
     let is_relative = matches!(config.start, StartOffset::Latest | StartOffset::FromEnd(_));
+    let is_recreated = is_relative && progress.starts_recreated(topic);
     if is_relative && *partition == 0 {
         let count = match stored.first().and_then(first_partitions) {
             Some(count) => count,
+            None if is_recreated => 0,
             None => progress.cluster().topic_summary(topic).await?.partitions,
         };
         progress.set_metadata(topic, format!("{FIRST_PARTITIONS}{count}"));
@@ -50,7 +52,9 @@ pub(super) async fn start_offset(
     let freshness = Freshness::Confirmed;
     let resolve = |start| resolve_start(cluster, topic, *partition, start, isolation, freshness);
     let mut offset = resolve(start).await?;
-    if is_relative && let Some(first) = commit_of_first(progress, topic).await? {
+    if is_recreated {
+        offset = resolve(StartOffset::Earliest).await?;
+    } else if is_relative && let Some(first) = commit_of_first(progress, topic).await? {
         let time = first.committed_at;
         if first_partitions(&first).is_some_and(|count| *partition >= count) {
             offset = resolve(StartOffset::Earliest).await?;
