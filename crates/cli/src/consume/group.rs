@@ -154,6 +154,7 @@ async fn read(
                         if let Some(warning) = &held_back {
                             eprintln!("{warning}");
                         }
+                        warn_of_unread(group, consumer.assignment().len(), partitions.len());
                         break;
                     }
                     failures.check(&args.topic, consumer.statistics().retries)?;
@@ -186,6 +187,15 @@ async fn read(
         left -= count as u64;
     }
     Ok(())
+}
+
+fn warn_of_unread(group: &str, read: usize, partitions: usize) {
+    if read < partitions {
+        eprintln!(
+            "warning: other members of group {group:?} have {} of {partitions} partition(s), and a member that was killed keeps its own until its session ends: see `quipu group describe {group}`",
+            partitions - read
+        );
+    }
 }
 
 /// Returns whether this member has read its partitions up to the offsets at which they ended when

@@ -53,6 +53,21 @@ fn a_group_whose_records_were_deleted_learns_how_to_continue() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_warns_of_the_partitions_of_other_members() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    broker.client_ok(&["topic", "create", "t", "--partitions", "1"], b"")?;
+    broker.client_ok(&["produce", "t"], b"a\n")?;
+    let client = Client::connect(broker.grpc()).await?;
+    let mut member = client.group_consumer(GroupConfig::new("g", "t"))?;
+    member.recv().await.unwrap()?;
+    let output = broker.client(&["consume", "t", "--group", "g"], b"")?;
+    let said = String::from_utf8(output.stderr)?;
+    assert!(said.contains("have 1 of 1 partition(s)"), "{said}");
+    Ok(())
+}
+
 /// The commands block the only thread, so the member learns of the new topic after its records.
 #[tokio::test]
 async fn running_member_reads_all_of_a_recreated_topic() -> Result<()> {
