@@ -67,6 +67,8 @@ pub(crate) struct Inner {
     pub(crate) append_lock: AppendLock,
     /// The number of failed confirmations of the leadership. Shortened ones do not count.
     pub(crate) failed_confirmations: AtomicU64,
+    /// See [`Partition::incarnation`].
+    pub(crate) incarnation: u64,
     /// See [`Partition::count_served`].
     pub(crate) served_bytes: AtomicU64,
     /// The latest append time, or 0 unless [`Partition::keep_append_times_from`] was called.
@@ -101,6 +103,11 @@ impl Partition {
     /// Returns the key of the partition.
     pub fn key(&self) -> PartitionKey {
         self.log().key()
+    }
+
+    /// Returns a number that tells this replica from earlier ones of its partition on this node.
+    pub fn incarnation(&self) -> u64 {
+        self.inner.incarnation
     }
 
     /// Returns the owner of this node's background tasks.

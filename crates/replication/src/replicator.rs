@@ -426,6 +426,7 @@ impl Replicator {
             metrics: self.metrics.clone(),
             append_lock: Mutex::default(),
             failed_confirmations: AtomicU64::new(0),
+            incarnation: rand::random(),
             served_bytes: AtomicU64::new(0),
             append_time: 0.into(),
             copied_bytes: AtomicU64::new(0),

@@ -143,7 +143,7 @@ pub struct DecodedRecords {
     pub records: Vec<Record>,
 }
 
-/// The pages that were decoded last. Committed records never change, so pages stay valid.
+/// The pages that were decoded last. The committed records of one replica never change.
 #[derive(Debug)]
 pub struct PageCache {
     max_bytes: usize,
@@ -154,6 +154,8 @@ pub struct PageCache {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct View {
     partition: PartitionKey,
+    /// A forced recovery can give the offsets of an earlier replica to other records.
+    incarnation: u64,
     skips_aborted: bool,
 }
 
@@ -161,6 +163,7 @@ impl View {
     fn new(partition: &Partition, isolation: Isolation) -> Self {
         Self {
             partition: partition.key(),
+            incarnation: partition.incarnation(),
             skips_aborted: isolation == Isolation::ReadCommitted,
         }
     }
