@@ -21,6 +21,7 @@ mod refill;
 mod relocation;
 mod report;
 mod restore;
+mod roles;
 mod status;
 
 use std::{

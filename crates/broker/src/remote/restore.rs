@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use quipu_bucket::{PointName, list_points, partition_lists, write_owner};
 use quipu_metadata::{
-    Author, BrokerError, BucketConfig, ClusterConfig, FEATURE_LEVEL, MetadataImage, Role,
+    Author, BrokerError, BucketConfig, ClusterConfig, FEATURE_LEVEL, MetadataImage,
     SQS_TOPIC_LABEL, is_push_setting, stream_state_key, validate_change,
 };
 use quipu_model::{
@@ -22,8 +22,15 @@ use quipu_remote::Bucket;
 use uuid::Uuid;
 
 use super::{
-    LiveOwner, Tiering, audit::lacking_notes, broker_error, claim::Proof,
-    losses::recoverable_topics, read_whole, refused, status::PAUSED_NOTE, summary, topic_id,
+    LiveOwner, Tiering,
+    audit::lacking_notes,
+    broker_error,
+    claim::Proof,
+    losses::recoverable_topics,
+    read_whole, refused,
+    roles::{deleted_owner, topics_of_owner, without_owner},
+    status::PAUSED_NOTE,
+    summary, topic_id,
 };
 
 /// Maps the ids of topics between a restore point and the restored cluster, in both directions.
@@ -183,6 +190,14 @@ impl Tiering {
             if let Some(topic) = point.topics.iter().find(|it| it.name == scope.name) {
                 let mut plan = Plan::new(name, self.node.now());
                 plan.add(&without_owner(topic, &point), new_name.to_string(), true)?;
+                if let Some(restored) = plan
+                    .change
+                    .topics
+                    .last_mut()
+                    .filter(|_| new_name == old_name)
+                {
+                    restored.role = deleted_owner(topic, &point);
+                }
                 if let Some(ledger) = ledger_of(topic, &point) {
                     plan.add(ledger, plan.mask.apply_to_name(&ledger.name), true)?;
                 }
@@ -384,6 +399,7 @@ impl Plan {
                 .into(),
             settings: topic.settings.clone(),
             replication_factor: topic.replication_factor,
+            role: None,
             restore: Some(TopicRestore {
                 point: self.point.path(),
                 id_mask: self.mask.0.as_bytes().to_vec().into(),
@@ -395,38 +411,6 @@ impl Plan {
         });
         Ok(())
     }
-}
-
-/// Turns the limits that a topic's role has switched off into its settings. A restored topic has
-/// no owner, so the cluster's defaults would delete its records.
-fn without_owner(topic: &TopicPoint, point: &RestorePoint) -> TopicPoint {
-    let mut records = point.settings.iter().flat_map(|it| &it.records);
-    let role = records.find_map(|it| match &it.record {
-        Some(Record::TopicRoleChanged(it)) if it.topic_id == topic.topic_id => it.role.as_ref(),
-        _ => None,
-    });
-    let defaults = role.map_or(&[][..], |it| Role::of_kind(it.kind()).rules().defaults);
-    let mut topic = topic.clone();
-    for &(name, value) in defaults.iter().filter(|it| it.1 == "-1") {
-        topic.settings.entry(name.into()).or_insert(value.into());
-    }
-    topic
-}
-
-fn topics_of_owner(name: &str, point: &RestorePoint) -> Vec<String> {
-    let records = point.settings.iter().flat_map(|it| &it.records);
-    let topics = records.filter_map(|it| {
-        let Some(Record::TopicRoleChanged(changed)) = &it.record else {
-            return None;
-        };
-        let role = changed.role.as_ref();
-        role.filter(|it| it.owner == name && Role::of_kind(it.kind()).has_messages())?;
-        point
-            .topics
-            .iter()
-            .find(|it| it.topic_id == changed.topic_id)
-    });
-    topics.map(|it| it.name.clone()).collect()
 }
 
 /// Returns the state of a Redis stream, which says which of its entries are deleted.

@@ -138,7 +138,7 @@ fn the_views_of_groups_have_all_fields_and_the_names_of_users() -> Result<()> {
 }
 
 #[test]
-fn a_deleted_stream_is_restored_by_its_key() -> Result<()> {
+fn a_deleted_stream_or_queue_is_restored_by_its_name() -> Result<()> {
     let directory = scratch()?;
     let (fronts, bucket) = (
         Fronts::start(directory.path())?,
@@ -150,14 +150,22 @@ fn a_deleted_stream_is_restored_by_its_key() -> Result<()> {
         bucket.display()
     ))?;
     fronts.redis("XADD pay:s * item loom")?;
+    let mut channel = fronts.amqp()?;
+    channel.declare("pay:q", &[])?;
+    fronts.pipe("loom", "produce pay:q")?;
     eventually("a restore point", || fronts.cli("remote save").is_ok());
     fronts.cli("topic delete pay:s --yes")?;
-    fronts.cli("topic restore pay:s")?;
-    eventually("the restore", || {
-        fronts
-            .cli("consume pay:s")
-            .is_ok_and(|it| it.contains("loom"))
-    });
+    channel.delete("pay:q")?;
+    for name in ["pay:s", "pay:q"] {
+        fronts.cli(&format!("topic restore {name}"))?;
+        eventually("the restore", || {
+            fronts
+                .cli(&format!("consume {name}"))
+                .is_ok_and(|it| it.contains("loom"))
+        });
+    }
+    channel.declare("pay:q", &[])?;
+    assert_eq!(channel.get("pay:q", true)?.as_deref(), Some("loom"));
     Ok(())
 }
 

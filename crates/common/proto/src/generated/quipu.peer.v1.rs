@@ -1304,6 +1304,9 @@ pub struct RestoredTopic {
     pub replication_factor: u32,
     #[prost(message, optional, tag = "5")]
     pub restore: ::core::option::Option<super::super::internal::v1::TopicRestore>,
+    /// Only for the restore of one topic. The settings of a cluster have the roles of its topics.
+    #[prost(message, optional, tag = "6")]
+    pub role: ::core::option::Option<super::super::internal::v1::TopicRole>,
 }
 /// What the deletion of a queue removes beside its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

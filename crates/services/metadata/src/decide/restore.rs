@@ -5,14 +5,15 @@ use std::collections::HashMap;
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        BucketClaimed, TopicCreated, TopicRestoreChanged, metadata_record::Record, topic_role::Kind,
+        BucketClaimed, TopicCreated, TopicRestoreChanged, TopicRoleChanged,
+        metadata_record::Record, topic_role::Kind,
     },
     peer::v1::{RestoreTopics, RestoredTopic},
 };
 
 use super::{Decided, check_formed, check_partitions, place, refused};
 use crate::{
-    BrokerError, CLAIMS_LEVEL, MetadataImage, Reason, placement::Placement,
+    BrokerError, CLAIMS_LEVEL, MetadataImage, ROLES_LEVEL, Reason, placement::Placement,
     settings::StoredSettings, state_data_key,
 };
 
@@ -27,7 +28,7 @@ pub(super) fn restore_topics(
         check_empty(image)?;
         records.extend(settings.records.into_iter().filter_map(|it| it.record));
     }
-    let roles = take_roles(&mut records, &restore.topics);
+    let mut roles = take_roles(&mut records, &restore.topics);
     let (mut placement, mut placed) = (Placement::new(image, down), HashMap::new());
     for mut topic in restore.topics {
         let name = TopicName::new(&topic.name)?;
@@ -56,6 +57,12 @@ pub(super) fn restore_topics(
         placed.insert(id, partitions.clone());
         let StoredSettings { config, as_given } = StoredSettings::new(topic.settings)?;
         let topic_id = topic.topic_id;
+        if topic.role.is_some() && image.supports(ROLES_LEVEL) {
+            roles.push(Record::TopicRoleChanged(TopicRoleChanged {
+                topic_id: topic_id.clone(),
+                role: topic.role,
+            }));
+        }
         records.push(Record::TopicCreated(TopicCreated {
             name: topic.name,
             topic_id: topic_id.clone(),
