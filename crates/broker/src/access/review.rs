@@ -56,6 +56,10 @@ impl Access {
                     .next()
                     .is_some_and(|it| acl.matches_name(it))
             };
+            let is_other_topic = acl.resource_type == ResourceType::Topic && !is_alias(&acl.name);
+            let has_vhost = acl.name.strip_prefix("exchange:").is_some_and(|it| {
+                it.contains('/') && !it.trim_start_matches('/').starts_with("vh-")
+            });
             let problem = if !is_needed(acl) {
                 "has no effect, because no request needs this operation on such a resource: name the topic or the group, or remove it"
             } else if rules.renamed(acl.principal.name()).is_some() {
@@ -70,6 +74,14 @@ impl Access {
                 "has no effect on nodes of 0.4.0 or earlier: until all are upgraded, also create it for the topic that `quipu topic list` shows"
             } else if needs_alias && !has_alias() {
                 "matches no topic, stream or replicated queue: correct the name, unless it is that of a volatile queue, or of a queue or stream to come"
+            } else if is_other_topic
+                && acl.permission == Permission::Allow
+                && acl.pattern_type == PatternType::Literal
+                && aliases.contains(&acl.name)
+            {
+                "does not open the queue or stream with this name, which can mean another resource: name the topic that `quipu topic list` shows"
+            } else if is_other_topic && has_vhost {
+                "matches only exchanges of the vhost /: for another vhost, write exchange:vh-VHOST.NAME"
             } else {
                 return None;
             };

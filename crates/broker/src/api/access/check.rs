@@ -15,10 +15,18 @@ use quipu_model::{
 use super::AccessDecision;
 use crate::api::session::{Resource, Session};
 
+#[derive(Clone, Copy)]
+enum Kind {
+    Amqp,
+    Redis,
+    /// A topic, a group, an exchange or a value with the name itself.
+    Namesake,
+}
+
 /// A topic or a group that the name of a queue or a stream can stand for.
 struct Meaning {
     name: String,
-    is_amqp: bool,
+    kind: Kind,
     exists: bool,
 }
 
@@ -36,7 +44,7 @@ fn meanings(image: &MetadataImage, kind: ResourceType, alias: &str) -> Vec<Meani
     let mut all: Vec<_> = queues
         .map(|it| Meaning {
             name: it.topic.to_string(),
-            is_amqp: true,
+            kind: Kind::Amqp,
             exists: image.topic(&it.topic).is_some() || image.group_configs.contains(&it.group),
         })
         .collect();
@@ -50,7 +58,7 @@ fn meanings(image: &MetadataImage, kind: ResourceType, alias: &str) -> Vec<Meani
                     .to_owned(),
                 None => topic.to_string(),
             },
-            is_amqp: false,
+            kind: Kind::Redis,
             exists: image.topic(&topic).is_some(),
         })
     };
@@ -60,7 +68,18 @@ fn meanings(image: &MetadataImage, kind: ResourceType, alias: &str) -> Vec<Meani
         }
         _ => all.extend(of_stream(alias, None)),
     }
-    if kind == ResourceType::Group || all.iter().any(|it| it.exists) {
+    if !is_alias(alias) {
+        all.retain(|it| it.exists && it.name != alias);
+        let is_missing = kind == ResourceType::Topic
+            && TopicName::new(alias).is_ok_and(|it| image.topic(&it).is_none());
+        if !all.is_empty() && !is_missing {
+            all.push(Meaning {
+                name: alias.to_owned(),
+                kind: Kind::Namesake,
+                exists: true,
+            });
+        }
+    } else if kind == ResourceType::Group || all.iter().any(|it| it.exists) {
         all.retain(|it| it.exists);
     }
     all
@@ -73,10 +92,10 @@ pub(super) fn decide(
     (kind, name): (ResourceType, &str),
 ) -> Result<AccessDecision, BrokerError> {
     let mut decisions = Vec::new();
-    if matches!(kind, ResourceType::Topic | ResourceType::Group) && is_alias(name) {
+    if matches!(kind, ResourceType::Topic | ResourceType::Group) {
         for it in meanings(&client.unrestricted().node.metadata.image(), kind, name) {
-            let decision = match it.is_amqp {
-                true => ask(
+            let decision = match it.kind {
+                Kind::Amqp => ask(
                     client,
                     operation,
                     Resource::Queue {
@@ -85,7 +104,7 @@ pub(super) fn decide(
                         alias: name,
                     },
                 ),
-                false => ask_by_name(client, operation, (kind, &it.name))?,
+                Kind::Redis | Kind::Namesake => ask_by_name(client, operation, (kind, &it.name))?,
             };
             decisions.push((it, decision));
         }
@@ -96,10 +115,10 @@ pub(super) fn decide(
         (Some(only), None) | (None, Some(only)) => Ok(only.1.clone()),
         (Some(allowed), Some(refused)) => {
             let [allowed, refused] = [&allowed.0, &refused.0].map(|it| {
-                let noun = if it.is_amqp {
-                    "an AMQP queue"
-                } else {
-                    "a Redis stream"
+                let noun = match it.kind {
+                    Kind::Amqp => "an AMQP queue",
+                    Kind::Redis => "a Redis stream",
+                    Kind::Namesake => "the resource with exactly this name",
                 };
                 format!("{noun} ({kind} {})", it.name)
             });

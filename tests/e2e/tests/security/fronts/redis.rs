@@ -225,3 +225,33 @@ fn an_acl_that_matches_nothing_is_reported() -> Result<()> {
     assert!(!warnings("acl list")?.contains("matches no topic"));
     Ok(())
 }
+
+#[test]
+fn a_check_finds_a_stream_whose_key_grants_nothing() -> Result<()> {
+    let mut front = Front::start("--redis-listen")?;
+    front.grant_only(vec![
+        "--write --create --topic *",
+        "--read --topic key:s --topic __s",
+    ])?;
+    let wire = &mut BufReader::new(front.connect()?);
+    call(wire, &format!("AUTH {USER} {}", front.password))?;
+    for (key, answer) in [
+        ("key:s", "refused for a Redis stream"),
+        ("__s", "would be refused"),
+    ] {
+        call(wire, &format!("XADD {key} * a 1"))?;
+        assert!(call(wire, &format!("XRANGE {key} - +"))?[0].starts_with("-NOPERM"));
+        front.site.refused(
+            ADMIN,
+            &format!("acl check {USER} --read --topic {key}"),
+            answer,
+        )?;
+    }
+    front.site.run(
+        ADMIN,
+        &format!("acl deny {USER} --write --topic exchange:shop/x"),
+    )?;
+    let status = front.site.run(ADMIN, "cluster status --wait 60s")?;
+    assert!(status.contains("exchange:vh-VHOST.NAME"), "{status}");
+    Ok(())
+}
