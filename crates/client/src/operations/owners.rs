@@ -29,6 +29,17 @@ pub struct TopicOwner {
     pub description: String,
 }
 
+/// Returns whether a name is a valid topic name that no queue or stream has to escape.
+fn is_plain(name: &str) -> bool {
+    /// A longer name of an AMQP queue is shortened.
+    const MAX_QUEUE_BYTES: usize = 120;
+    let is_special = name.len() > MAX_QUEUE_BYTES
+        || name.starts_with("__")
+        || name.starts_with("vh-")
+        || name.contains("_.");
+    TopicName::new(name).is_ok_and(|it| it.is_internal() || !is_special)
+}
+
 impl Operations {
     /// Returns the owners of the topics that the client may describe, sorted by topic. Plain logs
     /// and internal topics are left out.
@@ -64,13 +75,12 @@ impl Operations {
     /// Returns the group that a user means for a queue of `topic`. The name of an AMQP queue stands
     /// for its group, and that of the topic's owner for the default group.
     ///
-    /// Any other name is returned unchanged. So is a valid topic name, and the group of an existing
-    /// queue of `topic`.
+    /// Any other name is returned unchanged. So is the group of an existing queue of `topic`.
     ///
     /// # Errors
     /// Returns an error if no broker responds, or if several AMQP queues have the name.
     pub async fn resolve_group(&self, topic: &str, name: &str) -> Result<String> {
-        if name.is_empty() || TopicName::new(name).is_ok() {
+        if name.is_empty() || name == topic || is_plain(name) {
             return Ok(name.to_owned());
         }
         let call = operations::LIST_TOPIC_OWNERS.with(&ListTopicOwnersRequest {});
@@ -97,6 +107,18 @@ impl Operations {
         }
     }
 
+    /// Returns the topic of the only owner with a valid topic name that no topic has.
+    async fn escaped_topic(&self, name: &str) -> Option<String> {
+        if is_plain(name) {
+            return None;
+        }
+        let mut owners = self.topic_owners().await.ok()?;
+        owners.retain(|it| it.has_messages && it.name == name && it.topic != name);
+        let owner = owners.pop().filter(|_| owners.is_empty())?;
+        let error = self.cluster.describe_topic(name).await.err()?;
+        error.is_unknown_resource().then_some(owner.topic)
+    }
+
     async fn is_queue(&self, topic: &str, group: &str) -> Result<bool> {
         let call = queue::LIST_QUEUES.with(&ListQueuesRequest {
             group: group.to_owned(),
@@ -109,14 +131,18 @@ impl Operations {
     /// Returns the topic of a queue or a stream, such as `orders_._new` for the Redis stream
     /// `orders:new`.
     ///
-    /// A valid topic name is returned unchanged, without a request. So is any name if the broker is
-    /// too old to know owners. The call that uses the name then reports the error.
+    /// A valid topic name is returned unchanged, unless only a queue or a stream has it, such as
+    /// `__jobs`. Most need no request. Any name is returned unchanged if the broker is too
+    /// old to know owners. The call that uses the name then reports the error.
     ///
     /// # Errors
     /// Returns an error if no queue or stream has the name, or if several have it.
     pub async fn resolve_topic(&self, name: &str) -> Result<String> {
         let Err(invalid) = TopicName::new(name) else {
-            return Ok(name.to_owned());
+            return Ok(self
+                .escaped_topic(name)
+                .await
+                .unwrap_or_else(|| name.to_owned()));
         };
         let mut owners = match self.topic_owners().await {
             Err(error) if error.kind() == ErrorKind::Malformed => return Ok(name.to_owned()),

@@ -194,6 +194,9 @@ fn the_name_of_an_amqp_queue_stands_for_its_group() -> Result<()> {
         "AMQP queue \"am:own\"",
     );
 
+    fronts.amqp()?.declare("__q", &[])?;
+    fronts.cli("queue describe __q -g __q")?;
+
     let file = directory.path().join("queues.toml");
     std::fs::write(&file, "[[queue]]\ntopic = 'am:own'\ngroup = 'audit'")?;
     fronts.cli(&format!("apply {}", file.display()))?;
