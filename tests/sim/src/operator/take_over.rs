@@ -2,6 +2,8 @@
 //!
 //! This is the last mistake of a run, because the other steps assume a cluster without a bucket.
 
+use std::time::Duration;
+
 use quipu_broker::api::{NewTopic, Session};
 use quipu_model::{Offset, PartitionId};
 use quipu_proto::v1::{
@@ -41,6 +43,16 @@ impl Operator {
             result => result,
         };
         until("owner", asks).await?;
+        // The owner answers late in a slow store. Any error is fine, if the owner stays.
+        let delay = self.rng.millis(1000..15_000);
+        bucket.delay_requests(delay);
+        let result = test.take_over(false).await;
+        note!(
+            self.site.trace,
+            "operator: requests take {delay:?}: {result:?}"
+        );
+        bucket.delay_requests(Duration::ZERO);
+        tokio::time::sleep(delay).await;
         if bucket.stored_owner() != owner {
             return violated("owner", "a running cluster has lost its bucket".to_owned());
         }

@@ -71,6 +71,8 @@ pub(crate) struct FaultyBucket {
 #[derive(Debug)]
 struct Faults {
     rng: Rng,
+    /// The time that each request takes in addition.
+    delay: Duration,
     /// The end and the share of each fault, for one node or for all.
     active: BTreeMap<(Fault, Option<NodeId>), (tokio::time::Instant, u64)>,
 }
@@ -80,7 +82,11 @@ impl FaultyBucket {
         let active = BTreeMap::new();
         Self {
             contents: Arc::new(Mutex::new(Contents::new(invariants))),
-            faults: Arc::new(Mutex::new(Faults { rng, active })),
+            faults: Arc::new(Mutex::new(Faults {
+                rng,
+                delay: Duration::ZERO,
+                active,
+            })),
             urls: Arc::new(Mutex::new(0..1)),
             copied: None,
             is_of_test_cluster: false,
@@ -145,6 +151,10 @@ impl FaultyBucket {
         }
     }
 
+    pub(crate) fn delay_requests(&self, delay: Duration) {
+        self.faults.lock().delay = delay;
+    }
+
     pub(super) fn end_faults(&self) {
         self.faults.lock().active.clear();
     }
@@ -194,7 +204,7 @@ impl Access {
     }
 
     fn suffers(&self, fault: Fault) -> bool {
-        let Faults { rng, active } = &mut *self.cluster.bucket.faults.lock();
+        let Faults { rng, active, .. } = &mut *self.cluster.bucket.faults.lock();
         [None, Some(self.own.from)]
             .into_iter()
             .filter_map(|node| active.get(&(fault, node)))
@@ -210,7 +220,8 @@ impl Access {
             true => 1200,
             false => 20,
         };
-        Duration::from_millis(self.random(2..most))
+        let one_way = self.cluster.bucket.faults.lock().delay / 2;
+        one_way + Duration::from_millis(self.random(2..most))
     }
 
     /// Returns whether a request reaches the store.
