@@ -13,7 +13,10 @@ use quipu_proto::{
 };
 use quipu_replication::Partition;
 use quipu_storage::io::Clock;
-use tokio::sync::oneshot;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, timeout},
+};
 
 use super::{Changed, Controller, ControllerChannel, no_leader_error, wait_for};
 use crate::{
@@ -24,8 +27,8 @@ use crate::{
     records,
 };
 
-/// The maximum time to wait until earlier changes are committed.
-const PENDING_CHANGE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The interval at which a wait for earlier changes checks that they can still be committed.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A batch takes further changes only up to this size.
 const MAX_SHARED_BYTES: usize = 256 << 10;
 
@@ -177,10 +180,20 @@ impl Committer {
     /// Returns the image with all records of the log. An earlier change whose caller timed out may
     /// still be committed, and a new change must be checked against it.
     pub(super) async fn complete_image(&self) -> Result<Arc<MetadataImage>, BrokerError> {
-        let applying = wait_for(self.metadata.applied(), self.partition.end_offset());
-        let applied = tokio::time::timeout(PENDING_CHANGE_TIMEOUT, applying).await;
-        applied.map_err(|_| no_leader_error())??;
-        Ok(self.metadata.image())
+        let (end, began) = (self.partition.end_offset(), Instant::now());
+        let epoch = self.partition.leader().1;
+        loop {
+            let applying = wait_for(self.metadata.applied(), end);
+            if let Ok(applied) = timeout(QUORUM_CHECK_INTERVAL, applying).await {
+                applied?;
+                return Ok(self.metadata.image());
+            }
+            // A retry would wait for a later end, which a slow and busy leader never has applied.
+            let is_only_slow = self.partition.has_quorum() && self.partition.leader().1 == epoch;
+            if !is_only_slow || began.elapsed() >= Controller::TIMEOUT {
+                return Err(no_leader_error());
+            }
+        }
     }
 
     /// Returns the next change whose request still waits, if it may join a batch.

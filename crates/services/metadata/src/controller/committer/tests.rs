@@ -60,8 +60,8 @@ fn batch_with_node() -> Batch {
     batch
 }
 
-#[tokio::test]
-async fn no_decision_of_a_batch_is_answered_unless_the_batch_is_stored() {
+/// Nothing applies the batches of this leader.
+async fn leader() -> (Replicator, Partition, Arc<Committer>) {
     let clock = Arc::new(ManualClock::new(TimestampMs::new(1)));
     let opened = UnrecoveredStore::open(
         Arc::new(FaultyDisk::new(1)),
@@ -80,7 +80,31 @@ async fn no_decision_of_a_batch_is_answered_unless_the_batch_is_stored() {
     let image = batch_with_node().image().unwrap().clone();
     let (metadata, channel) = (Arc::new(Metadata::from_image(image)), Arc::new(Alone) as _);
     let committer = Committer::new(&partition, &metadata, clock, &channel);
+    (replicator, partition, committer)
+}
 
+#[tokio::test]
+async fn a_leader_waits_for_a_slow_change_for_as_long_as_it_leads() {
+    let (_replicator, partition, committer) = leader().await;
+    let batch = records::to_batch(batch_with_node().records, TimestampMs::new(1)).unwrap();
+    let appending = partition.append_in_epoch(partition.leader().1, batch, Controller::TIMEOUT);
+    appending.await.unwrap();
+    let mut waiting = Box::pin(committer.complete_image());
+    assert!(
+        timeout(QUORUM_CHECK_INTERVAL * 3 / 2, &mut waiting)
+            .await
+            .is_err()
+    );
+    partition.shutdown().await;
+    assert_eq!(
+        waiting.await.err().map(|it| it.reason),
+        Some(Reason::NotLeader)
+    );
+}
+
+#[tokio::test]
+async fn no_decision_of_a_batch_is_answered_unless_the_batch_is_stored() {
+    let (_replicator, partition, committer) = leader().await;
     // The log refuses the batch of another epoch. The second change would be refused as a
     // duplicate.
     let other = LeaderEpoch::new(partition.leader().1.get() + 1);
