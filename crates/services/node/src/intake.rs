@@ -43,6 +43,8 @@ impl Work {
 pub struct Intake {
     timing: Arc<Timing>,
     state: Mutex<State>,
+    /// Has one further reference for each batch of a broker.
+    broker_batches: Arc<()>,
 }
 
 #[derive(Debug)]
@@ -111,7 +113,25 @@ impl Intake {
             finished: [0; 2],
             waiting: VecDeque::new(),
         });
-        Self { timing, state }
+        Self {
+            timing,
+            state,
+            broker_batches: Arc::default(),
+        }
+    }
+
+    /// Admits a batch that a broker has built for its clients, until the result is dropped. All
+    /// such batches count as one connection, so a few of them never wait.
+    pub async fn admit_from_broker(self: &Arc<Self>, bytes: usize) -> (Arc<()>, Option<Ticket>) {
+        let (work, counted) = (Work::of(1, bytes), Arc::clone(&self.broker_batches));
+        if work.is_light(Arc::strong_count(&counted) - 1) {
+            return (counted, None);
+        }
+        let ticket = match self.admit(work) {
+            Ok(ticket) => ticket,
+            Err(turn) => turn.await,
+        };
+        (counted, Some(ticket))
     }
 
     /// Admits work at once.
@@ -178,6 +198,16 @@ mod tests {
             "{longest:?}"
         );
         assert_eq!(began.elapsed(), service * 2000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_few_batches_of_brokers_pass_an_overload() {
+        let (intake, began) = (Arc::new(Intake::new(Arc::default())), Instant::now());
+        let _overload = ticket(&intake, MIN_WINDOW).await;
+        let _few = join_all((0..Work::MAX_LIGHT).map(|_| intake.admit_from_broker(0))).await;
+        assert_eq!(began.elapsed(), Duration::ZERO);
+        let _next = intake.admit_from_broker(0).await;
+        assert_eq!(began.elapsed(), TARGET_WAIT * 2);
     }
 
     #[tokio::test(start_paused = true)]
