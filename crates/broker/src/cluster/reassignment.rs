@@ -76,6 +76,24 @@ impl ReassignmentController {
 
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
+        tokio::select! {
+            biased;
+            () = self.reconcile() => {}
+            () = self.leave_hanging_disk() => {}
+        }
+    }
+
+    /// Never returns. It runs beside the other steps, because each of them can wait for that disk.
+    async fn leave_hanging_disk(&self) {
+        loop {
+            tokio::time::sleep(Self::RECONCILE_INTERVAL).await;
+            if self.replicator.timing().is_disk_hanging() {
+                self.transfer_all_leaders(Unfit::DiskHangs).await;
+            }
+        }
+    }
+
+    async fn reconcile(&self) {
         let mut applied = self.node.metadata.applied();
         let mut ticks = tokio::time::interval(Self::RECONCILE_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -104,7 +122,8 @@ impl ReassignmentController {
             if is_full {
                 self.transfer_all_leaders(Unfit::DiskFull).await;
             } else if self.replicator.timing().is_disk_hanging() {
-                self.transfer_all_leaders(Unfit::DiskHangs).await;
+                // The next steps would wake sleeping leaders, which cannot store their votes.
+                continue;
             } else if self.is_in_maintenance(self.node.id) {
                 self.transfer_all_leaders(Unfit::Maintenance).await;
             } else if Instant::now() >= preferred {
