@@ -308,6 +308,7 @@ fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig)
         removed: watch::Sender::new(false),
         stop: CancellationToken::new(),
         tasks: host.replicator.tasks().clone(),
+        timing: Arc::clone(host.replicator.timing()),
         started: Instant::now(),
     }
 }

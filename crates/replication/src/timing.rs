@@ -31,6 +31,8 @@ const MARGIN: u32 = 4;
 const MAX_DELAY: Duration = HEALTHY_DELAY.saturating_mul(Stretch::MAX_FACTOR);
 /// A disk hangs if one flush takes this long.
 const HANGING_FLUSH: Duration = Duration::from_secs(5);
+/// A disk is stuck if one flush takes this long. The metadata of its node can be as old by then.
+const STUCK_FLUSH: Duration = Duration::from_secs(30);
 /// A node is reported as slow after this time. A single stall needs no operator.
 const LASTING_SLOWNESS: Duration = Duration::from_secs(30);
 
@@ -106,6 +108,15 @@ impl Measured {
         peer.map_or(Duration::ZERO, |it| it.report.disk)
     }
 
+    /// Returns whether the others with quick disks are a majority of the connected nodes.
+    fn are_others_quick(&self) -> bool {
+        let quick = self
+            .peers
+            .values()
+            .filter(|it| it.report.disk < Delays::SLOW);
+        2 * quick.count() > self.peers.len() + 1
+    }
+
     /// Changes when the [`Stretch`] of a group can have changed.
     fn level(&self) -> u32 {
         let peers = self.peers.values();
@@ -121,6 +132,7 @@ pub struct Timing {
     measured: watch::Sender<Measured>,
     /// The start of the one flush that is being timed.
     timed_flush: Mutex<Option<Instant>>,
+    is_stuck: tokio::sync::watch::Sender<bool>,
 }
 
 /// Times a flush until it is dropped.
@@ -174,6 +186,11 @@ impl Timing {
     /// Returns whether a flush of this node has waited for so long that it should not lead.
     pub fn is_disk_hanging(&self) -> bool {
         self.delays().disk >= HANGING_FLUSH
+    }
+
+    /// Shows whether a disk has hung for so long that other nodes serve clients better.
+    pub fn stuck(&self) -> tokio::sync::watch::Receiver<bool> {
+        self.is_stuck.subscribe()
     }
 
     /// Returns whether the disk of this node hangs, and those of a majority of a group are quick.
@@ -277,6 +294,11 @@ impl Timing {
                 let is_slow = measured.delays().longest() >= Delays::SLOW;
                 measured.slow_since = is_slow.then(|| measured.slow_since.unwrap_or(due));
             });
+            let is_stuck =
+                flush >= Some(STUCK_FLUSH) && timing.measured.borrow().are_others_quick();
+            timing
+                .is_stuck
+                .send_if_modified(|it| std::mem::replace(it, is_stuck) != is_stuck);
         }
     }
 
@@ -334,6 +356,26 @@ mod tests {
         assert_eq!(factors(&timing, &[1, 2, 3]), (1, 1));
         timing.forget(NodeId::new(2));
         assert_eq!(factors(&timing, &[1, 2, 3]), (1, 16));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_stuck_only_while_others_can_take_its_clients() {
+        let timing = Arc::<Timing>::default();
+        tokio::spawn(Timing::measure(Arc::downgrade(&timing)));
+        let (flush, stuck) = (timing.time_flush(), timing.stuck());
+        ping(&timing, 2, 0, 0);
+        for (other_disk_ms, time, expected) in [
+            (0, HANGING_FLUSH * 2, false),
+            (5000, STUCK_FLUSH, false),
+            (0, SAMPLE_INTERVAL * 2, true),
+        ] {
+            ping(&timing, 3, 0, other_disk_ms);
+            sleep(time).await;
+            assert_eq!(*stuck.borrow(), expected);
+        }
+        drop(flush);
+        sleep(SAMPLE_INTERVAL * 2).await;
+        assert!(!*stuck.borrow());
     }
 
     #[tokio::test(start_paused = true)]

@@ -13,11 +13,16 @@ use tokio::time::timeout;
 /// sooner, and a new connection has this time for its requests.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the explanation for clients if the node reaches no majority of the cluster.
+/// Returns the explanation for clients if the node reaches no majority of the cluster, or if its
+/// disk keeps it from following the cluster.
 ///
 /// Both the nodes and the voters of the metadata count. Most partitions still work if only the
 /// voters are missing, and the side with the voters heals the others.
 pub(crate) fn cut_off_reason(node: &Node) -> Option<String> {
+    if *node.timing.stuck().borrow() {
+        let id = node.id;
+        return Some(format!("a disk of node {id} hangs: use another node"));
+    }
     let image = node.metadata.image();
     let is_reached = |id: &&_| node.node_addresses.is_reachable(**id);
     if 2 * image.nodes.keys().filter(is_reached).count() > image.nodes.len() {
@@ -54,10 +59,15 @@ pub(crate) async fn dismissal(node: &Node) -> String {
 }
 
 async fn wait_until_cut_off_is(node: &Node, wanted: bool) {
-    let mut links = node.connected_nodes.clone();
+    let (mut links, mut stuck) = (node.connected_nodes.clone(), node.timing.stuck());
     links.mark_unchanged();
     while cut_off_reason(node).is_some() != wanted {
-        if links.changed().await.is_err() {
+        let changed = tokio::select! {
+            biased;
+            changed = links.changed() => changed,
+            changed = stuck.changed() => changed,
+        };
+        if changed.is_err() {
             // The node has stopped, which ends its connections.
             std::future::pending::<()>().await;
         }

@@ -15,7 +15,7 @@
 //! | `undivided` | Founders that have lost their disks form no second cluster |
 //! | `owner` | A running cluster loses its bucket only by force, and gets it back |
 //! | `progress` | Partitions and the metadata work while machines are slow, or one is cut off |
-//! | `dismissed` | A node that is cut off ends the connections of its clients, and is not ready |
+//! | `dismissed` | A node that is cut off, or whose disk hangs, sends its clients away |
 
 mod checks;
 mod commands;

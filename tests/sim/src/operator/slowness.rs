@@ -5,7 +5,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 use quipu_replication::PeerReport;
 use tokio::time::{sleep, timeout};
 
-use super::{Operator, fleet::Outage, records::SINGLE};
+use super::{Operator, fleet::Outage, records::SINGLE, site::Place};
 use crate::{
     invariants::{Check, violated},
     mutants::Mutant,
@@ -16,6 +16,8 @@ use crate::{
 const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, a node has forgotten the delays that it has measured.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
+/// The time after which a node whose disk hangs counts as cut off.
+const STUCK_TIME: Duration = Duration::from_secs(30);
 /// The time for which a node that is cut off may keep a connection.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -25,6 +27,7 @@ impl Operator {
         self.make_whole().await?;
         let (site, machines) = (Arc::clone(&self.site), self.fleet.machines.values());
         let disks: Vec<Arc<DiskLatency>> = machines.filter_map(|it| it.disk_latency()).collect();
+        let mut hanging = None;
         match self.rng.within(0..3) {
             0 => {
                 let latency = self.rng.millis(100..300);
@@ -41,6 +44,7 @@ impl Operator {
                 note!(site.trace, "SLOW the disk of machine {place} hangs");
                 if let Some(disk) = self.fleet.machines[&place].disk_latency() {
                     disk.hang();
+                    hanging = Some(place);
                 }
             }
         }
@@ -49,6 +53,10 @@ impl Operator {
             self.check_progress().await?;
             sleep(pause).await;
             self.check_progress().await?;
+            if let Some(place) = hanging {
+                sleep(STUCK_TIME.saturating_sub(pause)).await;
+                self.check_dismissal(place).await?;
+            }
             note!(site.trace, "SLOW ends");
             site.network.set_latency(Duration::ZERO);
             disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
@@ -83,14 +91,20 @@ impl Operator {
         }
     }
 
-    /// Cuts a machine off from the others. Its client asks no other node while it is connected.
+    /// Cuts a machine off from the others.
     pub(super) async fn isolate(&mut self) -> Check {
         self.make_whole().await?;
         let place = self.any_place();
+        self.fleet.interrupt(&[place], Outage::NetworkCut).await;
+        self.check_dismissal(place).await?;
+        self.check_progress().await
+    }
+
+    /// Some clients ask no other node for as long as their connection is open.
+    async fn check_dismissal(&self, place: Place) -> Check {
         let Some(broker) = self.site.broker(place) else {
             return Ok(());
         };
-        self.fleet.interrupt(&[place], Outage::NetworkCut).await;
         let api = broker.parts.api();
         let connection = async {
             match self.site.mutant {
@@ -104,7 +118,7 @@ impl Operator {
         if broker.parts.not_ready_reason().is_none() {
             return violated("dismissed", format!("machine {place} is still ready"));
         }
-        self.check_progress().await
+        Ok(())
     }
 
     async fn check_progress(&self) -> Check {

@@ -22,7 +22,7 @@ use std::{
 
 use quipu_metadata::{BrokerError, Controller, Metadata, Reason};
 use quipu_model::{NodeId, PartitionId, PartitionKey, TimestampMs, TopicName};
-use quipu_replication::TaskOwner;
+use quipu_replication::{TaskOwner, Timing};
 use quipu_storage::io::Clock;
 use quipu_transport::{ClockProblem, ClusterClock};
 use tokio::{sync::watch, time::Instant};
@@ -68,6 +68,7 @@ pub struct Node {
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
     pub tasks: TaskOwner,
+    pub timing: Arc<Timing>,
     pub started: Instant,
 }
 
