@@ -183,6 +183,12 @@ impl Timing {
         healthy + self.round_trip(node) * MARGIN
     }
 
+    /// Returns how long a request waits for an election that takes at most `healthy` on healthy
+    /// machines. Its client has a time limit too.
+    pub fn for_election(&self, healthy: Duration) -> Duration {
+        healthy + self.delays().longest().min(healthy) * MARGIN
+    }
+
     /// Returns whether a flush of this node has waited for so long that it should not lead.
     pub fn is_disk_hanging(&self) -> bool {
         self.delays().disk >= HANGING_FLUSH
@@ -346,6 +352,15 @@ mod tests {
         assert_eq!(factors(&timing, &[1, 2]), (1, 1));
         timing.forget(NodeId::new(3));
         assert_eq!(factors(&timing, &[1, 2, 3]), (1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_wait_for_an_election_grows_up_to_a_limit() {
+        let timing = Timing::default();
+        for (round_trip_ms, wait_ms) in [(0, 2000), (500, 4000), (60_000, 10_000)] {
+            ping(&timing, 2, round_trip_ms, 0);
+            assert_eq!(timing.for_election(millis(2000)), millis(wait_ms));
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -178,7 +178,8 @@ impl Node {
     /// Waits a limited time until all partitions have leaders. Some clients treat a missing leader
     /// as a permanent error instead of retrying.
     pub(super) async fn wait_for_leaders(&self, topic: &Topic) {
-        let mut deadline = Instant::now() + ELECTION_TIMEOUT;
+        let limit = self.timing.for_election(ELECTION_TIMEOUT);
+        let mut deadline = Instant::now() + limit;
         // The partitions up to this number had leaders. They are not checked again, because a topic
         // can have thousands of partitions.
         let mut led = 0;
@@ -194,7 +195,7 @@ impl Node {
                 .count();
             if newly_led > 0 {
                 led += newly_led;
-                deadline = Instant::now() + ELECTION_TIMEOUT;
+                deadline = Instant::now() + limit;
             }
             if led == entry.topic.assignments.len() || Instant::now() >= deadline {
                 return;
