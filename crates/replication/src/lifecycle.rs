@@ -74,17 +74,24 @@ impl RunState {
     /// The table of transitions.
     fn may_become(&self, next: &Self) -> bool {
         use RunState::*;
-        match (self, next) {
-            (_, ShutDown) => true,
-            (ShutDown, _) => false,
-            // An instance, a start or a repair can fail at any time.
-            (_, Failed(_) | Damaged { .. }) => true,
+        // An instance, a start or a repair can fail at any time.
+        let stops = matches!(next, Failed(_) | Damaged { .. } | ShutDown);
+        match self {
             // A forced recovery replaces one instance with another.
-            (_, Running(_)) => true,
-            (Running(_), Asleep(_)) => true,
-            (Asleep(view), Waking(_)) => view.leading().is_ok(),
-            (_, Asleep(_) | Waking(_)) => false,
+            Running(_) => stops || matches!(next, Running(_) | Asleep(_)),
+            Asleep(view) if view.leading().is_ok() => {
+                stops || matches!(next, Running(_) | Waking(_))
+            }
+            Asleep(_) | Waking(_) | Failed(_) | Damaged { .. } => {
+                stops || matches!(next, Running(_))
+            }
+            ShutDown => matches!(next, ShutDown),
         }
+    }
+
+    /// The rule for the pair of state and phase: the election of a leader needs its timers.
+    pub(crate) fn allows(&self, phase: Phase) -> bool {
+        !(matches!(self, Self::Waking(_)) && phase.is_quiet())
     }
 
     fn change_to(&mut self, next: Self) -> Self {
@@ -351,6 +358,7 @@ impl Lifecycle {
 
     /// Continues with an instance. Returns `false` if the partition was shut down in the meantime.
     pub(crate) fn resume(&self, next: RunState) -> bool {
+        debug_assert!(next.allows(*self.phase.borrow()), "{next:?} is quiet");
         let wanted = self.enter(next);
         self.notify_watchers();
         wanted

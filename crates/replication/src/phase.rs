@@ -18,14 +18,14 @@ impl Phase {
     /// The table of transitions.
     pub(crate) fn may_become(self, next: Self) -> bool {
         use Phase::*;
-        matches!(
-            (self, next),
-            // An instance can fail, and a leader can send a message, at any time.
-            (_, Starting | Active)
-                | (Starting | Seeking, Dormant)
-                | (Dormant, Seeking)
-                | (Active | Dormant, Quiesced)
-        )
+        // An instance can fail, and a leader can send a message, at any time.
+        match self {
+            Starting => matches!(next, Active | Dormant),
+            Dormant => matches!(next, Starting | Active | Seeking | Quiesced),
+            Seeking => matches!(next, Starting | Active | Dormant),
+            Active => matches!(next, Starting | Quiesced),
+            Quiesced => matches!(next, Starting | Active),
+        }
     }
 
     /// Returns whether the timers of the replica are off.

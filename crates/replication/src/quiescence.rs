@@ -141,6 +141,10 @@ impl Quiescence {
                 return false;
             };
             assert!(before.may_become(next), "{before:?} cannot become {next:?}");
+            debug_assert!(
+                self.lifecycle.run_state().allows(next),
+                "a leader that wakes cannot become {next:?}"
+            );
             *phase = next;
             reveals_leader = before.hides_leader() && next.has_had_leader();
             if before.is_quiet() && !next.is_quiet() {
