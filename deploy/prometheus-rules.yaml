@@ -45,7 +45,7 @@ groups:
         annotations:
           summary: "a disk write failed on {{ $labels.instance }}: restart the broker, or replace the disk"
       - alert: QuipuNodeSlow
-        expr: avg_over_time(quipu_delay_seconds[5m]) > 0.5
+        expr: quantile_over_time(0.5, quipu_delay_seconds[5m]) >= 0.25
         for: 5m
         labels: {severity: ticket}
         annotations:

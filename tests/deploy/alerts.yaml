@@ -137,7 +137,7 @@ tests:
   # One stall needs no operator.
   - interval: 1m
     input_series:
-      - {series: 'quipu_delay_seconds{instance="slow",cause="disk"}', values: 2x15}
+      - {series: 'quipu_delay_seconds{instance="slow",cause="disk"}', values: 0.3x15}
       - {series: 'quipu_delay_seconds{instance="stalled",cause="link"}', values: 0x7 2 0x7}
     alert_rule_test:
       - alertname: QuipuNodeSlow
