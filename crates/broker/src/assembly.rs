@@ -50,7 +50,7 @@ use crate::{
     volumes::Volumes,
 };
 
-pub use quipu_bucket::{BucketOpener, ObjectStores};
+pub use quipu_bucket::BucketOpener;
 pub use quipu_node::{Dialer, PeerChannel};
 
 pub use crate::{cluster::Links, directory_notes::DirectoryNotes, startup::Startup};
