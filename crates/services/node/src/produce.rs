@@ -297,7 +297,7 @@ fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), Brok
         return Err(BrokerError::new(
             Reason::BatchTooLarge,
             format!(
-                "the batch has {size} bytes, but {topic} accepts at most {max_bytes}: send smaller batches, or raise max.message.bytes"
+                "the batch has {size} bytes, but {topic} accepts at most {max_bytes}: raise max.message.bytes of the topic, or send fewer or smaller records"
             ),
         ));
     }
