@@ -1,14 +1,14 @@
 //! Connects to other nodes.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use http::Uri;
-use hyper_util::rt::TokioIo;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
 use rustls::{InvalidMessage, pki_types::ServerName};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
-use tower::ServiceExt;
+use tower::{BoxError, ServiceExt};
 
 use crate::{
     pending::PendingConnection,
@@ -47,6 +47,19 @@ impl Connector {
                 .connect_with_connector(dialer.map_response(TokioIo::new))
                 .await
         })
+    }
+
+    /// Like [`Self::connect`], without HTTP/2.
+    pub(crate) async fn stream(&self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
+        if let Some(security) = self.security.clone() {
+            let dialed = tokio::time::timeout(timeout, dial(security, uri)).await;
+            return Ok(dialed.map_err(io::Error::from)??);
+        }
+        let mut plaintext = HttpConnector::new();
+        plaintext.set_nodelay(true);
+        plaintext.set_connect_timeout(Some(timeout));
+        let tcp = plaintext.oneshot(uri).await?.into_inner();
+        Ok(Stream::plaintext(tcp, PendingConnection::EXEMPT))
     }
 }
 

@@ -1,13 +1,22 @@
 //! Append calls: a stream of append requests to a follower, and its responses in the same order.
+//!
+//! A group moves to another data link only while it has no unanswered request. So its requests
+//! arrive in their order.
 
-use std::{collections::VecDeque, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use futures::{
-    FutureExt, StreamExt, TryFutureExt, TryStreamExt,
-    future::pending,
-    stream::{self, BoxStream},
+    FutureExt, Stream, StreamExt,
+    future::BoxFuture,
+    stream::{BoxStream, Peekable},
 };
-use quipu_model::{NodeId, PartitionKey};
+use quipu_model::PartitionKey;
 use quipu_proto::peer::v1::{End, Request, answer, request::Kind};
 use quipu_replication::{
     AppendRequest, AppendResponse, AppendResponseStream, MIN_PACED_BYTES, TransportError,
@@ -15,10 +24,11 @@ use quipu_replication::{
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::{
+    capacity::QueuePermit,
     convert::{from_append_answer, to_append, to_group},
     cost,
     dial::{LinkClass, Peer},
-    link::{Call, FlushPolicy, Link, QueuePermit},
+    link::{Call, FlushPolicy, Link},
 };
 
 /// The maximum number of unanswered bytes of a call, not counting its last request. The limit
@@ -26,77 +36,151 @@ use super::{
 const MAX_CALL_BYTES: usize = 8 << 20;
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts a call. The first requests determine the link: a single request without entries is a
-/// heartbeat and uses the control link, everything else uses the data link.
+/// Sends the requests of a group. A single request without entries is a heartbeat and uses the
+/// control link. Everything else uses the group's data link.
 pub(super) fn append(
     peer: Arc<Peer>,
     key: PartitionKey,
     requests: BoxStream<'static, AppendRequest>,
     timeout: Duration,
 ) -> AppendResponseStream {
-    let target = peer.node;
-    begin(peer, key, requests, timeout)
-        .try_flatten_stream()
-        .map_err(move |reason| TransportError {
-            node: target,
-            reason,
-        })
-        .boxed()
-}
-
-async fn begin(
-    peer: Arc<Peer>,
-    key: PartitionKey,
-    mut requests: BoxStream<'static, AppendRequest>,
-    timeout: Duration,
-) -> Result<BoxStream<'static, Result<AppendResponse, String>>, String> {
-    let Some(first) = requests.next().await else {
-        return Ok(stream::empty().boxed());
-    };
-    let first = to_append(first);
-    let second = if first.entries.is_empty() {
-        requests.next().now_or_never()
-    } else {
-        None
-    };
-    let is_heartbeat = matches!(second, Some(None));
-    let link = peer.link(if is_heartbeat {
-        LinkClass::Control
-    } else {
-        LinkClass::Data
-    })?;
-    let request = Request {
-        group: Some(to_group(key)),
-        last: is_heartbeat,
-        kind: Some(Kind::Append(first)),
-        ..Request::default()
-    };
-    let second = stream::iter(second.flatten());
-    let call = AppendCall {
-        call: link.call()?,
-        permits: VecDeque::new(),
-        open_bytes: 0,
-        link,
-        node: peer.node,
-        requests: (!is_heartbeat).then(|| second.chain(requests).boxed()),
-        pending_request: Some(request),
-        flush_policy: if is_heartbeat {
-            FlushPolicy::Linger
-        } else {
-            FlushPolicy::Immediate
-        },
+    Box::pin(Appends {
+        peer,
+        key,
+        requests: Some(requests.peekable()),
+        call: None,
         timeout,
         timer: None,
-        finished: false,
-    };
-    Ok(stream::unfold(call, |mut call| async {
-        let answer = call.next().await?;
-        call.finished |= answer.is_err();
-        Some((answer, call))
     })
-    .boxed())
 }
 
+struct Appends {
+    peer: Arc<Peer>,
+    key: PartitionKey,
+    /// `None` after the last request.
+    requests: Option<Peekable<BoxStream<'static, AppendRequest>>>,
+    /// `None` until a request needs a link, and at the end.
+    call: Option<AppendCall>,
+    timeout: Duration,
+    /// Fires no later than about the deadline of the next answer. It outlives that answer, so that
+    /// a busy call does not set a timer for each request.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Stream for Appends {
+    type Item = Result<AppendResponse, TransportError>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        let response = ready!(this.poll_response(cx));
+        if !matches!(response, Ok(Some(_))) {
+            (this.call, this.requests) = (None, None);
+        }
+        let node = this.peer.node;
+        let response = response.map_err(|reason| TransportError { node, reason });
+        Poll::Ready(response.transpose())
+    }
+}
+
+impl Appends {
+    fn poll_response(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<AppendResponse>, String>> {
+        loop {
+            match &mut self.call {
+                Some(call) => match call.call.poll_answer(cx) {
+                    Poll::Ready(Err(_)) if call.is_idle() && call.link.is_retired() => {
+                        self.call = None;
+                        continue;
+                    }
+                    Poll::Ready(answer) => {
+                        return Poll::Ready(answer.and_then(|it| call.response(it)));
+                    }
+                    Poll::Pending => {}
+                },
+                None if self.requests.is_none() => return Poll::Ready(Ok(None)),
+                None => {}
+            }
+            if self.poll_send(cx)?.is_pending() {
+                return self.poll_timeout(cx).map(Err);
+            }
+        }
+    }
+
+    /// Passes one request to the link. If it must wait for answers, they wake the task.
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+        if let Some(call) = &mut self.call {
+            ready!(call.poll_capacity(cx))?;
+        }
+        let Some(requests) = &mut self.requests else {
+            return Poll::Pending;
+        };
+        let class = self.peer.data_link_of(self.key);
+        if let Some(call) = &self.call
+            && (call.open_bytes >= MAX_CALL_BYTES || (call.class != class && !call.is_idle()))
+        {
+            return Poll::Pending;
+        }
+        let next = ready!(requests.poll_next_unpin(cx));
+        self.call.take_if(|it| it.class != class);
+        match (next.map(to_append), &mut self.call) {
+            (Some(append), Some(call)) => call.send(request_of_kind(Kind::Append(append))),
+            (Some(append), None) => {
+                let is_heartbeat = append.entries.is_empty()
+                    && matches!(Pin::new(requests).poll_peek(cx), Poll::Ready(None));
+                self.requests.take_if(|_| is_heartbeat);
+                let class = if is_heartbeat {
+                    LinkClass::Control
+                } else {
+                    class
+                };
+                let call = self.call.insert(AppendCall::new(&self.peer, class)?);
+                call.send(Request {
+                    group: Some(to_group(self.key)),
+                    last: is_heartbeat,
+                    ..request_of_kind(Kind::Append(append))
+                });
+            }
+            (None, call) => {
+                self.requests = None;
+                if let Some(call) = call {
+                    call.send(request_of_kind(Kind::End(End {})));
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns the error when an answer is overdue.
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<String> {
+        let Some(call) = self.call.as_ref().filter(|it| !it.permits.is_empty()) else {
+            return Poll::Pending;
+        };
+        let (node, timeout) = (self.peer.node, self.timeout);
+        loop {
+            if let Some(timer) = &mut self.timer {
+                ready!(timer.poll_unpin(cx));
+            }
+            // The deadline moves when a response arrives or the socket makes progress.
+            let Some(deadline) = call.call.deadline(timeout) else {
+                self.timer = None;
+                return Poll::Pending;
+            };
+            let now = Instant::now();
+            if deadline <= now {
+                return Poll::Ready(format!("node {node} did not answer within {timeout:?}"));
+            }
+            // An unanswered ping moves the deadline with the time, so it can stay just ahead.
+            let earliest = now + timeout.min(MIN_CHECK_INTERVAL);
+            self.timer = Some(Box::pin(sleep_until(deadline.max(earliest))));
+        }
+    }
+}
+
+type Reserving = BoxFuture<'static, Result<QueuePermit, String>>;
+
+/// The requests of a group on one link.
 struct AppendCall {
     /// Declared before `permits`, so that it is dropped first. The cancellation of the call is then
     /// queued before any request that uses the released capacity.
@@ -105,93 +189,67 @@ struct AppendCall {
     permits: VecDeque<(usize, Instant, QueuePermit)>,
     open_bytes: usize,
     link: Arc<Link>,
-    node: NodeId,
-    /// `None` after the last request.
-    requests: Option<BoxStream<'static, AppendRequest>>,
-    /// The next request, which waits for capacity.
-    pending_request: Option<Request>,
-    flush_policy: FlushPolicy,
-    timeout: Duration,
-    /// Fires no later than about the deadline of the next answer. It outlives that answer, so that
-    /// a busy call does not set a timer for each request.
-    timer: Option<Pin<Box<Sleep>>>,
-    finished: bool,
-}
-
-enum Event {
-    Answer(Result<answer::Kind, String>),
-    Request(Option<AppendRequest>),
-    QueuePermit(Result<QueuePermit, String>),
-    DeadlineReached,
+    class: LinkClass,
+    /// The next request, if it waits for capacity.
+    waiting: Option<(Request, Reserving)>,
 }
 
 impl AppendCall {
-    async fn next(&mut self) -> Option<Result<AppendResponse, String>> {
-        while !self.finished {
-            match self.event().await {
-                Event::Answer(Ok(answer)) => return self.answer(answer),
-                Event::Answer(Err(reason)) | Event::QueuePermit(Err(reason)) => {
-                    return Some(Err(reason));
-                }
-                Event::QueuePermit(Ok(permit)) => self.send(permit),
-                Event::Request(Some(request)) => {
-                    self.pending_request = Some(request_of_kind(Kind::Append(to_append(request))));
-                }
-                Event::Request(None) => {
-                    self.requests = None;
-                    self.pending_request = Some(request_of_kind(Kind::End(End {})));
-                }
-                Event::DeadlineReached => {
-                    // The deadline may have moved, because a response arrived or the socket made
-                    // progress.
-                    self.timer = None;
-                    let deadline = self.call.deadline(self.timeout);
-                    if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
-                        let (node, timeout) = (self.node, self.timeout);
-                        return Some(Err(format!(
-                            "node {node} did not answer within {timeout:?}"
-                        )));
-                    }
-                }
+    fn new(peer: &Peer, class: LinkClass) -> Result<Self, String> {
+        let link = peer.link(class)?;
+        Ok(Self {
+            call: link.call()?,
+            permits: VecDeque::new(),
+            open_bytes: 0,
+            link,
+            class,
+            waiting: None,
+        })
+    }
+
+    fn is_idle(&self) -> bool {
+        self.permits.is_empty() && self.waiting.is_none()
+    }
+
+    /// [`Self::poll_capacity`] must be ready before the next request.
+    fn send(&mut self, request: Request) {
+        let cost = cost(&request);
+        match self.link.capacity.try_reserve(cost) {
+            Some(permit) => self.queue(request, cost, permit),
+            None => {
+                let link = Arc::clone(&self.link);
+                self.waiting = Some((
+                    request,
+                    async move { link.capacity.reserve(cost).await }.boxed(),
+                ));
             }
         }
-        None
     }
 
-    async fn event(&mut self) -> Event {
-        if self.timer.is_none() {
-            let deadline = self.call.deadline(self.timeout);
-            // An unanswered ping moves the deadline with the time, so it can stay just ahead.
-            let earliest = || Instant::now() + self.timeout.min(MIN_CHECK_INTERVAL);
-            self.timer = deadline.map(|deadline| Box::pin(sleep_until(deadline.max(earliest()))));
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+        if let Some((request, reserving)) = &mut self.waiting {
+            let permit = ready!(reserving.poll_unpin(cx))?;
+            let (cost, request) = (cost(request), std::mem::take(request));
+            self.waiting = None;
+            self.queue(request, cost, permit);
         }
-        let requests = self
-            .requests
-            .as_mut()
-            .filter(|_| self.pending_request.is_none() && self.open_bytes < MAX_CALL_BYTES);
-        tokio::select! {
-            biased;
-            answer = self.call.answer() => Event::Answer(answer),
-            permit = reserve_for(&self.link, self.pending_request.as_ref()) => Event::QueuePermit(permit),
-            request = next_request(requests) => Event::Request(request),
-            () = wait_for(self.timer.as_mut()) => Event::DeadlineReached,
-        }
+        Poll::Ready(Ok(()))
     }
 
-    fn send(&mut self, permit: QueuePermit) {
-        let Some(request) = self.pending_request.take() else {
-            return;
-        };
-        let cost = cost(&request);
+    fn queue(&mut self, request: Request, cost: usize, permit: QueuePermit) {
         if matches!(request.kind, Some(Kind::Append(_))) {
             self.permits
                 .push_back((cost, Instant::now(), Arc::clone(&permit)));
             self.open_bytes += cost;
         }
-        self.call.send(request, cost, permit, self.flush_policy);
+        let flush_policy = match self.class {
+            LinkClass::Control => FlushPolicy::Linger,
+            _ => FlushPolicy::Immediate,
+        };
+        self.call.send(request, cost, permit, flush_policy);
     }
 
-    fn answer(&mut self, answer: answer::Kind) -> Option<Result<AppendResponse, String>> {
+    fn response(&mut self, answer: answer::Kind) -> Result<Option<AppendResponse>, String> {
         match answer {
             answer::Kind::Append(answer) => {
                 if let Some((cost, sent_at, _)) = self.permits.pop_front() {
@@ -201,14 +259,12 @@ impl AppendCall {
                         self.link.record_append(sent_at);
                     }
                 }
-                return Some(from_append_answer(answer));
+                from_append_answer(answer).map(Some)
             }
-            answer::Kind::Done(_) => {}
-            answer::Kind::Failed(reason) => return Some(Err(reason)),
-            _ => return Some(Err("the response does not match the request".to_owned())),
+            answer::Kind::Done(_) => Ok(None),
+            answer::Kind::Failed(reason) => Err(reason),
+            _ => Err("the response does not match the request".to_owned()),
         }
-        self.finished = true;
-        None
     }
 }
 
@@ -216,28 +272,5 @@ fn request_of_kind(kind: Kind) -> Request {
     Request {
         kind: Some(kind),
         ..Request::default()
-    }
-}
-
-async fn reserve_for(link: &Link, request: Option<&Request>) -> Result<QueuePermit, String> {
-    match request {
-        Some(request) => link.reserve(cost(request)).await,
-        None => pending().await,
-    }
-}
-
-async fn next_request(
-    requests: Option<&mut BoxStream<'static, AppendRequest>>,
-) -> Option<AppendRequest> {
-    match requests {
-        Some(requests) => requests.next().await,
-        None => pending().await,
-    }
-}
-
-async fn wait_for(timer: Option<&mut Pin<Box<Sleep>>>) {
-    match timer {
-        Some(timer) => timer.await,
-        None => pending().await,
     }
 }

@@ -1,31 +1,37 @@
 //! Maintains the links to another node: connects, exchanges hellos, and reconnects when a link
 //! breaks.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
-use futures::StreamExt;
-use http_body::Frame;
-use http_body_util::StreamBody;
+use http::Uri;
 use parking_lot::Mutex;
-use quipu_model::NodeId;
+use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::peer::v1::{Answers, Requests, TimeAnswer};
 use quipu_replication::PeerReport;
-use tokio::time::{Instant, sleep_until, timeout};
-use tokio_util::sync::CancellationToken;
-use tonic::{
-    Status,
-    body::Body,
-    transport::{Channel, Endpoint},
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    time::{Instant, sleep_until, timeout},
 };
-use tower::ServiceExt;
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    Host, error_chain,
-    frame::{Messages, StreamError, status_error},
+    Host,
+    capacity::Capacity,
+    connection::{Network, open},
+    error_chain,
+    frame::{Messages, StreamError},
     hello::{LEADS_BACK, check_hello, new_hello},
-    link::Link,
+    link::{Link, RETIRED},
+    width::{Width, link_index, max_data_links},
 };
-use crate::connector::Connector;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -35,11 +41,8 @@ const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A healthy node is lost after this silence on all its links. That is about the time in which an
 /// active group replaces its leader. Quiesced groups depend on it to notice a lost leader.
 const SILENCE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The pings of HTTP/2 end a connection that has failed alone. On a narrow link, they wait behind
-/// megabytes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(25);
-const MAX_FRAME_BYTES: u32 = 1 << 20;
+/// A data link stays open this long without being needed, so that its requests are answered.
+const RETIREMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const MIN_RECONNECT_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
 
@@ -49,19 +52,16 @@ pub(super) const LINK_PATH: &str = "/quipu.peer.v1.Peer/Link";
 pub(super) enum LinkClass {
     /// For messages that must not wait behind records.
     Control,
-    Data,
+    /// For the records of some groups. The link with the index 0 is always open.
+    Data(usize),
     /// For older records that a replica lacks.
     CatchUp,
-}
-
-impl LinkClass {
-    pub(super) const ALL: [Self; 3] = [Self::Control, Self::Data, Self::CatchUp];
 }
 
 #[derive(Debug, Default)]
 struct PeerState {
     control: Option<Arc<Link>>,
-    data: Option<Arc<Link>>,
+    data: Vec<Option<Arc<Link>>>,
     catch_up: Option<Arc<Link>>,
     /// The reason for a missing link, as last logged.
     last_error: Option<String>,
@@ -75,14 +75,14 @@ impl PeerState {
     fn link_mut(&mut self, class: LinkClass) -> &mut Option<Arc<Link>> {
         match class {
             LinkClass::Control => &mut self.control,
-            LinkClass::Data => &mut self.data,
+            LinkClass::Data(index) => &mut self.data[index],
             LinkClass::CatchUp => &mut self.catch_up,
         }
     }
 
     /// Whether the links that Raft groups need are established.
     fn is_connected(&self) -> bool {
-        self.control.is_some() && self.data.is_some()
+        self.control.is_some() && self.data[0].is_some()
     }
 }
 
@@ -111,8 +111,12 @@ pub(super) struct Peer {
     pub(super) stop: CancellationToken,
     host: Arc<dyn Host>,
     max_link_bytes: usize,
-    connector: Connector,
+    network: Arc<dyn Network>,
     state: Mutex<PeerState>,
+    data_capacity: Capacity,
+    wanted_data_links: watch::Sender<usize>,
+    /// The wanted links before the first one that is not established, and at least one.
+    used_data_links: AtomicUsize,
 }
 
 impl Peer {
@@ -122,7 +126,7 @@ impl Peer {
         stop: CancellationToken,
         host: Arc<dyn Host>,
         max_link_bytes: usize,
-        connector: Connector,
+        network: Arc<dyn Network>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -130,9 +134,49 @@ impl Peer {
             stop,
             host,
             max_link_bytes,
-            connector,
-            state: Mutex::default(),
+            network,
+            state: Mutex::new(PeerState {
+                data: vec![None; max_data_links(max_link_bytes)],
+                ..PeerState::default()
+            }),
+            data_capacity: Capacity::new(max_link_bytes),
+            wanted_data_links: watch::Sender::new(1),
+            used_data_links: AtomicUsize::new(1),
         })
+    }
+
+    /// Returns the classes of all links that the node can have.
+    pub(super) fn classes(&self) -> impl Iterator<Item = LinkClass> + use<> {
+        let data = (0..max_data_links(self.max_link_bytes)).map(LinkClass::Data);
+        [LinkClass::Control]
+            .into_iter()
+            .chain(data)
+            .chain([LinkClass::CatchUp])
+    }
+
+    /// Returns the link for the next records of a group.
+    pub(super) fn data_link_of(&self, key: PartitionKey) -> LinkClass {
+        LinkClass::Data(link_index(key, self.used_data_links.load(Relaxed)))
+    }
+
+    /// Returns the greatest [`Link::slowdown`] of the data links.
+    pub(super) fn slowdown(&self) -> f64 {
+        let state = self.state.lock();
+        let slowdowns = state.data.iter().flatten().filter_map(|it| it.slowdown());
+        slowdowns.fold(1.0, f64::max)
+    }
+
+    fn want_data_links(&self, state: &PeerState, links: usize) {
+        self.wanted_data_links
+            .send_if_modified(|it| std::mem::replace(it, links) != links);
+        self.use_data_links(state);
+    }
+
+    fn use_data_links(&self, state: &PeerState) {
+        let established = state.data.iter().take_while(|it| it.is_some()).count();
+        let wanted = *self.wanted_data_links.borrow();
+        self.used_data_links
+            .store(established.clamp(1, wanted), Relaxed);
     }
 
     /// Returns the link of a class.
@@ -155,16 +199,28 @@ impl Peer {
         let stop = self.stop.clone();
         tokio::select! {
             () = stop.cancelled() => {}
-            never = self.reconnect(class) => match never {},
+            never = self.connect_while_wanted(class) => match never {},
         }
         self.close();
+    }
+
+    async fn connect_while_wanted(&self, class: LinkClass) -> std::convert::Infallible {
+        let mut wanted = self.wanted_data_links.subscribe();
+        loop {
+            wait_until_wanted_is(&mut wanted, class, true).await;
+            tokio::select! {
+                biased;
+                never = Box::pin(self.reconnect(class)) => match never {},
+                () = wait_for_retirement(&mut wanted, class) => self.link_down(class, RETIRED),
+            }
+        }
     }
 
     async fn reconnect(&self, class: LinkClass) -> std::convert::Infallible {
         let (mut backoff, mut patience) = (MIN_RECONNECT_BACKOFF, 1);
         loop {
             let began = Instant::now();
-            let last_error = match self.dial(patience).await {
+            let last_error = match self.dial(class, patience).await {
                 Ok((link, messages)) => {
                     patience = 1;
                     self.link_up(class, &link);
@@ -200,7 +256,7 @@ impl Peer {
     /// disconnected.
     pub(super) fn close(&self) {
         self.stop.cancel();
-        for class in LinkClass::ALL {
+        for class in self.classes() {
             self.link_down(class, "this node closed it");
         }
     }
@@ -210,8 +266,10 @@ impl Peer {
         if self.stop.is_cancelled() {
             return;
         }
+        let was_connected = state.is_connected();
         *state.link_mut(class) = Some(Arc::clone(link));
-        if state.is_connected() && class != LinkClass::CatchUp {
+        self.use_data_links(&state);
+        if state.is_connected() && !was_connected {
             state.last_error = None;
             state.process_alive = true;
             state.reported_lost = false;
@@ -234,6 +292,10 @@ impl Peer {
         let mut state = self.state.lock();
         let was_connected = state.is_connected();
         let link = state.link_mut(class).take();
+        match class {
+            LinkClass::Control => self.want_data_links(&state, 1),
+            _ => self.use_data_links(&state),
+        }
         if was_connected && !state.is_connected() {
             state.reported_lost = true;
             self.host.on_connection_changed(self.node, false);
@@ -280,26 +342,39 @@ impl Peer {
     pub(super) async fn exchange_hellos(self: Arc<Self>) {
         let dialed = tokio::select! {
             () = self.stop.cancelled() => return,
-            dialed = self.dial(MAX_PATIENCE) => dialed,
+            dialed = self.dial(LinkClass::Control, MAX_PATIENCE) => dialed,
         };
         if let Ok((link, _)) = dialed {
             link.close("it was opened only to exchange hellos");
         }
     }
 
-    async fn dial(&self, patience: u32) -> Result<(Arc<Link>, Messages), ConnectError> {
-        let channel = self.connect(CONNECT_TIMEOUT * patience).await?;
+    async fn dial(
+        &self,
+        class: LinkClass,
+        patience: u32,
+    ) -> Result<(Arc<Link>, Messages), ConnectError> {
+        let address = &self.address;
+        let uri = Uri::try_from(format!("http://{address}{LINK_PATH}"))
+            .map_err(|error| format!("{address:?} is not an address ({error}): write host:port"))?;
+        let connecting = self.network.socket(uri.clone(), CONNECT_TIMEOUT * patience);
+        let socket = connecting.await.map_err(|error| ConnectError {
+            reason: error_chain(&*error),
+            connection_refused: is_connection_refused(&*error),
+        })?;
         let own = self.host.identity();
-        let link = Link::new(self.max_link_bytes);
+        let link = Link::new(match class {
+            LinkClass::Data(_) => self.data_capacity.clone(),
+            _ => Capacity::new(self.max_link_bytes),
+        });
         let first = Requests {
             hello: Some(new_hello(&own, self.node)),
             time_asked: Some(self.host.clock().question()),
             ..Requests::default()
         };
-        let body = link.body(&first);
-        let body = StreamBody::new(body.map(|piece| Ok::<_, Status>(Frame::data(piece))));
+        let opening = open(socket, uri, link.body(&first));
         let handshake = async {
-            let mut messages = Messages::new(open(channel, Body::new(body)).await?);
+            let mut messages = opening.await?;
             let answer: Option<Answers> = messages.next().await?;
             Ok::<_, StreamError>((answer.unwrap_or_default(), messages))
         };
@@ -331,9 +406,10 @@ impl Peer {
     /// Returns the time of the last message from the node on any link.
     pub(super) fn last_message_at(&self) -> Option<Instant> {
         let state = self.state.lock();
-        let links = [&state.control, &state.data, &state.catch_up];
+        let links = [&state.control, &state.catch_up];
         links
             .into_iter()
+            .chain(&state.data)
             .flatten()
             .map(|it| it.last_message_at())
             .max()
@@ -365,7 +441,13 @@ impl Peer {
         }
     }
 
-    fn handle_ping_answer(&self, class: LinkClass, link: &Link, answer: TimeAnswer) {
+    fn handle_ping_answer(
+        &self,
+        class: LinkClass,
+        link: &Link,
+        answer: TimeAnswer,
+        width: &mut Width,
+    ) {
         let round_trip = link.with_pings(|it| it.answer(answer.time_asked));
         // The pings of the other links wait behind records, which votes and heartbeats do not.
         let Some(round_trip) = round_trip.filter(|_| class == LinkClass::Control) else {
@@ -379,15 +461,22 @@ impl Peer {
             .timing()
             .record_ping(self.node, round_trip, report);
         self.host.clock().handle_answer(self.node, answer);
+        let state = self.state.lock();
+        for link in state.data.iter().flatten() {
+            width.count(link.take_traffic());
+        }
+        self.want_data_links(&state, width.on_ping(round_trip));
     }
 
     /// Handles answers until the link breaks. Returns the reason.
     async fn receive(&self, class: LinkClass, link: &Link, mut messages: Messages) -> String {
+        let cores = Handle::current().metrics().num_workers();
+        let mut width = Width::new(max_data_links(self.max_link_bytes), cores);
         loop {
             match messages.next::<Answers>().await {
                 Ok(Some(mut answers)) => {
                     if let Some(answer) = answers.time.take() {
-                        self.handle_ping_answer(class, link, answer);
+                        self.handle_ping_answer(class, link, answer, &mut width);
                     }
                     if let Err(error) = link.handle_answers(answers) {
                         return error;
@@ -398,25 +487,21 @@ impl Peer {
             }
         }
     }
+}
 
-    async fn connect(&self, timeout: Duration) -> Result<Channel, ConnectError> {
-        let address = &self.address;
-        let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .map_err(|error| format!("{address:?} is not an address ({error}): write host:port"))?;
-        let endpoint = endpoint
-            .connect_timeout(timeout)
-            .tcp_nodelay(true)
-            .max_frame_size(MAX_FRAME_BYTES)
-            .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true);
-        self.connector
-            .connect(endpoint)
-            .await
-            .map_err(|error| ConnectError {
-                reason: error_chain(&error),
-                connection_refused: is_connection_refused(&error),
-            })
+async fn wait_until_wanted_is(links: &mut watch::Receiver<usize>, class: LinkClass, wanted: bool) {
+    let is_wanted = |links: usize| !matches!(class, LinkClass::Data(index) if index >= links);
+    // The sender outlives the tasks of the links.
+    drop(links.wait_for(|it| is_wanted(*it) == wanted).await);
+}
+
+async fn wait_for_retirement(links: &mut watch::Receiver<usize>, class: LinkClass) {
+    loop {
+        wait_until_wanted_is(links, class, false).await;
+        let wanted_again = wait_until_wanted_is(links, class, true);
+        if timeout(RETIREMENT_TIMEOUT, wanted_again).await.is_err() {
+            return;
+        }
     }
 }
 
@@ -425,26 +510,4 @@ fn is_connection_refused(error: &(dyn std::error::Error + 'static)) -> bool {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let mut io_errors = causes.filter_map(|cause| cause.downcast_ref::<io::Error>());
     io_errors.any(|cause| cause.kind() == io::ErrorKind::ConnectionRefused)
-}
-
-/// Opens the stream and returns the body of the response.
-async fn open(channel: Channel, body: Body) -> Result<Body, StreamError> {
-    let request = http::Request::post(LINK_PATH)
-        .version(http::Version::HTTP_2)
-        .header(http::header::CONTENT_TYPE, "application/grpc")
-        .header(http::header::TE, "trailers")
-        .body(body)
-        .map_err(|error| StreamError::ConnectionLost(error.to_string()))?;
-    let response = channel.oneshot(request).await;
-    let response = response.map_err(|error| StreamError::ConnectionLost(error_chain(&error)))?;
-    match status_error(response.headers()) {
-        Some(error) => Err(error),
-        _ if response.status() != http::StatusCode::OK => {
-            Err(StreamError::ConnectionLost(format!(
-                "it answers with HTTP status {}: is it a broker?",
-                response.status()
-            )))
-        }
-        _ => Ok(response.into_body()),
-    }
 }

@@ -1,7 +1,7 @@
 //! gRPC message framing without tonic's codec. Large batches go from memory to the socket, and
 //! from the socket to the log, without being copied.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, io::IoSlice};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http::HeaderMap;
@@ -33,10 +33,10 @@ pub(super) const MAX_LIST_ELEMENTS: usize = 1 << 16;
 const PREFIX_BYTES: usize = 5;
 /// Smaller pieces are copied, which is cheaper than passing them on as separate buffers.
 const MIN_SHARED_BYTES: usize = 4096;
-/// The same for sent batches. HTTP/2 gives each piece its own frame and its own system call.
-const MIN_SENT_SHARED_BYTES: usize = 64 << 10;
+/// The same for sent batches. HTTP/2 passes at most 16 pieces to a system call.
+const MIN_SENT_SHARED_BYTES: usize = 8 << 10;
 /// Larger batches are sent in slices, so that the sender can observe the progress of the socket.
-const MAX_SLICE_BYTES: usize = 256 << 10;
+pub(super) const MAX_SLICE_BYTES: usize = 256 << 10;
 
 /// The reason for the end of a stream.
 #[derive(Debug, thiserror::Error)]
@@ -103,12 +103,26 @@ impl InboundMessage for Answers {
 
 /// The bytes of a message in non-empty pieces.
 #[derive(Clone, Debug, Default)]
-struct ChunkedBytes {
+pub(super) struct ChunkedBytes {
     pieces: VecDeque<Bytes>,
     len: usize,
 }
 
 impl ChunkedBytes {
+    /// Takes the pieces for one frame of HTTP/2. The receiver would copy a batch that spans frames,
+    /// so no piece is cut.
+    pub(super) fn frame_from(pieces: &mut VecDeque<Bytes>) -> Self {
+        let (mut count, mut len) = (0, 0);
+        while let Some(piece) = pieces.get(count)
+            && len < MAX_SLICE_BYTES
+        {
+            (count, len) = (count + 1, len + piece.len());
+        }
+        let rest = pieces.split_off(count);
+        let pieces = std::mem::replace(pieces, rest);
+        Self { pieces, len }
+    }
+
     fn push(&mut self, piece: Bytes) {
         self.len += piece.len();
         self.pieces.push_back(piece);
@@ -139,6 +153,13 @@ impl Buf for ChunkedBytes {
 
     fn chunk(&self) -> &[u8] {
         self.pieces.front().map_or(&[], |piece| piece)
+    }
+
+    fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
+        for (slice, piece) in slices.iter_mut().zip(&self.pieces) {
+            *slice = IoSlice::new(piece);
+        }
+        slices.len().min(self.pieces.len())
     }
 
     fn advance(&mut self, mut count: usize) {
@@ -186,7 +207,7 @@ impl ReceiveBuffer {
     }
 
     fn push(&mut self, piece: Bytes) {
-        if piece.len() < MIN_SHARED_BYTES {
+        if piece.is_empty() || (piece.len() < MIN_SHARED_BYTES && self.len() > 0) {
             self.tail.extend_from_slice(&piece);
         } else {
             self.flush_tail();
@@ -206,27 +227,32 @@ impl ReceiveBuffer {
     }
 }
 
-/// Counts the elements of the repeated field at `path` without decoding them.
-fn count(mut message: ChunkedBytes, path: &[u32]) -> Result<usize, StreamError> {
+/// Counts the elements of the repeated field at `path` without decoding them. `following` bytes
+/// come after their message.
+fn count(bytes: &mut ChunkedBytes, following: usize, path: &[u32]) -> Result<usize, StreamError> {
     let mut counted = 0;
-    while message.has_remaining() {
-        let (tag, wire_type) = encoding::decode_key(&mut message).map_err(malformed)?;
-        if path.first() == Some(&tag) && wire_type == WireType::LengthDelimited {
-            let len = encoding::decode_varint(&mut message).map_err(malformed)?;
-            if len > message.remaining() as u64 {
-                return Err(malformed("a field longer than its message"));
-            }
-            let element = message.split_to(len as usize);
-            counted += match &path[1..] {
-                [] => 1,
-                deeper => count(element, deeper)?,
-            };
+    while bytes.remaining() > following {
+        let (tag, wire_type) = encoding::decode_key(bytes).map_err(malformed)?;
+        let is_on_path = path.first() == Some(&tag) && wire_type == WireType::LengthDelimited;
+        if is_on_path && path.len() > 1 {
+            let len = encoding::decode_varint(bytes).map_err(malformed)?;
+            let after = (bytes.remaining() as u64)
+                .checked_sub(len)
+                .ok_or_else(overlong)?;
+            counted += count(bytes, after as usize, &path[1..])?;
         } else {
-            encoding::skip_field(wire_type, tag, &mut message, DecodeContext::default())
+            counted += usize::from(is_on_path);
+            encoding::skip_field(wire_type, tag, bytes, DecodeContext::default())
                 .map_err(malformed)?;
         }
     }
-    Ok(counted)
+    (bytes.remaining() == following)
+        .then_some(counted)
+        .ok_or_else(overlong)
+}
+
+fn overlong() -> StreamError {
+    malformed("a field longer than its message")
 }
 
 /// Reads the messages of a body.
@@ -265,7 +291,8 @@ impl Messages {
         if !self.fill(PREFIX_BYTES).await? {
             return Ok(None);
         }
-        let mut prefix = self.received.split_to(PREFIX_BYTES);
+        self.received.flush_tail();
+        let prefix = &mut self.received.pieces;
         let (flag, len) = (prefix.get_u8(), prefix.get_u32() as usize);
         if flag != 0 {
             return Err(malformed(format_args!("a message with flag {flag}")));
@@ -282,7 +309,7 @@ impl Messages {
         let message = self.received.split_to(len);
         // An element takes at least two bytes.
         for path in M::LIST_PATHS.iter().filter(|_| len > 2 * MAX_LIST_ELEMENTS) {
-            let elements = count(message.clone(), path)?;
+            let elements = count(&mut message.clone(), 0, path)?;
             if elements > MAX_LIST_ELEMENTS {
                 return Err(malformed(format_args!("a list of {elements} elements")));
             }
@@ -324,7 +351,7 @@ fn malformed(what: impl std::fmt::Display) -> StreamError {
 }
 
 /// Encodes a message for the socket.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct MessageEncoder {
     pieces: VecDeque<Bytes>,
     /// Encoded fields after the last piece.
@@ -333,8 +360,11 @@ struct MessageEncoder {
 
 /// Encodes requests with their frame. Large batches are shared, not copied.
 pub(super) fn encode_requests(message: &Requests) -> VecDeque<Bytes> {
-    let mut encoder = MessageEncoder::default();
-    encoder.prefix(message.encoded_len());
+    let entries = message.requests.iter().flat_map(|it| match &it.kind {
+        Some(Kind::Append(append)) => &append.entries[..],
+        _ => &[],
+    });
+    let mut encoder = MessageEncoder::new(message.encoded_len(), entries.map(|it| &it.data));
     if let Some(hello) = &message.hello {
         encoding::message::encode(1, hello, &mut encoder.buffer);
     }
@@ -353,8 +383,8 @@ pub(super) fn encode_requests(message: &Requests) -> VecDeque<Bytes> {
 
 /// Encodes answers with their frame. Large batches are shared, not copied.
 pub(super) fn encode_answers(message: &Answers) -> VecDeque<Bytes> {
-    let mut encoder = MessageEncoder::default();
-    encoder.prefix(message.encoded_len());
+    let batches = message.answers.iter().filter_map(copied_bytes);
+    let mut encoder = MessageEncoder::new(message.encoded_len(), batches);
     if let Some(hello) = &message.hello {
         encoding::message::encode(1, hello, &mut encoder.buffer);
     }
@@ -383,10 +413,17 @@ pub(super) fn copied_bytes(answer: &Answer) -> Option<&Bytes> {
 }
 
 impl MessageEncoder {
-    fn prefix(&mut self, len: usize) {
-        self.buffer.put_u8(0);
+    /// Starts a message of `len` bytes, which include those of `batches`.
+    fn new<'a>(len: usize, batches: impl Iterator<Item = &'a Bytes>) -> Self {
+        let shared = batches
+            .map(Bytes::len)
+            .filter(|it| *it >= MIN_SENT_SHARED_BYTES);
+        let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + len - shared.sum::<usize>());
+        buffer.put_u8(0);
         // The length fits, because senders respect `MAX_MESSAGE_BYTES`.
-        self.buffer.put_u32(len as u32);
+        buffer.put_u32(len as u32);
+        let pieces = VecDeque::new();
+        Self { pieces, buffer }
     }
 
     fn put_field_header(&mut self, tag: u32, len: usize) {

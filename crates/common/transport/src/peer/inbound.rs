@@ -1,11 +1,9 @@
 //! The receiving end of a link: handles the requests of another node and queues the answers.
 
-use std::{
-    collections::{HashMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
@@ -13,7 +11,7 @@ use quipu_proto::peer::v1::{
     Answer, Answers, Append, AppendAnswer, Done, Led, Request, Requests, TimeAnswer, answer,
     request::Kind,
 };
-use quipu_replication::{AppendRequest, CopyResponse, Partition, Response};
+use quipu_replication::{CopyResponse, Partition, Response};
 use tokio::{
     sync::{Notify, mpsc},
     task::AbortHandle,
@@ -23,6 +21,7 @@ use tonic::Status;
 use super::{
     Host, MAX_LINK_BYTES, MAX_LINK_CALLS, TARGET_MESSAGE_BYTES, convert, cost, frame::copied_bytes,
 };
+use crate::company::wait_for_company;
 
 /// The maximum number of answers in one message.
 const MAX_ANSWERS_PER_MESSAGE: usize = 8192;
@@ -31,10 +30,21 @@ const MAX_ANSWERS_PER_MESSAGE: usize = 8192;
 #[derive(Debug)]
 struct OpenCall {
     /// The channel for further requests of an append call. `None` after the last request.
-    requests: Option<mpsc::UnboundedSender<AppendRequest>>,
+    requests: Option<mpsc::UnboundedSender<Append>>,
     /// The costs of its unanswered requests, in order.
     costs: VecDeque<usize>,
     work: AbortHandle,
+}
+
+impl OpenCall {
+    /// Passes a request to the task of an append call. `last` ends the requests of the call.
+    fn forward(&mut self, append: Append, last: bool) {
+        if let Some(requests) = &self.requests {
+            // If the receiver is gone, the call is about to finish.
+            drop(requests.send(append));
+        }
+        self.requests.take_if(|_| last);
+    }
 }
 
 impl Drop for OpenCall {
@@ -104,6 +114,7 @@ impl InboundLink {
     /// Returns the status of the stream if it has ended.
     pub(super) async fn answers(&self) -> Result<Answers, Status> {
         loop {
+            wait_for_company(|| Some(self.state.lock().answers.len())).await;
             {
                 let mut state = self.state.lock();
                 if let Some(status) = &state.ended {
@@ -195,14 +206,13 @@ impl InboundLink {
         };
         let (sender, receiver) = mpsc::unbounded_channel();
         let work = tokio::spawn(inbound.run_append_call(call, partition, receiver));
-        let open = OpenCall {
+        let mut open = OpenCall {
             requests: Some(sender),
             costs,
             work: work.abort_handle(),
         };
+        open.forward(append, request.last);
         state.calls.insert(call, open);
-        drop(state);
-        self.forward_append(call, append, request.last);
         Ok(())
     }
 
@@ -221,9 +231,8 @@ impl InboundLink {
         match request.kind {
             Some(Kind::Append(append)) => {
                 open.costs.push_back(cost);
+                open.forward(append, request.last);
                 state.reserve(cost)?;
-                drop(state);
-                self.forward_append(call, append, request.last);
             }
             Some(Kind::End(_)) => open.requests = None,
             Some(Kind::Cancel(_)) => {
@@ -238,23 +247,6 @@ impl InboundLink {
             }
         }
         Ok(())
-    }
-
-    /// Passes a request to the task of its append call. `last` ends the requests of the call.
-    fn forward_append(&self, call: u64, append: Append, last: bool) {
-        let request = match convert::from_append(append) {
-            Ok(request) => request,
-            Err(reason) => return self.finish(call, failed(reason)),
-        };
-        if let Some(open) = self.state.lock().calls.get_mut(&call) {
-            if let Some(requests) = &open.requests {
-                // If the receiver is gone, the call is about to finish.
-                drop(requests.send(request));
-            }
-            if last {
-                open.requests = None;
-            }
-        }
     }
 
     async fn run_call(self: Arc<Self>, call: u64, partition: Partition, kind: Option<Kind>) {
@@ -286,9 +278,16 @@ impl InboundLink {
         self: Arc<Self>,
         call: u64,
         partition: Partition,
-        mut requests: mpsc::UnboundedReceiver<AppendRequest>,
+        mut requests: mpsc::UnboundedReceiver<Append>,
     ) {
-        let requests = stream::poll_fn(move |cx| requests.poll_recv(cx));
+        // Each group checks its own batches, so that the checksums of a link use all cores.
+        let inbound = Arc::clone(&self);
+        let requests = stream::poll_fn(move |cx| {
+            requests.poll_recv(cx).map(|append| {
+                let checked = convert::from_append(append?);
+                checked.map_err(|it| inbound.finish(call, failed(it))).ok()
+            })
+        });
         let mut answers = partition.receive_appends(requests.boxed());
         while let Some(answer) = answers.next().await {
             match answer {

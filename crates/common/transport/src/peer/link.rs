@@ -1,12 +1,14 @@
 //! An established stream to another node: its queue of requests and its open calls.
 
 use std::{
-    collections::{HashMap, VecDeque, hash_map::Entry},
+    collections::{VecDeque, hash_map::Entry},
+    future::poll_fn,
     sync::Arc,
+    task::{Context, Poll},
     time::Duration,
 };
 
-use bytes::Bytes;
+use foldhash::HashMap;
 use futures::{Stream, stream};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_model::{LeaderEpoch, PartitionKey};
@@ -15,22 +17,26 @@ use quipu_proto::peer::v1::{
 };
 use quipu_storage::io::Pace;
 use tokio::{
-    sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc},
+    sync::{Notify, mpsc},
     time::Instant,
 };
 
 use super::{
-    MAX_LINK_BYTES, MAX_LINK_CALLS, TARGET_MESSAGE_BYTES, convert::to_group,
-    frame::encode_requests, pings::Pings,
+    MAX_LINK_CALLS, TARGET_MESSAGE_BYTES,
+    capacity::{Capacity, QueuePermit},
+    convert::to_group,
+    frame::{ChunkedBytes, MAX_SLICE_BYTES, encode_requests},
+    pings::Pings,
+    width::Traffic,
 };
+use crate::company::wait_for_company;
 
 /// How long a heartbeat waits for the heartbeats of other groups, to share a message with them.
 const HEARTBEAT_LINGER: Duration = Duration::from_millis(10);
 /// The maximum number of led groups that one message announces.
 const MAX_LED_GROUPS_PER_MESSAGE: usize = 8192;
-
-/// Capacity of the link that a request occupies until it is sent and answered.
-pub(super) type QueuePermit = Arc<OwnedSemaphorePermit>;
+/// The reason to close a data link that is no longer needed. Its idle groups see no error.
+pub(super) const RETIRED: &str = "it was no longer needed";
 
 #[derive(Debug)]
 struct QueuedRequest {
@@ -58,6 +64,10 @@ struct CallState {
 #[derive(Debug)]
 struct State {
     queue: VecDeque<QueuedRequest>,
+    queued_bytes: usize,
+    /// The call and the permit of each request in the message that is being written.
+    writing: Vec<(u64, Option<QueuePermit>)>,
+    traffic: Traffic,
     /// The time until which the queue may wait for more requests. `None` sends it immediately.
     linger_until: Option<Instant>,
     led: HashMap<PartitionKey, LeaderEpoch>,
@@ -82,9 +92,7 @@ struct State {
 pub(super) struct Link {
     state: Mutex<State>,
     wake: Notify,
-    /// The maximum size of queued and unanswered requests, in bytes.
-    max_link_bytes: usize,
-    capacity: Arc<Semaphore>,
+    pub(super) capacity: Capacity,
     /// An answer to an append waits for a flush of the other node, and for the queue of the link.
     pace: Pace,
     opened_at: Instant,
@@ -98,27 +106,21 @@ pub(super) enum FlushPolicy {
     Immediate,
 }
 
-/// A message that is being written to the socket.
-#[derive(Debug, Default)]
-struct OutgoingMessage {
-    pieces: VecDeque<Bytes>,
-    /// The call of each request in the message.
-    calls: Vec<u64>,
-    permits: Vec<QueuePermit>,
-}
-
 impl Link {
-    pub(super) fn new(max_link_bytes: usize) -> Arc<Self> {
+    pub(super) fn new(capacity: Capacity) -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::new(State {
                 queue: VecDeque::new(),
+                queued_bytes: 0,
+                writing: Vec::new(),
+                traffic: Traffic::default(),
                 linger_until: None,
-                led: HashMap::new(),
+                led: HashMap::default(),
                 disk_full: None,
                 time_asked: None,
-                calls: HashMap::new(),
+                calls: HashMap::default(),
                 last_call: 0,
-                calls_by_wire_id: HashMap::new(),
+                calls_by_wire_id: HashMap::default(),
                 last_wire_id: 0,
                 last_write_at: Instant::now(),
                 last_message_at: Instant::now(),
@@ -127,8 +129,7 @@ impl Link {
                 broken: None,
             }),
             wake: Notify::new(),
-            max_link_bytes,
-            capacity: Arc::new(Semaphore::new(max_link_bytes)),
+            capacity,
             pace: Pace::default(),
             opened_at: Instant::now(),
         })
@@ -145,6 +146,15 @@ impl Link {
         self.pace.slowdown(self.opened_at.elapsed())
     }
 
+    /// Returns what the link has sent since the last call.
+    pub(super) fn take_traffic(&self) -> Traffic {
+        std::mem::take(&mut self.state.lock().traffic)
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.state.lock().broken.as_deref() == Some(RETIRED)
+    }
+
     pub(super) fn last_message_at(&self) -> Instant {
         self.state.lock().last_message_at
     }
@@ -159,14 +169,14 @@ impl Link {
         access(&mut self.state.lock().pings)
     }
 
-    /// Closes the link. Every open call fails with `reason`.
+    /// Closes the link. Every open call fails with `reason`, and releases its capacity.
     pub(super) fn close(&self, reason: &str) {
         let mut state = self.state.lock();
         state.broken.get_or_insert_with(|| reason.into());
         state.calls.clear();
         state.queue.clear();
+        state.writing.clear();
         drop(state);
-        self.capacity.close();
         self.wake.notify_one();
     }
 
@@ -174,22 +184,6 @@ impl Link {
         let state = self.state.lock();
         let broken = state.broken.as_deref();
         format!("the link broke: {}", broken.unwrap_or("it was closed"))
-    }
-
-    /// Waits for capacity for a request of `cost` bytes. A request that exceeds the capacity of the
-    /// link waits until the link is empty.
-    ///
-    /// # Errors
-    /// Returns an error if the link is broken, or if `cost` exceeds `MAX_LINK_BYTES`.
-    pub(super) async fn reserve(&self, cost: usize) -> Result<QueuePermit, String> {
-        let permits = u32::try_from(cost.min(self.max_link_bytes))
-            .ok()
-            .filter(|_| cost <= MAX_LINK_BYTES)
-            .ok_or_else(|| {
-                format!("a request has {cost} bytes, but a link accepts at most {MAX_LINK_BYTES}")
-            })?;
-        let permit = Arc::clone(&self.capacity).acquire_many_owned(permits).await;
-        permit.map(Arc::new).map_err(|_| self.broken_link_error())
     }
 
     /// Announces groups that this node leads to the other node.
@@ -262,53 +256,62 @@ impl Link {
         queued: QueuedRequest,
         flush_policy: FlushPolicy,
     ) {
+        let (was_idle, lingered_until) = (state.is_idle(), state.linger_until);
         state.linger_until = match flush_policy {
             FlushPolicy::Immediate => None,
-            FlushPolicy::Linger if state.is_idle() => Some(Instant::now() + HEARTBEAT_LINGER),
+            FlushPolicy::Linger if was_idle => Some(Instant::now() + HEARTBEAT_LINGER),
             FlushPolicy::Linger => state.linger_until,
         };
+        state.queued_bytes += queued.cost;
         state.queue.push_back(queued);
+        let is_due_sooner = was_idle || state.linger_until != lingered_until;
         drop(state);
-        self.wake.notify_one();
+        if is_due_sooner {
+            self.wake.notify_one();
+        }
     }
 
-    /// Returns the body of the stream: `first`, which contains the hello, and then the queued
+    /// Returns the frames of the stream: `first`, which contains the hello, and then the queued
     /// requests.
-    pub(super) fn body(self: &Arc<Self>, first: &Requests) -> impl Stream<Item = Bytes> + use<> {
-        let current = OutgoingMessage {
-            pieces: encode_requests(first),
-            ..OutgoingMessage::default()
-        };
-        stream::unfold((Arc::clone(self), current), |(link, mut current)| async {
-            if current.pieces.is_empty() {
-                link.mark_sent(&std::mem::take(&mut current.calls));
-                // Release the permits before waiting for the next message.
-                drop(current);
-                current = link.outgoing().await?;
+    pub(super) fn body(
+        self: &Arc<Self>,
+        first: &Requests,
+    ) -> impl Stream<Item = ChunkedBytes> + use<> {
+        let start = (Arc::clone(self), encode_requests(first));
+        stream::unfold(start, |(link, mut pieces)| async move {
+            if pieces.is_empty() {
+                link.mark_sent();
+                pieces = encode_requests(&link.outgoing().await?);
             }
-            let piece = current.pieces.pop_front()?;
             link.state.lock().last_write_at = Instant::now();
-            Some((piece, (link, current)))
+            Some((ChunkedBytes::frame_from(&mut pieces), (link, pieces)))
         })
     }
 
-    /// Waits until queued requests are due and returns them as a message. Returns `None` if the
-    /// link is broken.
-    async fn outgoing(&self) -> Option<OutgoingMessage> {
+    /// Returns the next message, or `None` if the link is broken.
+    async fn outgoing(&self) -> Option<Requests> {
+        loop {
+            self.wait_until_due().await?;
+            let queued = || Some(self.state.lock().queued_bytes).filter(|it| *it < MAX_SLICE_BYTES);
+            wait_for_company(queued).await;
+            let message = self.state.lock().next_message();
+            if message != Requests::default() {
+                return Some(message);
+            }
+        }
+    }
+
+    async fn wait_until_due(&self) -> Option<()> {
         loop {
             let linger_until = {
-                let mut state = self.state.lock();
+                let state = self.state.lock();
                 if state.broken.is_some() {
                     return None;
                 }
                 let idle = state.is_idle();
                 let linger_until = state.linger_until.filter(|until| *until > Instant::now());
                 if !idle && linger_until.is_none() {
-                    let message = state.next_message();
-                    if !message.pieces.is_empty() {
-                        return Some(message);
-                    }
-                    continue;
+                    return Some(());
                 }
                 linger_until.filter(|_| !idle)
             };
@@ -325,11 +328,11 @@ impl Link {
     }
 
     /// Records that the socket accepted a whole message.
-    fn mark_sent(&self, calls: &[u64]) {
+    fn mark_sent(&self) {
         let now = Instant::now();
-        let mut state = self.state.lock();
-        for call in calls {
-            if let Some(call_state) = state.calls.get_mut(call) {
+        let state = &mut *self.state.lock();
+        for (call, _permit) in state.writing.drain(..) {
+            if let Some(call_state) = state.calls.get_mut(&call) {
                 if call_state.sent <= call_state.answered {
                     call_state.due_since = now;
                 }
@@ -407,12 +410,12 @@ impl State {
         call_state.wire_id
     }
 
-    fn next_message(&mut self) -> OutgoingMessage {
+    fn next_message(&mut self) -> Requests {
         let mut message = Requests {
             time_asked: self.time_asked.take(),
+            requests: Vec::with_capacity(self.queue.len().min(256)),
             ..Requests::default()
         };
-        let mut outgoing = OutgoingMessage::default();
         let mut bytes = 0;
         while let Some(next) = self.queue.front() {
             if bytes > 0 && bytes + next.cost > TARGET_MESSAGE_BYTES {
@@ -421,6 +424,7 @@ impl State {
             let Some(mut next) = self.queue.pop_front() else {
                 break;
             };
+            self.queued_bytes -= next.cost;
             // The request of a cancellation already contains the wire id.
             if !matches!(next.request.kind, Some(Kind::Cancel(_))) {
                 let id = next.request.call;
@@ -429,12 +433,13 @@ impl State {
                     continue;
                 };
                 next.request.call = wire_id;
-                outgoing.calls.push(id);
+                self.writing.push((id, next.permit));
             }
             bytes += next.cost;
-            outgoing.permits.extend(next.permit);
             message.requests.push(next.request);
         }
+        self.traffic.bytes += bytes;
+        self.traffic.requests += message.requests.len();
         let announced: Vec<_> = self
             .led
             .keys()
@@ -451,10 +456,7 @@ impl State {
         if self.is_idle() {
             self.linger_until = None;
         }
-        if message != Requests::default() {
-            outgoing.pieces = encode_requests(&message);
-        }
-        outgoing
+        message
     }
 }
 
@@ -501,8 +503,15 @@ impl Call {
     /// # Errors
     /// Returns an error if the link is broken.
     pub(super) async fn answer(&mut self) -> Result<answer::Kind, String> {
-        let answer = self.answers.recv().await;
-        answer.ok_or_else(|| self.link.broken_link_error())
+        poll_fn(|cx| self.poll_answer(cx)).await
+    }
+
+    pub(super) fn poll_answer(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<answer::Kind, String>> {
+        let answer = self.answers.poll_recv(cx);
+        answer.map(|it| it.ok_or_else(|| self.link.broken_link_error()))
     }
 
     /// Returns the time by which the next answer must arrive if the peer may take `timeout`.

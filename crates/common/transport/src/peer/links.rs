@@ -20,10 +20,11 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use super::{
     Host,
     append::append,
+    connection::Network,
     convert::{from_answer, to_group, to_request},
     cost,
     dial::{LinkClass, Peer},
-    link::{FlushPolicy, Link},
+    link::FlushPolicy,
 };
 use crate::connector::Connector;
 
@@ -40,7 +41,7 @@ struct State {
 pub struct PeerLinks {
     node: NodeId,
     max_link_bytes: usize,
-    connector: Connector,
+    network: Arc<dyn Network>,
     state: Mutex<State>,
     stop: CancellationToken,
     link_tasks: TaskTracker,
@@ -51,10 +52,18 @@ impl PeerLinks {
     /// Creates the links of node `node`, without any other node yet. `max_link_bytes` limits the
     /// unanswered requests on each link.
     pub fn new(node: NodeId, max_link_bytes: usize, connector: Connector) -> Arc<Self> {
+        Self::over(Arc::new(connector), node, max_link_bytes)
+    }
+
+    pub(super) fn over(
+        network: Arc<dyn Network>,
+        node: NodeId,
+        max_link_bytes: usize,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node,
             max_link_bytes,
-            connector,
+            network,
             state: Mutex::default(),
             stop: CancellationToken::new(),
             link_tasks: TaskTracker::new(),
@@ -105,9 +114,9 @@ impl PeerLinks {
                     stop,
                     host,
                     self.max_link_bytes,
-                    self.connector.clone(),
+                    Arc::clone(&self.network),
                 );
-                for class in LinkClass::ALL {
+                for class in peer.classes() {
                     let maintaining = Box::pin(Arc::clone(&peer).maintain_link(class));
                     self.link_tasks
                         .spawn(self.owner.own("link to a node", maintaining));
@@ -155,10 +164,6 @@ impl PeerLinks {
         *self.state.lock() = State::default();
     }
 
-    fn link_to(&self, node: NodeId, class: LinkClass) -> Option<Arc<Link>> {
-        self.peer(node).ok()?.link(class).ok()
-    }
-
     fn peer(&self, node: NodeId) -> Result<Arc<Peer>, TransportError> {
         let peer = self.state.lock().linked.get(&node).cloned();
         peer.ok_or_else(|| {
@@ -184,7 +189,7 @@ async fn call_peer(
     let cost = cost(&request);
     // Hold the permit until the response arrives. If the caller drops this future, the permit is
     // released after the call is cancelled.
-    let permit = link.reserve(cost).await?;
+    let permit = link.capacity.reserve(cost).await?;
     let mut call = link.call()?;
     call.send(request, cost, Arc::clone(&permit), FlushPolicy::Immediate);
     call.answer().await
@@ -218,11 +223,11 @@ impl Transport for PeerLinks {
 
     fn pace_catch_up(&self, target: NodeId, bytes: usize, slowdown: f64) -> BoxFuture<'static, ()> {
         let host = self.state.lock().host.clone();
-        let link = self.link_to(target, LinkClass::Data);
+        let peer = self.peer(target).ok();
         Box::pin(async move {
             if let Some(host) = host {
                 let permit = host.catch_up_throttle().acquire().await;
-                let of_target = link.and_then(|it| it.slowdown()).unwrap_or(1.0);
+                let of_target = peer.map_or(1.0, |it| it.slowdown());
                 permit.consume(bytes, slowdown.max(of_target));
             }
         })

@@ -4,9 +4,11 @@
 //! behind records, `data` for records, and `copies` for older records that a replica lacks. All
 //! Raft groups share these links, and queued requests are sent together in one message. The node
 //! that opened a stream sends requests on it and the other node answers, so two nodes share six
-//! streams.
+//! streams. A node opens more data links while one is not enough (see `width`).
 
 mod append;
+mod capacity;
+mod connection;
 mod convert;
 mod dial;
 mod frame;
@@ -17,6 +19,7 @@ mod links;
 mod pings;
 mod serve;
 mod throttle;
+mod width;
 
 #[cfg(test)]
 pub(crate) mod tests;
@@ -48,7 +51,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Returns the maximum size of the queued and unanswered requests of one link, in bytes.
 /// `memory_bytes` is the memory of the node for requests in flight. The six links between two nodes
-/// may use an eighth of it. A larger request is sent alone.
+/// may use an eighth of it. The data links to a node count as one. A larger request is sent alone.
 pub fn max_link_bytes(memory_bytes: usize) -> usize {
     (memory_bytes / 48).clamp(TARGET_MESSAGE_BYTES, MAX_LINK_BYTES)
 }

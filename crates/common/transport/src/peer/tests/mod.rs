@@ -1,6 +1,7 @@
 //! Tests of the links between nodes over real sockets.
 
 mod cluster;
+mod distance;
 mod links;
 mod protocol_violations;
 mod queue;

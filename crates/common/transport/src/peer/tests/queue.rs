@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Buf;
 use futures::{FutureExt, Stream, StreamExt};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -12,8 +13,10 @@ use tokio::time::Instant;
 use tonic::{Status, body::Body};
 
 use super::super::{
-    MAX_LINK_BYTES, cost,
-    frame::Messages,
+    MAX_LINK_BYTES,
+    capacity::Capacity,
+    cost,
+    frame::{ChunkedBytes, Messages},
     link::{Call, FlushPolicy, Link},
 };
 
@@ -28,8 +31,8 @@ async fn opened(link: &Arc<Link>) -> Messages {
     messages
 }
 
-fn messages(body: impl Stream<Item = bytes::Bytes> + Send + 'static) -> Messages {
-    let body = body.map(|piece| Ok::<_, Status>(Frame::data(piece)));
+fn messages(body: impl Stream<Item = ChunkedBytes> + Send + 'static) -> Messages {
+    let body = body.map(|mut it| Ok::<_, Status>(Frame::data(it.copy_to_bytes(it.remaining()))));
     Messages::new(Body::new(StreamBody::new(body)))
 }
 
@@ -53,7 +56,7 @@ async fn send_on(link: &Arc<Link>, call: &Call, bytes: usize, flush_policy: Flus
         ..Request::default()
     };
     let cost = cost(&request);
-    let permit = link.reserve(cost).await.unwrap();
+    let permit = link.capacity.reserve(cost).await.unwrap();
     call.send(request, cost, permit, flush_policy);
 }
 
@@ -65,7 +68,7 @@ async fn calls(messages: &mut Messages) -> Vec<u64> {
 
 #[tokio::test(start_paused = true)]
 async fn heartbeats_are_batched_until_an_urgent_request() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let mut open = Vec::new();
     for _ in 0..100 {
@@ -84,7 +87,7 @@ async fn heartbeats_are_batched_until_an_urgent_request() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_are_filled_to_the_target_size() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let mut open = Vec::new();
     for bytes in [400 << 10, 400 << 10, 400 << 10, 30 << 20, 10, 10] {
@@ -98,7 +101,7 @@ async fn messages_are_filled_to_the_target_size() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_call_is_cancelled() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let sent = send(&link, 10, FlushPolicy::Immediate).await;
     assert_eq!(calls(&mut messages).await, [1]);
@@ -114,12 +117,12 @@ async fn dropped_call_is_cancelled() {
 
 #[tokio::test(start_paused = true)]
 async fn full_link_blocks_until_requests_complete() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let call = link.call().unwrap();
-    let first = link.reserve(MAX_LINK_BYTES - 100).await.unwrap();
-    assert!(link.reserve(200).now_or_never().is_none());
-    assert!(link.reserve(MAX_LINK_BYTES + 1).await.is_err());
+    let first = link.capacity.reserve(MAX_LINK_BYTES - 100).await.unwrap();
+    assert!(link.capacity.reserve(200).now_or_never().is_none());
+    assert!(link.capacity.reserve(MAX_LINK_BYTES + 1).await.is_err());
     call.send(
         Request::default(),
         100,
@@ -127,28 +130,28 @@ async fn full_link_blocks_until_requests_complete() {
         FlushPolicy::Immediate,
     );
     drop(first);
-    assert!(link.reserve(200).now_or_never().is_none());
+    assert!(link.capacity.reserve(200).now_or_never().is_none());
     calls(&mut messages).await;
     // Polling for the next message marks the previous one as sent.
     assert!(messages.next::<Requests>().now_or_never().is_none());
-    assert!(link.reserve(200).now_or_never().is_some());
+    assert!(link.capacity.reserve(200).now_or_never().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn oversized_request_takes_the_whole_link() {
-    let link = Link::new(1000);
-    let other = link.reserve(1).await.unwrap();
-    assert!(link.reserve(5000).now_or_never().is_none());
+    let link = Link::new(Capacity::new(1000));
+    let other = link.capacity.reserve(1).await.unwrap();
+    assert!(link.capacity.reserve(5000).now_or_never().is_none());
     drop(other);
-    let alone = link.reserve(5000).await.unwrap();
-    assert!(link.reserve(1).now_or_never().is_none());
+    let alone = link.capacity.reserve(5000).await.unwrap();
+    assert!(link.capacity.reserve(1).now_or_never().is_none());
     drop(alone);
-    assert!(link.reserve(1000).now_or_never().is_some());
+    assert!(link.capacity.reserve(1000).now_or_never().is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn deadline_is_extended_while_the_socket_progresses() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let limit = Duration::from_millis(500);
     let first = send(&link, 2 << 20, FlushPolicy::Immediate).await;
@@ -169,7 +172,7 @@ async fn deadline_is_extended_while_the_socket_progresses() {
 
 #[tokio::test(start_paused = true)]
 async fn calls_are_numbered_by_their_first_request() {
-    let link = Link::new(MAX_LINK_BYTES);
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
     let mut messages = opened(&link).await;
     let slow = link.call().unwrap();
     let quick = send(&link, 0, FlushPolicy::Immediate).await;
@@ -192,4 +195,27 @@ async fn calls_are_numbered_by_their_first_request() {
         let answer = call.answer().await.unwrap();
         assert_eq!(answer, answer::Kind::Failed(reason.to_owned()));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_that_are_ready_to_run_share_a_message_without_a_wait() {
+    let link = Link::new(Capacity::new(MAX_LINK_BYTES));
+    let (mut messages, began) = (opened(&link).await, Instant::now());
+    let _first = send(&link, 10, FlushPolicy::Immediate).await;
+    let _others = [Arc::clone(&link), link]
+        .map(|link| tokio::spawn(async move { send(&link, 10, FlushPolicy::Immediate).await }));
+    assert_eq!(calls(&mut messages).await, [1, 2, 3]);
+    assert_eq!(began.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_link_releases_the_shared_capacity_while_its_socket_hangs() {
+    let capacity = Capacity::new(1000);
+    let (link, other) = (Link::new(capacity.clone()), Link::new(capacity));
+    let mut messages = opened(&link).await;
+    let _call = send(&link, 1000, FlushPolicy::Immediate).await;
+    calls(&mut messages).await;
+    assert!(other.capacity.try_reserve(1).is_none());
+    link.close("enough");
+    assert!(other.capacity.try_reserve(1000).is_some());
 }

@@ -1,6 +1,8 @@
 //! Tests that messages keep their content on the wire and that malformed messages are rejected.
 
-use bytes::{Bytes, BytesMut};
+use std::io::IoSlice;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body_util::Full;
 use prost::Message;
 use quipu_proto::peer::v1::{
@@ -9,7 +11,7 @@ use quipu_proto::peer::v1::{
 };
 use tonic::body::Body;
 
-use super::super::frame::{MAX_MESSAGE_BYTES, Messages, encode_requests};
+use super::super::frame::{ChunkedBytes, MAX_MESSAGE_BYTES, Messages, encode_requests};
 
 fn entry(bytes: usize) -> Entry {
     Entry {
@@ -106,9 +108,16 @@ async fn small_batches_share_their_writes_to_the_socket() {
         panic!("not an append");
     };
     append.entries = vec![entry(16_000); 40];
-    let pieces = encode_requests(&message);
-    assert_eq!(pieces.len(), 3);
-    let whole: BytesMut = pieces.into_iter().flatten().collect();
+    let batch = append.entries[0].data.as_ptr();
+    let (mut pieces, mut whole) = (encode_requests(&message), BytesMut::new());
+    for _ in 0..3 {
+        let frame = ChunkedBytes::frame_from(&mut pieces);
+        let mut slices = [IoSlice::new(&[]); 4];
+        assert_eq!(frame.chunks_vectored(&mut slices), 4);
+        assert_eq!([slices[1].as_ptr(), slices[3].as_ptr()], [batch; 2]);
+        whole.put(frame);
+    }
+    assert!(pieces.is_empty());
     assert_eq!(decode(whole).await, Ok(Some(message)));
 }
 
