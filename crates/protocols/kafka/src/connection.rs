@@ -5,17 +5,17 @@
 //! as in Kafka. If the client exceeds its quota, the connection reads nothing until the throttle
 //! time has passed. It also reads nothing while a produce request waits for an overloaded node.
 
-use std::{collections::VecDeque, future, io, sync::Arc, time::Duration};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use futures::{
-    FutureExt, StreamExt,
-    future::{BoxFuture, Either, OptionFuture},
-    stream::FuturesOrdered,
+    FutureExt,
+    future::{BoxFuture, OptionFuture},
 };
 use quipu_broker::{
     BrokerError,
     api::{MemoryPermit, Ticket, Work},
 };
+use quipu_transport::wait_for_company;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     time::{Instant, sleep_until, timeout},
@@ -27,6 +27,7 @@ use crate::{
     dispatch::{Request, RequestError},
     frame::{Frame, FrameError, FrameReader},
     gather::Gather,
+    pipeline::Pipeline,
     reply::{Reply, write_all},
 };
 
@@ -85,7 +86,7 @@ pub(crate) struct Connection<S> {
     frames: FrameReader<S>,
     config: Arc<KafkaConfig>,
     client: Arc<Client>,
-    in_flight: FuturesOrdered<Either<future::Ready<CompletedRequest>, RequestFuture>>,
+    in_flight: Pipeline<CompletedRequest>,
     gather: Gather<Accepted>,
     /// A request that was read, but must not start before all others are answered.
     deferred: Option<Accepted>,
@@ -106,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             frames,
             config: Arc::clone(&client.config),
             client,
-            in_flight: FuturesOrdered::new(),
+            in_flight: Pipeline::new(),
             gather: Gather::new(),
             deferred: None,
             queued: None,
@@ -156,6 +157,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.frames.resume();
             }
             self.reading = can_read;
+            if can_read
+                && let Some(frame) = self
+                    .frames
+                    .next_buffered(&self.client.memory, &self.config)?
+            {
+                // The batches of these requests can share a round if the task does not yield.
+                self.accept_frame(frame).await?;
+                continue;
+            }
             tokio::select! {
                 Some(first) = self.in_flight.next() => self.send_responses(first).await?,
                 Some(accepted) = OptionFuture::from(self.queued.as_mut()) => {
@@ -229,15 +239,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // Requests that wait for other group members release their memory, because producers need
         // it. The coordinator limits the memory for its own copies separately.
         let memory = (!request.waits_for_others()).then_some(memory);
-        let mut work: RequestFuture = Box::pin(async move {
+        let work: RequestFuture = Box::pin(async move {
             let _ticket = ticket;
             (request.handle(&client).await, memory)
         });
-        let polled = (&mut work).now_or_never();
-        self.in_flight.push_back(match polled {
-            Some(done) => Either::Left(future::ready(done)),
-            None => Either::Right(work),
-        });
+        match self.exclusive {
+            true => self.in_flight.push(work),
+            false => self.in_flight.start(work),
+        }
     }
 
     /// Sends a response, together with the following ones if they are complete.
@@ -245,14 +254,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut parts = VecDeque::new();
         let mut held = Vec::new();
         let mut is_last = false;
-        let mut next = Some(first);
-        while let Some((reply, request_memory)) = next {
-            drop(request_memory);
-            parts.extend(reply.parts);
-            held.push(reply.memory);
-            is_last = reply.is_last;
-            next = if is_last { None } else { self.ready() };
-        }
+        let mut first = Some(first);
+        let collect = || {
+            while !is_last
+                && let Some((reply, _request_memory)) = first.take().or_else(|| self.ready())
+            {
+                parts.extend(reply.parts);
+                held.push(reply.memory);
+                is_last = reply.is_last;
+            }
+            (!is_last && !self.in_flight.is_empty()).then_some(parts.len())
+        };
+        wait_for_company(collect).await;
         let written = write_all(self.frames.stream(), parts, self.config.request_timeout).await;
         written.map_err(ConnectionError::Write)?;
         if is_last {

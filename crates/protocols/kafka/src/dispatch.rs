@@ -124,8 +124,9 @@ macro_rules! requests {
                 match self.body {
                     $(Body::$name(request) => {
                         type Response = crate::wire::messages::$response_module::$response_type;
-                        let outcome: Outcome<Response> =
-                            $handler(client, request, self.format.version).await.into();
+                        // Without the box, each request would have the size of the largest handler.
+                        let handling = Box::pin($handler(client, request, self.format.version));
+                        let outcome: Outcome<Response> = handling.await.into();
                         self.format.reply(outcome, Response::encode)
                     })*
                 }

@@ -1,15 +1,16 @@
 //! Reading of requests from a connection.
 
-use std::{io, time::Duration};
+use std::{io, pin::Pin, time::Duration};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use futures::FutureExt;
 use quipu_broker::{
     BrokerError,
     api::{ClientMemory, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit},
 };
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
-    time::{Instant, timeout_at},
+    time::{Instant, Sleep, sleep},
 };
 
 use crate::{
@@ -56,6 +57,8 @@ pub(crate) struct FrameReader<S> {
     /// The start of the current timeout: the arrival of the next request's first bytes, or the last
     /// activity of an idle connection.
     waiting_since: Instant,
+    /// It outlives a read, because postponing a timer takes no lock of the runtime.
+    timer: Pin<Box<Sleep>>,
     /// Whether a request has arrived. Until then, `request_timeout` also limits the idle time.
     has_received: bool,
     incoming: Option<IncomingFrame>,
@@ -145,8 +148,8 @@ impl IncomingFrame {
 
 /// The size of the length, the API key and the version. The key determines the maximum length.
 pub(crate) const HEADER_BYTES: usize = 8;
-/// The minimum number of bytes to reserve for a read.
-const MIN_READ_BYTES: usize = 2 << 10;
+/// The room in the buffer beyond the current request.
+const READ_AHEAD_BYTES: usize = 2 << 10;
 /// The lowest rate at which a client may send a large request, in bytes per second.
 const MIN_BYTES_PER_SECOND: usize = 64 << 10;
 /// The maximum size of all requests except Produce. They contain only names and numbers.
@@ -160,6 +163,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             stream,
             buffer: BytesMut::new(),
             waiting_since: Instant::now(),
+            timer: Box::pin(sleep(Duration::ZERO)),
             has_received: false,
             incoming: None,
         }
@@ -189,6 +193,20 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     /// Restarts the timeout after the broker itself has paused reading.
     pub(crate) fn resume(&mut self) {
         self.waiting_since = Instant::now();
+    }
+
+    /// Returns the next request if all of it is in the buffer, and the node has memory for it.
+    pub(crate) fn next_buffered(
+        &mut self,
+        memory: &ClientMemory,
+        config: &KafkaConfig,
+    ) -> Result<Option<Frame>, FrameError> {
+        match self.buffer.split_first_chunk::<4>() {
+            Some((length, rest)) if rest.len() >= u32::from_be_bytes(*length) as usize => {
+                self.next(memory, config).now_or_never().unwrap_or(Ok(None))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// Returns the next request, or `None` at the end of the connection. Cancel safe.
@@ -251,25 +269,35 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         };
         let missing = needed_bytes.saturating_sub(self.buffer.len());
         // The whole buffer is allocated at once, so nothing is copied later. The system provides
-        // its pages only when they are written.
-        self.buffer.reserve(missing.max(MIN_READ_BYTES));
+        // its pages only when they are written. The start of the next request comes with the same
+        // read.
+        if self.buffer.capacity() - self.buffer.len() < missing.max(1) {
+            self.buffer.reserve(missing + READ_AHEAD_BYTES);
+        }
         let incoming = self.incoming.as_ref();
         let readable = incoming.map_or(usize::MAX, |it| it.readable_bytes(self.buffer.len()));
         let mut unfilled = (&mut self.buffer).limit(readable);
-        let reading = self.stream.read_buf(&mut unfilled);
-        let read = timeout_at(self.waiting_since + timeout, reading).await;
+        let (timer, deadline) = (&mut self.timer, self.waiting_since + timeout);
+        let expiry = async {
+            timer.as_mut().reset(deadline);
+            timer.as_mut().await;
+        };
+        let read = tokio::select! {
+            biased;
+            read = self.stream.read_buf(&mut unfilled) => Some(read?),
+            () = expiry => None,
+        };
         match read {
-            Ok(Ok(0)) if is_idle => Ok(false),
-            Ok(Ok(0)) => Err(FrameError::Truncated),
-            Ok(read) => {
-                read?;
+            Some(0) if is_idle => Ok(false),
+            Some(0) => Err(FrameError::Truncated),
+            Some(_) => {
                 if is_idle {
                     self.waiting_since = Instant::now();
                 }
                 Ok(true)
             }
-            Err(_) if is_idle => Err(FrameError::Idle(timeout)),
-            Err(_) => Err(FrameError::Timeout(timeout)),
+            None if is_idle => Err(FrameError::Idle(timeout)),
+            None => Err(FrameError::Timeout(timeout)),
         }
     }
 }

@@ -16,6 +16,7 @@ mod fetch_sessions;
 mod frame;
 mod gather;
 mod log_limit;
+mod pipeline;
 mod reply;
 mod sasl;
 mod server;

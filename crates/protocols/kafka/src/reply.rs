@@ -11,6 +11,9 @@ use tokio::{
 
 use crate::wire::{Writer, messages::response_header::ResponseHeader};
 
+/// The response to a produce request with a few batches fits.
+const USUAL_RESPONSE_BYTES: usize = 256;
+
 /// The result of a handler.
 #[derive(Debug)]
 pub(crate) enum Outcome<R> {
@@ -80,7 +83,7 @@ impl ResponseFormat {
             Outcome::NoResponse => return Reply::default(),
             Outcome::Close => return Reply::close(),
         };
-        let mut writer = Writer::default();
+        let mut writer = Writer::with_capacity(USUAL_RESPONSE_BYTES);
         let header = ResponseHeader {
             correlation_id: self.correlation_id,
         };

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::{FutureExt, TryFutureExt};
 use quipu_broker::{
     BrokerError, Reason,
-    api::{Acks, Appended, ChargedProduce, Payload, Produce},
+    api::{Acks, Appended, ChargedProduce, Payload, Prepared, Produce},
 };
 use quipu_model::{TimestampMs, TransactionalId, acl::Operation};
 
@@ -19,6 +19,7 @@ use super::{
 use crate::{
     client::Client,
     error::ErrorCode,
+    pipeline::Pipeline,
     reply::Outcome,
     wire::{
         Text,
@@ -72,8 +73,16 @@ pub(crate) async fn produce(
         version,
     };
     let throttle_time_ms = client.throttle(charged.throttle);
-    let topics = request.topic_data.into_iter();
-    let responses = join_all(topics.map(|topic| produce_to_topic(client, topic, options))).await;
+    let mut appends = Appends::new();
+    let topics: Vec<_> = request
+        .topic_data
+        .into_iter()
+        .map(|topic| TopicAppends::start(client, topic, options, &mut appends))
+        .collect();
+    let mut responses = Vec::with_capacity(topics.len());
+    for topic in topics {
+        responses.push(topic.finish(client, version, &mut appends).await);
+    }
     if request.acks == 0 {
         let failed = responses.iter().any(|topic| {
             topic
@@ -135,41 +144,66 @@ struct ProduceOptions<'a> {
     version: i16,
 }
 
-async fn produce_to_topic(
-    client: &Arc<Client>,
-    topic: TopicProduceData,
-    options: ProduceOptions<'_>,
-) -> TopicProduceResponse {
-    let name = options
-        .transactional_id
-        .and_then(|_| match options.version {
-            TOPIC_ID_MIN_VERSION.. => {
-                topic_name_by_id(&client.session, Operation::Write, &topic.topic_id)
+type Appends = Pipeline<Result<Appended, AppendError>>;
+
+/// The batches of a request for one topic, on their way.
+struct TopicAppends {
+    name: Text,
+    /// Its partitions have only their indexes.
+    response: TopicProduceResponse,
+}
+
+impl TopicAppends {
+    fn start(
+        client: &Client,
+        topic: TopicProduceData,
+        options: ProduceOptions<'_>,
+        appends: &mut Appends,
+    ) -> Self {
+        let name = options
+            .transactional_id
+            .and_then(|_| match options.version {
+                TOPIC_ID_MIN_VERSION.. => {
+                    topic_name_by_id(&client.session, Operation::Write, &topic.topic_id)
+                }
+                _ => Ok(topic.name.clone()),
+            });
+        let mut partition_responses = Vec::with_capacity(topic.partition_data.len());
+        for data in topic.partition_data {
+            partition_responses.push(PartitionProduceResponse {
+                index: data.index,
+                ..PartitionProduceResponse::default()
+            });
+            let name = name.as_ref().map_err(|code| AppendError::from(*code));
+            match name.and_then(|name| prepare(client, name, data, options)) {
+                Ok(batch) => appends.start(batch.append().map_err(AppendError::from).boxed()),
+                Err(error) => appends.push_result(Err(error)),
             }
-            _ => Ok(topic.name.clone()),
-        });
-    let partitions = topic.partition_data.into_iter();
-    let appends = partitions.map(|data| {
-        let name = name.clone();
-        async move {
-            let index = data.index;
-            let appended = match &name {
-                Ok(name) => append(client, name, data, options).await,
-                Err(error) => Err(AppendError::from(*error)),
-            };
-            response(
-                client,
-                name.as_deref().unwrap_or_default(),
-                index,
-                appended,
-                options.version,
-            )
         }
-    });
-    TopicProduceResponse {
-        partition_responses: join_all(appends).await,
-        name: topic.name,
-        topic_id: topic.topic_id,
+        Self {
+            name: name.unwrap_or_default(),
+            response: TopicProduceResponse {
+                partition_responses,
+                name: topic.name,
+                topic_id: topic.topic_id,
+            },
+        }
+    }
+
+    /// `appends` must continue with those of this topic.
+    async fn finish(
+        mut self,
+        client: &Arc<Client>,
+        version: i16,
+        appends: &mut Appends,
+    ) -> TopicProduceResponse {
+        for partition in &mut self.response.partition_responses {
+            let Some(appended) = appends.next().await else {
+                unreachable!("partition {} has no append", partition.index);
+            };
+            *partition = response(client, &self.name, partition.index, appended, version);
+        }
+        self.response
     }
 }
 
@@ -217,12 +251,12 @@ impl From<BrokerError> for AppendError {
     }
 }
 
-async fn append(
+fn prepare(
     client: &Client,
     topic: &str,
     data: PartitionProduceData,
     options: ProduceOptions<'_>,
-) -> Result<Appended, AppendError> {
+) -> Result<Prepared, AppendError> {
     // An invalid request does not reach the session, which authorizes the others.
     if data.index < 0 || options.acks.is_err() {
         check_topic(&client.session, Operation::Write, topic)?;
@@ -238,7 +272,7 @@ async fn append(
         timeout: options.timeout,
         payload: Payload::Reserved(records),
     };
-    let prepared = match options.transactional_id? {
+    Ok(match options.transactional_id? {
         None => options.charged.prepare(produce)?,
         Some(id) => {
             let version = transaction_version(options.version, V2_MIN_VERSION);
@@ -246,8 +280,7 @@ async fn append(
                 .charged
                 .prepare_transactional(produce, id, version)?
         }
-    };
-    Ok(prepared.append().await?)
+    })
 }
 
 fn response(

@@ -28,6 +28,13 @@ macro_rules! numbers {
 }
 
 impl Writer {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self {
+            rest: BytesMut::with_capacity(bytes),
+            ..Self::default()
+        }
+    }
+
     numbers! {
         i8 put_i8
         i16 put_i16
