@@ -22,6 +22,7 @@ mod wal_link;
 mod workers;
 
 pub use clock::ManualClock;
+pub use concurrent::overlapped;
 pub use faulty::FaultyDisk;
 pub use pace::Pace;
 pub use real::{RealDisk, SystemClock};
@@ -46,6 +47,9 @@ const NATIVE_KERNEL: &dyn kernel::Kernel = &kernel::Portable;
 /// For more files than this, one sync of the whole file system is cheaper than a sync of each,
 /// although it also waits for the data of other processes.
 pub const MAX_FILE_SYNCS: usize = 8;
+
+/// Work that several threads share. Each call returns once nothing is left to begin.
+pub type SharedWork = Arc<dyn Fn() + Send + Sync>;
 
 /// The mode in which [`Disk::open`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,16 +96,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Makes the creations, removals and renames in a directory durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
-    /// Syncs several files, in any order.
-    ///
-    /// # Errors
-    /// Returns the index of a file whose sync has failed, and the error.
-    fn sync_files(&self, files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
-        let mut files = files.iter().enumerate();
-        files.try_for_each(|(index, file)| file.sync().map_err(|error| (index, error)))
-    }
     /// Calls `work` on at least one and at most `threads` threads, and waits for all of them.
-    fn overlap(&self, _threads: usize, work: &(dyn Fn() + Sync)) {
+    fn overlap(&self, _threads: usize, work: SharedWork) {
         work();
     }
     /// Counts a flush that producers have waited for. See [`Pace`].
@@ -114,7 +110,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// durable, but leaves a later sync little to write at once. Blocks.
     ///
     /// # Errors
-    /// Returns the same errors as [`Disk::sync_files`].
+    /// Returns the index of a file whose sync has failed, and the error.
     fn write_back(
         &self,
         _files: &[&dyn DiskFile],

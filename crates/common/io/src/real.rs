@@ -26,7 +26,8 @@ use rustix::{
 };
 
 use super::{
-    Clock, Disk, DiskFile, OpenMode,
+    Clock, Disk, DiskFile, OpenMode, SharedWork,
+    concurrent::Pool,
     descriptors::{Descriptor, Descriptors, open_file},
     file_system::{FileSystem, sync_error},
     is_unsupported,
@@ -53,6 +54,7 @@ pub struct RealDisk {
     descriptors: Arc<Descriptors>,
     turns: Arc<Turns>,
     reclaimer: Reclaimer,
+    pool: Arc<Pool>,
 }
 
 impl RealDisk {
@@ -77,6 +79,7 @@ impl RealDisk {
             descriptors: Descriptors::of_process(),
             reclaimer: Reclaimer::new(kernel, Arc::clone(&turns)),
             turns,
+            pool: Arc::default(),
         })
     }
 
@@ -197,12 +200,8 @@ impl Disk for RealDisk {
         dir.opened.sync_all().map_err(sync_error)
     }
 
-    fn sync_files(&self, files: &[&dyn DiskFile]) -> Result<(), (usize, io::Error)> {
-        super::concurrent::sync(files)
-    }
-
-    fn overlap(&self, threads: usize, work: &(dyn Fn() + Sync)) {
-        super::concurrent::overlap(threads, work);
+    fn overlap(&self, threads: usize, work: SharedWork) {
+        self.pool.overlap(threads, &work);
     }
 
     fn record_flush(&self, latency: Duration) {

@@ -16,7 +16,7 @@ use crate::{
     PartitionLog,
     context::{Base, Context},
     error::StorageFailure,
-    io::{DiskFile, MAX_FILE_SYNCS, is_disk_full, is_unsupported},
+    io::{DiskFile, MAX_FILE_SYNCS, is_disk_full, is_unsupported, overlapped},
     log::{CapturedPartition, InBase},
     wal::Lsn,
 };
@@ -180,10 +180,11 @@ fn sync_segments<'a>(
     context: &Context,
     captured: impl Iterator<Item = &'a CapturedPartition>,
 ) -> Step<()> {
-    let files: HashMap<_, _> = captured
+    let unsynced: HashMap<_, _> = captured
         .flat_map(|captured| captured.unsynced.iter().cloned())
         .collect();
-    let (paths, files): (Vec<_>, Vec<_>) = files.iter().map(|(path, file)| (path, &**file)).unzip();
+    let (paths, files): (Vec<_>, Vec<_>) =
+        unsynced.iter().map(|(path, file)| (path, &**file)).unzip();
     let failed = |(index, error): (usize, _)| ("sync", paths[index].clone(), error);
     if files.len() > MAX_FILE_SYNCS {
         write_back(context, &files).map_err(failed)?;
@@ -193,7 +194,11 @@ fn sync_segments<'a>(
             synced => return synced.map_err(root),
         }
     }
-    context.disk.sync_files(&files).map_err(failed)?;
+    let numbered: Vec<_> = unsynced.values().cloned().enumerate().collect();
+    let synced = overlapped(&*context.disk, numbered.len(), numbered, |(index, file)| {
+        file.sync().map_err(|error| (index, error))
+    });
+    synced.map_err(failed)?;
     let dirs: HashSet<_> = paths
         .iter()
         .filter_map(|path| path.parent().map(Path::to_owned))

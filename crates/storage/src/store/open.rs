@@ -20,7 +20,7 @@ use crate::{
     config::StoreConfig,
     context::{Context, RemovedDir, StoreMetrics},
     error::{OpenError, PartitionDamage},
-    io::{Clock, Disk, OpenMode, Threads, Workers},
+    io::{Clock, Disk, OpenMode, Threads, Workers, overlapped},
     layout::partition_dir,
     log::RecoveringLog,
     wal::{Lsn, RecordKind, UnrecoveredWal, WalConfig, WalMetrics},
@@ -244,8 +244,9 @@ impl UnrecoveredStore {
             *newest = removed.lsn.max(*newest);
         }
         let stored = found.keys.iter().map(|key| (*key, states.remove(key)));
-        let mut recovering = in_parallel(&*self.disk, stored.collect(), |key, state| {
-            let mut log = new_log(&self.disk, &*self.clock, key);
+        let (disk, clock) = (Arc::clone(&self.disk), Arc::clone(&self.clock));
+        let mut recovering = in_parallel(&*self.disk, stored.collect(), move |key, state| {
+            let mut log = new_log(&disk, &*clock, key);
             log.complete_repairs()
                 .map_err(|error| io_error("completing a repair in", partition_dir(key), error))?;
             let removal = removals.get(&key).copied().unwrap_or_default();
@@ -363,34 +364,23 @@ fn finish(
             removed.empty(&*context.disk);
         }
     }
-    in_parallel(&*context.disk, kept, |key, log| {
-        let log = log.finish(Arc::clone(context));
+    let shared = Arc::clone(context);
+    in_parallel(&*context.disk, kept, move |key, log| {
+        let log = log.finish(Arc::clone(&shared));
         log.map_err(|error| io_error("checking", partition_dir(key), error))
     })
 }
 
 /// Does the same work for each partition, and returns the results or the first error. Each
 /// partition waits for a few small reads, which a disk serves best when they overlap.
-fn in_parallel<T: Send, R: Send>(
+fn in_parallel<T: Send + 'static, R: Send + 'static>(
     disk: &dyn Disk,
     partitions: Vec<(PartitionKey, T)>,
-    work: impl Fn(PartitionKey, T) -> Result<R, OpenError> + Sync,
+    work: impl Fn(PartitionKey, T) -> Result<R, OpenError> + Send + Sync + 'static,
 ) -> Result<HashMap<PartitionKey, R>, OpenError> {
     let threads = partitions.len() / PARTITIONS_PER_THREAD;
-    let (rest, done) = (
-        Mutex::new(partitions.into_iter()),
-        Mutex::new(Ok(HashMap::new())),
-    );
-    let next = || rest.lock().next();
-    disk.overlap(threads, &|| {
-        while let Some((key, item)) = next() {
-            let result = work(key, item);
-            match (&mut *done.lock(), result) {
-                (Ok(done), Ok(result)) => drop(done.insert(key, result)),
-                (done @ Ok(_), Err(error)) => return *done = Err(error),
-                (Err(_), _) => return,
-            }
-        }
+    let done = overlapped(disk, threads, partitions, move |(key, item)| {
+        work(key, item).map(|result| (key, result))
     });
-    done.into_inner()
+    Ok(done?.into_iter().collect())
 }

@@ -13,7 +13,7 @@ use super::{
     ReferencedFile, WalConfig, WalRecord,
     shared::{QueuedRecord, Shared},
 };
-use crate::error::StorageFailure;
+use crate::{error::StorageFailure, io::overlapped};
 
 /// The bytes that references must save to pay for their syncs.
 #[derive(Clone, Copy, Debug)]
@@ -91,8 +91,14 @@ pub(super) fn sync<'a>(
     segments.sort_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
     // A path can have two files if a repair has replaced the segment.
     segments.dedup_by(|segment, before| Arc::ptr_eq(segment, before));
-    let files: Vec<_> = segments.iter().map(|segment| &*segment.file).collect();
-    let synced = shared.disk.sync_files(&files);
+    let files: Vec<_> = segments
+        .iter()
+        .map(|it| Arc::clone(&it.file))
+        .enumerate()
+        .collect();
+    let synced = overlapped(&*shared.disk, files.len(), files, |(index, file)| {
+        file.sync().map_err(|error| (index, error))
+    });
     synced.map_err(|(index, error)| shared.fail("sync", &segments[index].path, error))?;
     segments.retain(|segment| !segment.has_durable_name.load(Ordering::Relaxed));
     let dirs: BTreeSet<_> = segments.iter().filter_map(|it| it.path.parent()).collect();

@@ -13,12 +13,10 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
 use super::shared::Shared;
 use crate::{
     error::StorageFailure,
-    io::{Disk, DiskFile},
+    io::{Disk, DiskFile, overlapped},
 };
 
 /// The time for which a written batch stays in memory. An idle partition then has no tail.
@@ -62,25 +60,17 @@ pub(super) fn write<'a>(
     let is_new = |tail: &&Arc<dyn Tail>| seen.insert(Arc::as_ptr(tail).cast::<()>());
     let tails: Vec<_> = tails.filter(is_new).collect();
     let threads = (bytes / BYTES_PER_THREAD) as usize + tails.len() / SEGMENTS_PER_THREAD;
-    let threads = tails.len().min(threads + 1);
-    let (rest, done) = (Mutex::new(tails.into_iter()), Mutex::new(Ok(Vec::new())));
-    let next = || rest.lock().next();
-    let write_rest = || {
-        while let Some(tail) = next() {
-            let written = tail.write(&*shared.disk);
-            match (&mut *done.lock(), written) {
-                (Ok(done), Ok(written)) => done.extend(written.map(|it| (tail, it))),
-                (done @ Ok(_), Err(error)) => return *done = Err(error),
-                (Err(_), _) => return,
-            }
-        }
-    };
-    match threads {
-        0 | 1 => write_rest(),
-        _ => shared.disk.overlap(threads, &write_rest),
-    }
-    let done = done.into_inner();
-    done.map_err(|(operation, path, error)| shared.fail(operation, &path, error))
+    let owned: Vec<_> = tails.iter().copied().cloned().collect();
+    let disk = Arc::clone(&shared.disk);
+    let done = overlapped(&*shared.disk, threads + 1, owned, move |tail| {
+        tail.write(&*disk)
+    });
+    let done = done.map_err(|(operation, path, error)| shared.fail(operation, &path, error))?;
+    Ok(tails
+        .into_iter()
+        .zip(done)
+        .filter_map(|(tail, written)| Some((tail, written?)))
+        .collect())
 }
 
 /// The written batches that are still in memory, oldest first.
