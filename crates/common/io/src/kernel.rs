@@ -13,6 +13,8 @@ pub(super) trait Kernel: fmt::Debug + Send + Sync {
     fn can_sync_file_system(&self, dir: &File) -> bool;
     /// Allocates the blocks of the first `len` bytes without writing them.
     fn allocate(&self, file: &File, len: u64) -> io::Result<()>;
+    /// Switches a descriptor to calls that bypass the page cache, or back.
+    fn set_direct(&self, file: &File, is_direct: bool) -> io::Result<()>;
     /// Reads a range of a map into memory without copying it. A bad sector causes an error.
     fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()>;
     /// Returns whether a range of a map is in the page cache. Returns `true` if that is unknown.
@@ -47,6 +49,10 @@ impl Kernel for Portable {
     }
 
     fn allocate(&self, _file: &File, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    fn set_direct(&self, _file: &File, _is_direct: bool) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

@@ -1,6 +1,7 @@
 //! The interface to the outside. Disk, clock and threads are behind traits, so a whole node can run
 //! on a faulty in-memory disk under a virtual clock, in one thread.
 
+mod block_buffer;
 mod clock;
 mod concurrent;
 mod descriptors;
@@ -21,6 +22,7 @@ mod turns;
 mod wal_link;
 mod workers;
 
+pub use block_buffer::{WRITE_BLOCK_BYTES, block_buffer};
 pub use clock::ManualClock;
 pub use concurrent::overlapped;
 pub use faulty::FaultyDisk;
@@ -148,6 +150,12 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Writes all slices, one after the other, starting at `position`. The write may extend the
     /// file.
     fn write_at(&self, position: Position, slices: &[&[u8]]) -> io::Result<()>;
+    /// Like [`DiskFile::write_at`], for bytes that are not read soon. Whole blocks from a
+    /// [`block_buffer()`] bypass the page cache where that is possible. They still need a sync. No
+    /// other thread may read or write the file during the call.
+    fn write_blocks(&self, position: Position, bytes: &[u8]) -> io::Result<()> {
+        self.write_at(position, &[bytes])
+    }
     /// Returns exactly `len` bytes from `position`. A real disk returns a slice of a read-only
     /// memory map instead of a copy, so the caller may only request bytes that will never change
     /// again.

@@ -3,7 +3,7 @@
 use std::{fs::File, io, num::NonZeroU64, ops::Range};
 
 use rustix::{
-    fs::{Advice, FallocateFlags, fadvise, fallocate, fstatfs, syncfs},
+    fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, fstatfs, syncfs},
     io::{Errno, retry_on_intr},
     system::uname,
 };
@@ -41,6 +41,12 @@ impl Kernel for Linux {
             Err(Errno::OPNOTSUPP | Errno::NOSYS) => Err(io::ErrorKind::Unsupported.into()),
             result => Ok(result?),
         }
+    }
+
+    fn set_direct(&self, file: &File, is_direct: bool) -> io::Result<()> {
+        let mut flags = OFlags::empty();
+        flags.set(OFlags::DIRECT, is_direct);
+        Ok(fcntl_setfl(file, flags)?)
     }
 
     fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()> {

@@ -26,7 +26,7 @@ use rustix::{
 };
 
 use super::{
-    Clock, Disk, DiskFile, OpenMode, SharedWork,
+    Clock, Disk, DiskFile, OpenMode, SharedWork, WRITE_BLOCK_BYTES,
     concurrent::Pool,
     descriptors::{Descriptor, Descriptors, open_file},
     file_system::{FileSystem, sync_error},
@@ -257,6 +257,8 @@ struct RealFile {
     turns: Arc<Turns>,
     /// A length that the file has certainly reached. It never decreases.
     len: AtomicU64,
+    /// Whether the file system has refused a direct write.
+    needs_cache: AtomicBool,
     /// Set if the file is open briefly. It follows `descriptor`, so that the file is closed first.
     _refill: Option<Refill>,
 }
@@ -279,6 +281,7 @@ impl RealFile {
             kernel: disk.file_system.kernel,
             turns: Arc::clone(&disk.turns),
             len,
+            needs_cache: AtomicBool::new(false),
             _refill: refill,
         }))
     }
@@ -304,6 +307,24 @@ impl RealFile {
                 slot.current = Some(map.clone());
                 Ok(map)
             }
+        }
+    }
+
+    /// Returns `false` if the file system does not support the write.
+    fn write_directly(&self, position: Position, bytes: &[u8]) -> io::Result<bool> {
+        // The mode lasts for one write, because all other calls need the page cache.
+        let file = self.descriptor.file()?;
+        if self.kernel.set_direct(&file, true).is_err() {
+            return Ok(false);
+        }
+        let written = self.write_at(position, &[bytes]);
+        self.kernel.set_direct(&file, false)?;
+        match written {
+            // A disk with larger blocks refuses the alignment.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput || is_unsupported(&error) => {
+                Ok(false)
+            }
+            written => written.map(|()| true),
         }
     }
 
@@ -380,6 +401,18 @@ impl DiskFile for RealFile {
             self.len.fetch_max(position, Ordering::Release);
             Ok(())
         })
+    }
+
+    fn write_blocks(&self, position: Position, bytes: &[u8]) -> io::Result<()> {
+        let bounds = [position.get() as usize, bytes.as_ptr().addr(), bytes.len()];
+        let is_aligned = bounds.iter().all(|it| it.is_multiple_of(WRITE_BLOCK_BYTES));
+        if is_aligned && !self.needs_cache.load(Ordering::Relaxed) {
+            if self.write_directly(position, bytes)? {
+                return Ok(());
+            }
+            self.needs_cache.store(true, Ordering::Relaxed);
+        }
+        self.write_at(position, &[bytes])
     }
 
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {

@@ -125,7 +125,7 @@ impl FrameHeader {
         bytes: &[u8; FRAME_HEADER_LEN],
         payload: &[u8],
     ) -> bool {
-        self.crc == frame_crc(sequence, bytes, &[payload])
+        self.crc == frame_crc(sequence, bytes, payload)
     }
 
     /// Returns the size of the frame with payload and padding.
@@ -145,17 +145,25 @@ pub(super) fn payload_len(record: &WalRecord) -> u64 {
     parts.map(|part| part.len() as u64).sum()
 }
 
-/// Encodes the header of a frame. The payload has at most `u32::MAX` bytes.
-pub(super) fn encode_frame_header(
+/// Encodes a frame at the start of `out`, and returns its size. The payload has at most `u32::MAX`
+/// bytes.
+pub(super) fn encode_frame(
+    out: &mut [u8],
     sequence: u64,
     lsn: Lsn,
     durable_to: Lsn,
     record: &WalRecord,
-) -> [u8; FRAME_HEADER_LEN] {
+) -> usize {
+    let mut end = FRAME_HEADER_LEN;
+    for part in record.stored_payload() {
+        out[end..end + part.len()].copy_from_slice(part);
+        end += part.len();
+    }
+    let payload = &out[FRAME_HEADER_LEN..end];
     let mut bytes = [0; FRAME_HEADER_LEN];
     bytes[0] = FRAME_MAGIC;
     bytes[1] = record.kind as u8;
-    bytes[4..8].copy_from_slice(&(payload_len(record) as u32).to_le_bytes());
+    bytes[4..8].copy_from_slice(&(payload.len() as u32).to_le_bytes());
     bytes[8..16].copy_from_slice(&lsn.get().to_le_bytes());
     bytes[16..24].copy_from_slice(&durable_to.get().to_le_bytes());
     bytes[24..40].copy_from_slice(record.key.topic.as_bytes());
@@ -163,21 +171,23 @@ pub(super) fn encode_frame_header(
     bytes[48..56].copy_from_slice(&record.log_id.term.get().to_le_bytes());
     bytes[56..64].copy_from_slice(&record.log_id.index.get().to_le_bytes());
     bytes[64..72].copy_from_slice(&record.base_offset.get().to_le_bytes());
-    let parts = record.stored_payload();
-    let parts = [0, 1].map(|at: usize| parts.get(at).map_or(&[][..], |part| &part[..]));
-    let crc = frame_crc(sequence, &bytes, &parts);
+    let crc = frame_crc(sequence, &bytes, payload);
     bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
-    bytes
+    out[..FRAME_HEADER_LEN].copy_from_slice(&bytes);
+    let padded = end.next_multiple_of(ALIGNMENT);
+    out[end..padded].fill(0);
+    padded
 }
 
-fn frame_crc(sequence: u64, header: &[u8; FRAME_HEADER_LEN], payload: &[&[u8]]) -> u32 {
+fn frame_crc(sequence: u64, header: &[u8; FRAME_HEADER_LEN], payload: &[u8]) -> u32 {
+    // For a small frame, the number of updates costs more than their bytes.
+    let mut covered = [0; 8 + FRAME_HEADER_LEN - 4];
+    covered[..8].copy_from_slice(&sequence.to_le_bytes());
+    covered[8..8 + CRC_AT].copy_from_slice(&header[..CRC_AT]);
+    covered[8 + CRC_AT..].copy_from_slice(&header[CRC_AT + 4..]);
     let mut crc = crc32fast::Hasher::new();
-    crc.update(&sequence.to_le_bytes());
-    crc.update(&header[..CRC_AT]);
-    crc.update(&header[CRC_AT + 4..]);
-    for piece in payload {
-        crc.update(piece);
-    }
+    crc.update(&covered);
+    crc.update(payload);
     crc.finalize()
 }
 
@@ -199,6 +209,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn encode_frame_header(
+        sequence: u64,
+        lsn: Lsn,
+        durable_to: Lsn,
+        record: &WalRecord,
+    ) -> [u8; FRAME_HEADER_LEN] {
+        let mut frame = vec![0xEE; frame_len(payload_len(record)) as usize];
+        assert_eq!(
+            encode_frame(&mut frame, sequence, lsn, durable_to, record),
+            frame.len()
+        );
+        *frame.first_chunk().unwrap()
+    }
 
     fn record() -> WalRecord {
         WalRecord {

@@ -5,6 +5,7 @@
 //! that switching files takes no time. To open the log, call [`UnrecoveredWal::open`] and then
 //! [`UnrecoveredWal::replay`].
 
+mod active_file;
 mod bandwidth;
 mod dump;
 mod format;

@@ -10,7 +10,7 @@ use super::{
     format::encode_file_header,
     shared::{Shared, State},
 };
-use crate::io::{Disk, OpenMode, Schedule, Worker, is_disk_full};
+use crate::io::{Disk, OpenMode, Schedule, Worker, block_buffer, is_disk_full};
 
 const ZERO_CHUNK_BYTES: usize = 1 << 20;
 /// The position after the header, from which a file is filled with zeros.
@@ -146,7 +146,7 @@ fn create(shared: &Shared, sequence: u64) -> io::Result<WalFile> {
 /// Writes zeros to every block of a new file. Stops when the writer takes the file, or when there
 /// is a used file to recycle.
 fn fill_with_zeros(shared: &Shared, spare: &WalFile) -> io::Result<()> {
-    let zeros = vec![0; ZERO_CHUNK_BYTES.min(spare.len as usize)];
+    let zeros = block_buffer(ZERO_CHUNK_BYTES.min(spare.len as usize));
     let mut position = FILL_FROM;
     while position < spare.len {
         let mut state = shared.state.lock();
@@ -162,7 +162,7 @@ fn fill_with_zeros(shared: &Shared, spare: &WalFile) -> io::Result<()> {
         let step = (spare.len - position).min(ZERO_CHUNK_BYTES as u64);
         let filled = spare
             .file
-            .write_at(Position::new(position), &[&zeros[..step as usize]])
+            .write_blocks(Position::new(position), &zeros[..step as usize])
             .and_then(|()| spare.file.sync());
         shared.state.lock().filling = None;
         shared.wake_writer();

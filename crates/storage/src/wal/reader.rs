@@ -12,13 +12,15 @@ use parking_lot::Mutex;
 use quipu_model::{LogId, Offset, PartitionKey, Position};
 
 use super::{
-    DIRECTORY, Lsn, RecordKind, Wal, WalConfig, WalFile, file_path,
+    DIRECTORY, Lsn, RecordKind, Wal, WalConfig, WalFile,
+    active_file::ActiveFile,
+    file_path,
     format::{FILE_HEADER_LEN, FORMAT_VERSION, FileHeader, FrameHeader, decode_file_header},
     metrics::WalMetrics,
     parse_file_name, preallocated,
     scan::{FrameScanner, Tail},
     shared::{Backlog, LiveFile, Shared, State},
-    writer::{ActiveFile, Writer},
+    writer::Writer,
 };
 use crate::{
     OpenError,
@@ -302,14 +304,13 @@ impl UnrecoveredWal {
         }
         // Continue at the end of the last file. A restart on a full disk therefore needs no new
         // file.
-        let active = used.last().map(|last| ActiveFile {
-            file: last.file.clone(),
-            position: end.position,
-        });
-        if let Some(ActiveFile { file, position }) = &active {
-            let from = end.unconfirmed_from.unwrap_or(*position);
-            rewrite_tail(file, from, *position, end.torn)
+        let mut active = None;
+        if let Some(UsedFile { file, .. }) = used.last() {
+            let from = end.unconfirmed_from.unwrap_or(end.position);
+            rewrite_tail(file, from, end.position, end.torn)
                 .map_err(failed("write again", &file.path))?;
+            let resumed = ActiveFile::resume(file.clone(), end.position);
+            active = Some(resumed.map_err(failed("read", &file.path))?);
         }
         let mut state = State {
             active_room: active.as_ref().map_or(0, ActiveFile::room),

@@ -1,3 +1,5 @@
+mod blocks;
+
 use std::sync::mpsc;
 
 use proptest::prelude::*;

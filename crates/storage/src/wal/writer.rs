@@ -1,16 +1,17 @@
 //! The worker that writes the log. It writes all waiting records with one call and one sync.
 
-use std::{collections::VecDeque, io, ops::Range, path::Path, sync::Arc, time::Duration};
+use std::{collections::VecDeque, io, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_model::{LogId, Offset, PartitionKey, Position};
+use quipu_model::{LogId, Offset, PartitionKey};
 
 use super::{
-    DIRECTORY, Lsn, RecordKind, WalFile, WalRecord,
+    DIRECTORY, Lsn, RecordKind, WalRecord,
+    active_file::ActiveFile,
     bandwidth::Bandwidth,
-    format::{ALIGNMENT, FRAME_HEADER_LEN, encode_file_header, encode_frame_header, payload_len},
+    format::FRAME_HEADER_LEN,
     referenced::{self, Thresholds},
-    shared::{LiveFile, QueuedRecord, Shared, State, room, stopped_failure},
+    shared::{LiveFile, QueuedRecord, Shared, State, stopped_failure},
     tails::{self, KeptTails},
     writeback::{WRITEBACK_BYTES, Writeback, completed_units},
 };
@@ -22,28 +23,8 @@ use crate::{
 /// The maximum size of a group commit in bytes. It limits how long the first record waits for the
 /// others.
 const MAX_GROUP_BYTES: u64 = 8 << 20;
-/// Smaller payloads are copied into the scratch buffer, which is cheaper than passing them as
-/// separate slices.
-const MIN_UNCOPIED_PAYLOAD_BYTES: u64 = 256;
 /// The time without new records after which a mark is written.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(20);
-
-/// The file to which the log is written.
-pub(super) struct ActiveFile {
-    pub(super) file: WalFile,
-    /// The position of the next frame. 0 if the file still has the header of a preallocated file.
-    pub(super) position: u64,
-}
-
-impl ActiveFile {
-    fn new(file: WalFile) -> Self {
-        Self { file, position: 0 }
-    }
-
-    pub(super) fn room(&self) -> u64 {
-        room(self.file.len, self.position)
-    }
-}
 
 enum Step {
     Write(Vec<QueuedRecord>),
@@ -60,14 +41,14 @@ pub(super) struct Writer {
     active: Option<ActiveFile>,
     /// Whether a mark was written after the last group.
     marked: bool,
-    /// The duration of a fast sync. A group waits for half of it: see [`State::await_reserved`].
+    /// The duration of a fast write with its sync. A group waits for half of it: see
+    /// [`State::await_reserved`].
     sync_time: Duration,
     /// Whether the next group has waited for reserved records.
     has_waited: bool,
     bandwidth: Bandwidth,
     tails: KeptTails,
     writeback: Writeback,
-    scratch: Vec<u8>,
 }
 
 impl Writer {
@@ -83,7 +64,6 @@ impl Writer {
             bandwidth: Bandwidth::new(),
             tails: KeptTails::default(),
             writeback: Writeback::default(),
-            scratch: Vec::new(),
         }
     }
 
@@ -181,8 +161,8 @@ impl Writer {
         let references = || items.iter().filter_map(QueuedRecord::chosen_reference);
         let written = self.write_tails(&items, started).and_then(|()| {
             referenced::sync(&self.shared, records.iter().map(|(_, record)| *record))?;
-            let bytes = self.write(&records)?;
             let began = self.shared.clock.monotonic();
+            let bytes = self.write(&records)?;
             self.sync(last)?;
             let took = self.shared.clock.monotonic().saturating_sub(began);
             // One slow sync must not make the following groups wait.
@@ -230,6 +210,9 @@ impl Writer {
 
     /// Waits for the next record. Only the writer frees tails, so it also wakes for them.
     fn rest(&mut self) -> Schedule {
+        if let Some(active) = &mut self.active {
+            active.shrink();
+        }
         let (max_bytes, now) = (self.shared.config.tail_bytes, self.shared.clock.monotonic());
         let delay = self.tails.release(max_bytes, now);
         delay.map_or(Schedule::WhenWoken, Schedule::After)
@@ -289,7 +272,8 @@ impl Writer {
             return Schedule::WhenWoken;
         };
         state.writer_needs_file = false;
-        let active = self.active.insert(ActiveFile::new(file.clone()));
+        let previous = self.active.take();
+        let active = self.active.insert(ActiveFile::new(file.clone(), previous));
         state.active_room = active.room();
         state.live.push_back(LiveFile { file, first });
         drop(state);
@@ -297,30 +281,13 @@ impl Writer {
         Schedule::Now
     }
 
-    /// Writes frames with one call, and returns the number of written bytes. The first frame of a
-    /// file is written together with the file header.
     fn write(&mut self, records: &[(Lsn, &WalRecord)]) -> Result<u64, StorageFailure> {
         let Some(active) = &mut self.active else {
             return Ok(0);
         };
         let durable_to = self.shared.state.lock().flushed;
-        self.scratch.clear();
-        let pieces = encode(&mut self.scratch, active, durable_to, records);
-        let slices = pieces.slices(&self.scratch);
-        let bytes: u64 = slices.iter().map(|slice| slice.len() as u64).sum();
-        let end = active.position + bytes;
-        let WalFile { file, path, .. } = &active.file;
-        let grown = if end > active.file.len {
-            file.allocate(end)
-        } else {
-            Ok(())
-        };
-        grown
-            .and_then(|()| file.write_at(Position::new(active.position), &slices))
-            .map_err(|error| self.shared.fail("write", path, error))?;
-        active.position = end;
-        active.file.len = active.file.len.max(end);
-        Ok(bytes)
+        let written = active.write(&*self.shared.disk, durable_to, records);
+        written.map_err(|error| self.shared.fail("write", &active.file.path, error))
     }
 
     fn sync(&self, last: Lsn) -> Result<(), StorageFailure> {
@@ -387,69 +354,10 @@ fn group_len(queue: &VecDeque<QueuedRecord>) -> usize {
     queue.iter().take_while(fits).count()
 }
 
-/// Writes headers, padding and small payloads to the scratch buffer. Returns the slices of the
-/// buffer and the large payloads in the order in which they are written.
-fn encode<'a>(
-    scratch: &mut Vec<u8>,
-    active: &ActiveFile,
-    durable_to: Lsn,
-    records: &[(Lsn, &'a WalRecord)],
-) -> WriteSlices<'a> {
-    let sequence = active.file.sequence;
-    if active.position == 0 {
-        let first = records.first().map(|(lsn, _)| *lsn);
-        scratch.extend_from_slice(&encode_file_header(sequence, first));
-    }
-    let mut pieces = WriteSlices::default();
-    for (lsn, record) in records {
-        scratch.extend_from_slice(&encode_frame_header(sequence, *lsn, durable_to, record));
-        let payload_len = payload_len(record);
-        for payload in record.stored_payload() {
-            if payload_len < MIN_UNCOPIED_PAYLOAD_BYTES {
-                scratch.extend_from_slice(payload);
-            } else {
-                pieces.push_payload(payload, scratch.len());
-            }
-        }
-        let padding = payload_len.next_multiple_of(ALIGNMENT as u64) - payload_len;
-        scratch.extend_from_slice(&[0; ALIGNMENT][..padding as usize]);
-    }
-    pieces
-}
-
 fn complete(items: Vec<QueuedRecord>, result: &Result<(), StorageFailure>) {
     for item in items {
         if let Some(done) = item.done {
             done(result.clone());
         }
-    }
-}
-
-/// The slices of a write: ranges of the scratch buffer, and payloads that are not copied.
-#[derive(Default)]
-struct WriteSlices<'a> {
-    pieces: Vec<(Range<usize>, &'a Bytes)>,
-    scratch_end: usize,
-}
-
-impl<'a> WriteSlices<'a> {
-    /// Adds the new bytes of the scratch buffer up to `scratch_len`, followed by a payload.
-    fn push_payload(&mut self, payload: &'a Bytes, scratch_len: usize) {
-        self.pieces.push((self.scratch_end..scratch_len, payload));
-        self.scratch_end = scratch_len;
-    }
-
-    fn slices<'s>(&self, scratch: &'s [u8]) -> Vec<&'s [u8]>
-    where
-        'a: 's,
-    {
-        let mut slices: Vec<&'s [u8]> = self
-            .pieces
-            .iter()
-            .flat_map(|(run, payload)| [&scratch[run.clone()], &payload[..]])
-            .filter(|slice| !slice.is_empty())
-            .collect();
-        slices.push(&scratch[self.scratch_end..]);
-        slices
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quipu_model::Position;
 
 use self::nodes::{NodeId, State};
-use super::{Disk, DiskFile, OpenMode};
+use super::{Disk, DiskFile, OpenMode, WRITE_BLOCK_BYTES};
 
 /// An in-memory disk for tests and simulations. The same seed and the same calls always give the
 /// same result.
@@ -240,6 +240,21 @@ impl DiskFile for FaultyFile {
 
     fn write_at(&self, position: Position, slices: &[&[u8]]) -> io::Result<()> {
         self.with_writable(|state| state.write(self.node, position.get(), slices.concat()))
+    }
+
+    /// Panics if a real disk would need its page cache, and could have to read.
+    fn write_blocks(&self, position: Position, bytes: &[u8]) -> io::Result<()> {
+        let (start, end) = (position.get(), position.get() + bytes.len() as u64);
+        let is_aligned = |at: u64| at.is_multiple_of(WRITE_BLOCK_BYTES as u64);
+        assert!(
+            is_aligned(bytes.as_ptr().addr() as u64),
+            "the memory is not aligned"
+        );
+        assert!(
+            is_aligned(start) && (is_aligned(end) || end == self.len()?),
+            "{start}..{end} has a part of a block"
+        );
+        self.write_at(position, &[bytes])
     }
 
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {

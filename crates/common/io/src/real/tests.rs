@@ -68,6 +68,26 @@ fn reads_release_the_map_and_slices_stay_valid() {
 }
 
 #[test]
+fn writes_of_blocks_and_cached_calls_see_each_other() {
+    on_each_disk(|disk| {
+        let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        let mut blocks = crate::block_buffer(2 * WRITE_BLOCK_BYTES);
+        assert_eq!(blocks.as_ptr().addr() % WRITE_BLOCK_BYTES, 0);
+        let mut expected = vec![9; 20_000];
+        file.write_at(Position::new(0), &[&expected]).unwrap();
+        for (byte, at, len) in [(1, 4096, 8192), (2, 8192, 100), (3, 0, 4096), (4, 7, 4096)] {
+            blocks.fill(byte);
+            file.write_blocks(Position::new(at as u64), &blocks[..len])
+                .unwrap();
+            expected[at..at + len].fill(byte);
+            let mut found = vec![0; expected.len()];
+            file.read_into(Position::new(0), &mut found).unwrap();
+            assert!(found == expected, "write {byte}");
+        }
+    });
+}
+
+#[test]
 fn reading_past_the_end_is_an_error() {
     on_each_disk(|disk| {
         let file = disk.open(Path::new("f"), OpenMode::CreateNew).unwrap();
