@@ -19,8 +19,11 @@ pub struct StoreConfig {
     /// log refers to the batches, and counts them as its own bytes.
     pub min_referenced_bytes: u64,
     /// The memory for the newest written batches of all partitions, in bytes. Followers and current
-    /// readers get them without a call to the disk.
+    /// readers get them without a call to the disk. Durable batches that wait for the write to
+    /// their segments take up to half as much again.
     pub tail_bytes: u64,
+    /// The size of the pieces in which a busy segment is written, in bytes.
+    pub segment_write_bytes: u64,
     /// The number of recently written bytes that stay in the page cache for readers that are a
     /// little behind. Older data is read from the disk. The limit makes writes cheaper, because
     /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
@@ -46,6 +49,7 @@ impl Default for StoreConfig {
             wal_max_bytes: 1 << 30,
             min_referenced_bytes: 512 << 10,
             tail_bytes: 64 << 20,
+            segment_write_bytes: 128 << 10,
             cached_bytes: 512 << 20,
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             scrub_bytes_per_second: 8 << 20,

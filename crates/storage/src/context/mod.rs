@@ -161,8 +161,10 @@ impl Context {
         }
     }
 
-    /// Waits until all submitted records of the write-ahead log are durable.
+    /// Waits until all submitted records of the write-ahead log are durable, and their batches are
+    /// written to the segments.
     pub(crate) fn flush(&self) -> Result<(), StorageFailure> {
+        self.wal.write_segments()?;
         let (sender, flushed) = mpsc::sync_channel(1);
         let done = move |result| {
             let _ = sender.send(result);

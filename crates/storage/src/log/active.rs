@@ -11,6 +11,7 @@ use super::{
     index::IndexEntry,
     reference::{BatchReference, SegmentName},
     segment::Segment,
+    stamped::StampedBatch,
 };
 use crate::{
     io::{DiskFile, is_disk_full},
@@ -70,12 +71,11 @@ impl ActiveSegment {
         read.is_ok() && batch.bytes().starts_with(&found)
     }
 
-    /// Adds a batch, which has its offset and epoch, to the tail. Readers see it at once.
-    pub(super) fn push(&mut self, batch: &RecordBatch, index: RaftIndex, index_interval: u32) {
+    /// Adds a batch to the tail. Readers see it at once.
+    pub(super) fn push(&mut self, batch: &StampedBatch, index: RaftIndex, index_interval: u32) {
         self.segment.tail.push(self.len(), index, batch.clone());
-        self.segment.extend_crcs(batch.bytes());
-        let marker = Marker::parse(batch.header(), batch.bytes());
-        self.publish(batch.header(), marker, index, index_interval);
+        self.segment.extend_crcs(&batch.slices());
+        self.publish(batch.header(), batch.marker(), index, index_interval);
     }
 
     fn publish(
@@ -101,15 +101,19 @@ impl ActiveSegment {
     }
 
     /// Returns the reference to `batch`, which was pushed last.
-    pub(super) fn refer_to(&mut self, batch: &RecordBatch) -> Reference {
-        let (segment, bytes) = (&self.segment, batch.bytes().len() as u64);
+    pub(super) fn refer_to(&mut self, batch: &StampedBatch) -> Reference {
+        let (segment, bytes) = (&self.segment, batch.len());
         let position = Position::new(segment.len() - bytes);
         let file = self.referenced.get_or_insert_with(|| {
-            let file = ReferencedFile::new(Arc::clone(&segment.file), segment.path.clone());
+            let file = ReferencedFile::new(
+                Arc::clone(segment) as _,
+                Arc::clone(&segment.file),
+                segment.path.clone(),
+            );
             Arc::new(file)
         });
         let (base, term) = (segment.base, segment.term);
-        let payload = BatchReference::encode(SegmentName { base, term }, position, batch.bytes());
+        let payload = BatchReference::encode(SegmentName { base, term }, position, batch.slices());
         Reference::new(payload, Arc::clone(file), position, bytes)
     }
 

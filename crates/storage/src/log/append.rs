@@ -1,6 +1,10 @@
 //! Appending entries to a partition's log.
 
-use std::{collections::VecDeque, fmt, sync::Arc};
+use std::{
+    collections::VecDeque,
+    fmt,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use parking_lot::MutexGuard;
@@ -10,12 +14,14 @@ use super::{
     AppendError, Inner, PartitionLog,
     core::LogCore,
     reference::RemovedEntries,
+    segment::Segment,
     space::FilesGuard,
+    tail::BATCH_OVERHEAD_BYTES,
     types::{Control, EntryInfo, EntryKind, LogEntry, Payload},
 };
 use crate::{
     error::StorageFailure,
-    wal::{Completion, RecordKind, WalRecord},
+    wal::{Completion, RecordKind, Tail, WalRecord},
 };
 
 /// What [`PartitionLog::try_append`] has left for [`PartitionLog::append`].
@@ -128,8 +134,9 @@ impl PartitionLog {
         }
         self.check_contiguous(inner, &entries)?;
         let now = self.context.clock.now();
+        let bytes = batch_bytes(&entries);
         let with_references = inner.removed_entries == RemovedEntries::Checkpointed
-            && self.context.wal.may_refer_to(batch_bytes(&entries));
+            && self.context.wal.may_refer_to(bytes);
         let mut records = Vec::with_capacity(entries.len());
         for LogEntry { id, payload } in &entries {
             records.push(match payload {
@@ -141,6 +148,10 @@ impl PartitionLog {
                     self.push_batch(inner, *id, batch, with_references, now)
                 }
             });
+        }
+        if bytes >= self.context.config.segment_write_bytes {
+            // Their flush may need the batches in the segment. The write overlaps the current sync.
+            self.context.wal.tails().wake_writer();
         }
         if records.len() == entries.len() {
             return self.submit(inner, records, done).map(|()| None);
@@ -338,24 +349,43 @@ impl PartitionLog {
         with_references: bool,
         now: TimestampMs,
     ) -> WalRecord {
-        let batch = inner.core.stamp(id, batch);
+        let batch = inner
+            .core
+            .stamp_or_borrow(id, batch, self.context.config.segment_write_bytes);
         let (base, next) = (batch.header().base_offset, batch.header().next_offset());
         let kind = EntryKind::Batch { base, next };
         push_recent_entry(&mut inner.recent_entries, EntryInfo { id, kind });
         let active = inner.core.push_batch(id, &batch, now);
-        let appended = active.len() - batch.bytes().len() as u64..active.len();
+        let appended = active.len() - batch.len()..active.len();
+        self.queue_write(&active.segment, batch.len());
+        // A replay finds the segment of these batches by the files.
+        let precedes_record = appended.start == 0 || appended.end > inner.replayed_segment_bytes;
         self.context.queue_release(&active.segment.file, &appended);
         // A replay needs the content of a marker.
         let is_referable = with_references && !batch.header().is_control();
         WalRecord {
             reference: is_referable.then(|| active.refer_to(&batch)),
-            tail: Some(Arc::clone(&active.segment) as _),
-            ..self.record(
-                RecordKind::Batch,
-                id,
-                base,
-                [batch.into_bytes(), Bytes::new()],
-            )
+            tail: precedes_record.then(|| Arc::clone(&active.segment) as Arc<dyn Tail>),
+            ..self.record(RecordKind::Batch, id, base, batch.into_parts())
+        }
+    }
+
+    /// Arranges the write of the last batch of a segment, which has `bytes` bytes.
+    fn queue_write(&self, segment: &Arc<Segment>, bytes: u64) {
+        let (tails, unit) = (
+            self.context.wal.tails(),
+            self.context.config.segment_write_bytes.max(1),
+        );
+        tails.count_unwritten(bytes + BATCH_OVERHEAD_BYTES);
+        if !segment.is_listed.swap(true, Ordering::SeqCst) {
+            tails.list(Arc::clone(segment) as _);
+        }
+        // The page cache handles aligned pieces most cheaply. A large batch may be borrowed, so it
+        // is written completely.
+        let end = segment.len();
+        let beyond_piece = if bytes >= unit { 0 } else { end % unit };
+        if beyond_piece < bytes {
+            tails.queue_piece(Arc::clone(segment) as _, end - beyond_piece);
         }
     }
 

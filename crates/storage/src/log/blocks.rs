@@ -105,10 +105,10 @@ impl Segment {
 
     /// Adds the next bytes to the checksums. The tail or the file must have them already, because a
     /// reader needs all bytes that the last checksum covers.
-    pub(super) fn extend_crcs(&self, bytes: &[u8]) {
+    pub(super) fn extend_crcs(&self, parts: &[&[u8]]) {
         let mut crcs = self.crcs.lock();
         if crcs.len() == self.len() {
-            crcs.update(bytes);
+            parts.iter().for_each(|part| crcs.update(part));
         }
     }
 

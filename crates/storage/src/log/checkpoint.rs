@@ -48,6 +48,8 @@ pub(crate) struct CapturedPartition {
     applied: Option<LogId>,
     /// The end of the last sealed segment.
     sealed_to: Option<Offset>,
+    /// No more than the `segment.bytes` in the state.
+    segment_bytes: u64,
 }
 
 impl PartitionLog {
@@ -67,9 +69,12 @@ impl PartitionLog {
                 truncated: Vec::new(),
                 applied: inner.applied.0,
                 sealed_to: inner.checkpointed_sealed_to,
+                segment_bytes: inner.replayed_segment_bytes,
             });
         }
         inner.removed_entries.capture();
+        let segment_bytes = inner.core.config.segment_bytes;
+        inner.replayed_segment_bytes = segment_bytes.min(inner.replayed_segment_bytes);
         let mut encoded = Vec::new();
         inner.partition_state(self.key).encode(&mut encoded);
         let state = Bytes::from(encoded);
@@ -97,6 +102,7 @@ impl PartitionLog {
             truncated,
             applied: inner.applied.0,
             sealed_to,
+            segment_bytes,
         })
     }
 
@@ -117,6 +123,7 @@ impl PartitionLog {
         inner.obsolete.retain(|path| !removed.contains(path));
         let start = inner.core.start_offset;
         inner.checkpointed_applied = captured.applied;
+        inner.replayed_segment_bytes = captured.segment_bytes;
         inner.removed_entries.finish_checkpoint();
         let sealed_to = std::mem::replace(&mut inner.checkpointed_sealed_to, captured.sealed_to);
         drop(inner);

@@ -24,6 +24,7 @@ use super::{
     producers::ProducerTable,
     raft_metadata::RaftMetadata,
     segment::{Segment, SegmentError, segment_path},
+    stamped::StampedBatch,
     types::{Control, ControlKind},
 };
 use crate::io::{Disk, DiskFile, OpenMode};
@@ -214,6 +215,23 @@ impl LogCore {
         batch.stamped(self.end_offset, id.term.leader_epoch())
     }
 
+    /// Like [`Self::stamp`], but does not copy a batch of `large_bytes` bytes or more that no
+    /// reader expects. It leaves the memory as soon as it is written.
+    pub(super) fn stamp_or_borrow(
+        &self,
+        id: LogId,
+        batch: &RecordBatch,
+        large_bytes: u64,
+    ) -> StampedBatch {
+        let bytes = batch.bytes().len() as u64;
+        let is_unread =
+            |it: &ActiveSegment| it.segment.readers.keep_for(it.len() + bytes).is_none();
+        match bytes >= large_bytes && self.active.as_ref().is_some_and(is_unread) {
+            true => StampedBatch::borrowing(batch, self.end_offset, id.term.leader_epoch()),
+            false => self.stamp(id, batch).into(),
+        }
+    }
+
     /// Returns whether a batch belongs into a new segment.
     pub(super) fn needs_next_segment(&self, batch: &RecordBatch) -> bool {
         self.active.as_ref().is_none_or(|active| {
@@ -223,15 +241,15 @@ impl LogCore {
         })
     }
 
-    /// Adds a result of [`Self::stamp`] to the tail of the active segment, which it returns.
+    /// Adds a batch to the tail of the active segment, which it returns.
     pub(super) fn push_batch(
         &mut self,
         id: LogId,
-        batch: &RecordBatch,
+        batch: &StampedBatch,
         now: TimestampMs,
     ) -> &mut ActiveSegment {
         let header = batch.header();
-        let marker = Marker::parse(header, batch.bytes());
+        let marker = batch.marker();
         self.producers
             .record_batch(header, marker, header.base_offset, now);
         self.end_offset = header.next_offset();
@@ -240,7 +258,7 @@ impl LogCore {
         let Some(active) = &mut self.active else {
             unreachable!("{} has no segment for entry {id}", self.key);
         };
-        let end = active.len() + batch.bytes().len() as u64;
+        let end = active.len() + batch.len();
         assert!(
             end <= active.allocated,
             "{} has no space for entry {id}",
@@ -266,7 +284,7 @@ impl LogCore {
             self.close_active();
         }
         self.open_active(id, now)?;
-        let segment = &self.push_batch(id, &batch, now).segment;
+        let segment = &self.push_batch(id, &batch.into(), now).segment;
         let written = segment.write_and_release().map(drop);
         written.map_err(|error| CoreError::Io("write", segment.path.clone(), error))
     }

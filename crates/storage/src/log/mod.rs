@@ -28,6 +28,7 @@ mod purge_points;
 mod raft_metadata;
 mod read;
 mod read_tail;
+mod readers;
 mod recover;
 mod reference;
 mod remote;
@@ -46,6 +47,7 @@ mod segment_age;
 mod segment_repair;
 mod segment_writes;
 mod space;
+mod stamped;
 mod state;
 mod tail;
 mod transactions;
@@ -154,6 +156,8 @@ struct Inner {
     /// The encoded state of the last checkpoint. `None` once something has changed.
     captured: Option<Bytes>,
     in_base: InBase,
+    /// The lowest `segment.bytes` that a replay can find. See [`recover`].
+    replayed_segment_bytes: u64,
     removed_entries: RemovedEntries,
     /// The reason why the log accepts no more writes: the partition was removed, or the store was
     /// closed.

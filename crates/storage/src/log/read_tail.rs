@@ -21,7 +21,10 @@ impl PartitionLog {
     ) -> Result<Option<ReadBatches>, ReadError> {
         self.check_undamaged()?;
         Ok(match self.segment_of(from, up_to)? {
-            Some(segment) => segment.tail.read(from, max_bytes, up_to),
+            Some(segment) => {
+                segment.readers.consumers.renew(segment.len());
+                segment.tail.read(from, max_bytes, up_to)
+            }
             None => Some(ReadBatches::empty(from)),
         })
     }
@@ -93,7 +96,9 @@ impl PartitionLog {
                 Some(control) => Payload::Control(control.clone()),
                 None if left == 0 => break,
                 None => {
-                    let segment = view.segment_of(index);
+                    let segment = view
+                        .segment_of(index)
+                        .inspect(|it| it.readers.followers.renew(it.len()));
                     let Some(batch) = segment.and_then(|it| it.tail.batch_at(index)) else {
                         return Ok((entries, false));
                     };

@@ -7,7 +7,8 @@
 //! - A file stays until a checkpoint includes every record that was written to it. The files of a
 //!   removed partition are deleted at once, so its records are skipped (`store/removed.rs`).
 //! - A segment ends where the next file starts, and a batch that is already in a file stays there,
-//!   even if the settings have changed.
+//!   even if the settings have changed. So the first batch of a segment, and each batch beyond the
+//!   size that the replay knows, is written before its record.
 //! - A trim closes the active segment only if it did so before the crash.
 
 use std::{
@@ -524,6 +525,10 @@ impl RecoveringLog {
             .0
             .filter(|applied| end.is_some_and(|end| applied.index <= end.index));
         let inner = Inner {
+            // A partition that no checkpoint knows is replayed with the default.
+            replayed_segment_bytes: TopicConfig::default()
+                .segment_bytes
+                .min(self.core.config.segment_bytes),
             core: self.core,
             recent_entries: VecDeque::new(),
             recovered_applied: self.applied.clone(),

@@ -47,13 +47,18 @@ pub(crate) struct BatchReference {
 
 impl BatchReference {
     /// Encodes the reference to a batch.
-    pub(super) fn encode(segment: SegmentName, position: Position, batch: &[u8]) -> Bytes {
+    pub(super) fn encode(
+        segment: SegmentName,
+        position: Position,
+        [prefix, rest]: [&[u8]; 2],
+    ) -> Bytes {
         let mut out = BytesMut::with_capacity(LEN);
         out.put_u8(TAG);
         out.put_u64_le(segment.base.get());
         out.put_u64_le(segment.term.get());
         out.put_u64_le(position.get());
-        out.put_slice(&batch[..BatchHeader::LEN]);
+        out.put_slice(prefix);
+        out.put_slice(&rest[..BatchHeader::LEN - prefix.len()]);
         out.freeze()
     }
 

@@ -211,6 +211,7 @@ impl DamagedLog {
         let mut sound = recovered.inner;
         // The fields below may have changed while the segments were checked without the lock.
         sound.core.config = inner.core.config.clone();
+        sound.replayed_segment_bytes = inner.replayed_segment_bytes;
         sound.core.reserved_bytes = inner.core.reserved_bytes;
         // A compaction that is running must not replace segments of the reopened log.
         sound.core.install_count = inner.core.install_count + 1;

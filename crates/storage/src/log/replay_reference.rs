@@ -93,7 +93,7 @@ impl LogCore {
             let adopted = active.adopt(header, index);
             return adopted.map_err(|error| CoreError::Io("extend", path, error));
         };
-        active.push(&batch, index, self.config.index_interval_bytes);
+        active.push(&batch.into(), index, self.config.index_interval_bytes);
         let written = active.segment.write_and_release().map(drop);
         written.map_err(|error| CoreError::Io("write", path, error))
     }

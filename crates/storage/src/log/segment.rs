@@ -20,6 +20,7 @@ use quipu_model::{
 use super::{
     index::{ENTRY_LEN, IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
     marker_index::{IndexedMarker, MarkerFile, MarkerIndex},
+    readers::Readers,
     scan::BatchScanner,
     seal::{BLOCK_BYTES, BlockCrcs, Seal},
     state::{CompactionInfo, SegmentState},
@@ -88,6 +89,11 @@ pub(crate) struct Segment {
     /// Whether the spare file has not been renamed to `path` yet. Held during the rename.
     pub(super) has_spare_name: Mutex<bool>,
     pub(super) tail: SegmentTail,
+    /// Held while the tail is written.
+    pub(super) writing: Mutex<()>,
+    /// Whether the next write of all tails includes this one.
+    pub(super) is_listed: AtomicBool,
+    pub(super) readers: Readers,
     pub(super) created: TimestampMs,
     compacted: Mutex<Option<CompactionInfo>>,
     len: AtomicU64,
@@ -122,6 +128,9 @@ impl Segment {
             file,
             has_spare_name: Mutex::new(false),
             tail: SegmentTail::default(),
+            writing: Mutex::default(),
+            is_listed: AtomicBool::new(false),
+            readers: Readers::default(),
             created,
             compacted: Mutex::new(None),
             len: AtomicU64::new(0),

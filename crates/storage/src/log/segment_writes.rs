@@ -1,6 +1,10 @@
 //! Brings the file of a segment up to date with what appends have done in memory.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{
+    io,
+    ops::Range,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{core::SPARE_FILE, segment::Segment};
 use crate::{
@@ -28,26 +32,42 @@ impl Segment {
     /// Writes and frees the tail of a segment that has no readers yet. Returns the written range.
     /// Blocks.
     pub(super) fn write_and_release(&self) -> io::Result<Range<u64>> {
-        let written = self.tail.write_to(&*self.file)?;
+        let written = self.tail.write_to(&*self.file, u64::MAX)?;
         self.tail.release(u64::MAX);
-        Ok(written.map(|(range, _)| range).unwrap_or_default())
+        Ok(written.map(|it| it.range).unwrap_or_default())
     }
 }
 
 impl Tail for Segment {
-    fn write(&self, disk: &dyn Disk) -> Result<Option<Written>, FileError> {
+    fn write(&self, disk: &dyn Disk, end: u64) -> Result<Option<Written>, FileError> {
+        // A flush must not wait for the write of later batches.
+        if self.tail.first_unwritten().is_none_or(|first| first >= end) {
+            return Ok(None);
+        }
         self.name_file(disk)?;
-        let written = self.tail.write_to(&*self.file);
+        let _writing = self.writing.lock();
+        let written = self.tail.write_to(&*self.file, end);
         let written = written.map_err(|error| ("write", self.path.clone(), error))?;
-        Ok(written.map(|(range, memory_bytes)| Written {
-            file: Arc::downgrade(&self.file),
-            range,
-            memory_bytes,
+        Ok(written.map(|piece| {
+            let keep_for = self
+                .readers
+                .keep_for(piece.range.end)
+                .filter(|_| !piece.is_borrowed);
+            if keep_for.is_none() {
+                // The piece still has the bytes, so they are freed outside the lock of the tail.
+                self.tail.release(piece.range.end);
+            }
+            Written {
+                file: Arc::downgrade(&self.file),
+                range: piece.range,
+                memory_bytes: piece.memory_bytes,
+                keep_for,
+            }
         }))
     }
 
-    fn written_to(&self) -> u64 {
-        self.written_len()
+    fn unlist(&self) {
+        self.is_listed.store(false, Ordering::SeqCst);
     }
 
     fn release(&self, end: u64) {

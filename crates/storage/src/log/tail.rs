@@ -2,105 +2,158 @@
 
 use std::{collections::VecDeque, io, ops::Range};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use quipu_model::{Offset, Position, RaftIndex, RecordBatch};
 
-use super::types::ReadBatches;
+use super::{stamped::StampedBatch, types::ReadBatches};
 use crate::io::DiskFile;
 
 /// The memory that a batch occupies beside its bytes: its entry, and the bookkeeping of its
 /// allocation and its write.
-const BATCH_OVERHEAD_BYTES: u64 = 256;
+pub(super) const BATCH_OVERHEAD_BYTES: u64 = 256;
 
 /// The lock is never held during a call to the disk. Without batches, a tail allocates nothing.
 #[derive(Debug, Default)]
 pub(super) struct SegmentTail(Mutex<Option<Box<Batches>>>);
 
 /// Consecutive batches up to the end of the segment.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Batches {
     entries: VecDeque<Entry>,
-    /// The number of entries at the front that the file has.
-    written: usize,
+    /// The position up to which the file has the bytes. It can be within a batch.
+    written_to: u64,
+}
+
+impl Batches {
+    fn end(&self) -> u64 {
+        self.entries.back().map_or(self.written_to, Entry::end)
+    }
+
+    /// Returns the number of entries that end at or before a position.
+    fn count_through(&self, position: u64) -> usize {
+        self.entries.partition_point(|it| it.end() <= position)
+    }
 }
 
 #[derive(Debug)]
 struct Entry {
     position: u64,
     index: RaftIndex,
-    batch: RecordBatch,
+    batch: StampedBatch,
 }
 
 impl Entry {
     fn end(&self) -> u64 {
-        self.position + self.batch.bytes().len() as u64
+        self.position + self.batch.len()
     }
+}
+
+/// Consecutive bytes that the file lacks.
+#[derive(Debug)]
+pub(super) struct Piece {
+    pub(super) range: Range<u64>,
+    parts: Vec<Bytes>,
+    /// The memory of the batches that end in the piece.
+    pub(super) memory_bytes: u64,
+    /// Whether one of the batches shares the buffer of a request.
+    pub(super) is_borrowed: bool,
 }
 
 impl SegmentTail {
     /// Adds the batch of the entry `index`, which belongs at `position` of the file.
-    pub(super) fn push(&self, position: u64, index: RaftIndex, batch: RecordBatch) {
+    pub(super) fn push(&self, position: u64, index: RaftIndex, batch: StampedBatch) {
         let mut tail = self.0.lock();
-        let entries = &mut tail.get_or_insert_default().entries;
-        let end = entries.back().map_or(position, Entry::end);
-        assert_eq!(position, end, "a batch does not continue the tail");
-        entries.push_back(Entry {
+        let tail = tail.get_or_insert_with(|| {
+            Box::new(Batches {
+                entries: VecDeque::new(),
+                written_to: position,
+            })
+        });
+        assert_eq!(position, tail.end(), "a batch does not continue the tail");
+        tail.entries.push_back(Entry {
             position,
             index,
             batch,
         });
     }
 
-    /// Returns the position of the first batch that the file lacks.
+    /// Returns the position of the first byte that the file lacks.
     pub(super) fn first_unwritten(&self) -> Option<u64> {
         let tail = self.0.lock();
         let tail = tail.as_ref()?;
-        tail.entries.get(tail.written).map(|entry| entry.position)
+        (tail.written_to < tail.end()).then_some(tail.written_to)
     }
 
-    /// Returns the batches that the file lacks and that start before `end`, and their position.
-    fn unwritten_before(&self, end: u64) -> Option<(u64, Vec<Bytes>)> {
+    /// Returns the bytes before `end` that the file lacks.
+    fn unwritten_before(&self, end: u64) -> Option<Piece> {
         let tail = self.0.lock();
         let tail = tail.as_ref()?;
-        let first = tail.entries.get(tail.written)?.position;
-        let unwritten = tail.entries.range(tail.written..);
-        let wanted = unwritten.take_while(|entry| entry.position < end);
-        (first < end).then(|| (first, wanted.map(|it| it.batch.bytes().clone()).collect()))
+        let (start, end) = (tail.written_to, end.min(tail.end()));
+        if start >= end {
+            return None;
+        }
+        let entries = tail
+            .entries
+            .range(tail.count_through(start)..=tail.count_through(end - 1));
+        let mut piece = Piece {
+            range: start..end,
+            parts: Vec::with_capacity(entries.len()),
+            memory_bytes: 0,
+            is_borrowed: false,
+        };
+        for entry in entries {
+            let mut position = entry.position;
+            for mut part in entry.batch.clone().into_parts() {
+                let len = part.len() as u64;
+                let [from, to] =
+                    [start, end].map(|at| at.saturating_sub(position).min(len) as usize);
+                position += len;
+                if from < to {
+                    part.truncate(to);
+                    part.advance(from);
+                    piece.parts.push(part);
+                }
+            }
+            piece.is_borrowed |= entry.batch.is_borrowed();
+            if position <= end {
+                piece.memory_bytes += entry.batch.len() + BATCH_OVERHEAD_BYTES;
+            }
+        }
+        Some(piece)
     }
 
-    /// Writes the batches that the file lacks. Returns their range, and the memory that they
-    /// occupy. A segment has only one thread that calls this. Blocks.
-    pub(super) fn write_to(&self, file: &dyn DiskFile) -> io::Result<Option<(Range<u64>, u64)>> {
-        let Some((start, batches)) = self.unwritten_before(u64::MAX) else {
+    /// Writes the bytes before `end` that the file lacks, with one call. Only one thread at a time
+    /// may call this. Blocks.
+    pub(super) fn write_to(&self, file: &dyn DiskFile, end: u64) -> io::Result<Option<Piece>> {
+        let Some(piece) = self.unwritten_before(end) else {
             return Ok(None);
         };
-        let slices: Vec<&[u8]> = batches.iter().map(|batch| &batch[..]).collect();
-        file.write_at(Position::new(start), &slices)?;
+        let slices: Vec<&[u8]> = piece.parts.iter().map(|part| &part[..]).collect();
+        file.write_at(Position::new(piece.range.start), &slices)?;
         if let Some(tail) = self.0.lock().as_mut() {
-            let first = tail.entries.get(tail.written).map(|entry| entry.position);
-            assert_eq!(first, Some(start), "two threads have written a tail");
-            tail.written += batches.len();
+            assert_eq!(
+                tail.written_to, piece.range.start,
+                "two threads have written a tail"
+            );
+            tail.written_to = piece.range.end;
         }
-        let bytes: u64 = batches.iter().map(|batch| batch.len() as u64).sum();
-        let memory_bytes = bytes + batches.len() as u64 * BATCH_OVERHEAD_BYTES;
-        Ok(Some((start..start + bytes, memory_bytes)))
+        Ok(Some(piece))
     }
 
-    /// Frees the written batches before `end`.
+    /// Frees the written batches that end at or before `end`.
     pub(super) fn release(&self, end: u64) {
         let mut slot = self.0.lock();
         let Some(tail) = slot.as_mut() else { return };
-        let Batches { entries, written } = &mut **tail;
-        let count = entries
-            .partition_point(|it| it.position < end)
-            .min(*written);
+        let count = tail.count_through(end.min(tail.written_to));
+        let entries = &mut tail.entries;
         entries.drain(..count);
-        *written -= count;
+        // A busy tail refills the room of the released entries.
+        let needed = entries.len() + count;
         if entries.is_empty() {
             *slot = None;
-        } else if entries.len() < entries.capacity() / 4 {
-            entries.shrink_to(2 * entries.len());
+        } else if needed < entries.capacity() / 4 {
+            entries.shrink_to(2 * needed);
         }
     }
 
@@ -110,18 +163,19 @@ impl SegmentTail {
         file: &dyn DiskFile,
         range: Range<u64>,
     ) -> io::Result<Option<Bytes>> {
-        let Some((mut position, batches)) = self.unwritten_before(range.end) else {
+        let Some(piece) = self.unwritten_before(range.end) else {
             return Ok(None);
         };
+        let mut position = piece.range.start;
         let mut copy = Vec::with_capacity((range.end - range.start) as usize);
         if range.start < position {
             copy.resize((position - range.start) as usize, 0);
             file.read_into(Position::new(range.start), &mut copy)?;
         }
-        for batch in batches {
-            let within = |at: u64| at.saturating_sub(position).min(batch.len() as u64) as usize;
-            copy.extend_from_slice(&batch[within(range.start)..within(range.end)]);
-            position += batch.len() as u64;
+        for part in piece.parts {
+            let skipped = range.start.saturating_sub(position).min(part.len() as u64);
+            copy.extend_from_slice(&part[skipped as usize..]);
+            position += part.len() as u64;
         }
         Ok(Some(copy.into()))
     }
@@ -137,8 +191,16 @@ impl SegmentTail {
     pub(super) fn batch_at(&self, index: RaftIndex) -> Option<RecordBatch> {
         let tail = self.0.lock();
         let entries = &tail.as_ref()?.entries;
-        let at = entries.binary_search_by_key(&index, |it| it.index).ok()?;
-        Some(entries[at].batch.clone())
+        // The distance from the end is exact unless a control entry lies in between.
+        let later = entries.back()?.index.get().checked_sub(index.get())?;
+        let guess = (entries.len() - 1).saturating_sub(later as usize);
+        let at = match entries[guess].index == index {
+            true => guess,
+            false => entries.binary_search_by_key(&index, |it| it.index).ok()?,
+        };
+        let batch = entries[at].batch.clone();
+        drop(tail);
+        Some(batch.into_batch())
     }
 
     /// See [`PartitionLog::read`](super::PartitionLog::read). Returns `None` if the tail starts
@@ -149,7 +211,7 @@ impl SegmentTail {
         max_bytes: usize,
         up_to: Offset,
     ) -> Option<ReadBatches> {
-        let (mut read, mut parts, mut len) = (ReadBatches::empty(from), Vec::new(), 0);
+        let (mut read, mut parts, mut len) = (ReadBatches::empty(from), Vec::<Bytes>::new(), 0);
         {
             let tail = self.0.lock();
             let entries = &tail.as_ref()?.entries;
@@ -161,7 +223,13 @@ impl SegmentTail {
                     break;
                 }
                 read.include(header);
-                parts.push(batch.bytes().clone());
+                parts.extend(
+                    batch
+                        .clone()
+                        .into_parts()
+                        .into_iter()
+                        .filter(|it| !it.is_empty()),
+                );
             }
         }
         read.bytes = match &parts[..] {

@@ -422,7 +422,7 @@ impl PartialSegment {
             self.expected_offset = header.next_offset();
             self.epoch = header.leader_epoch;
         }
-        self.segment.extend_crcs(bytes);
+        self.segment.extend_crcs(&[bytes]);
         self.segment
             .publish(position, self.expected_offset, max_timestamp);
     }

@@ -121,6 +121,8 @@ impl Store {
         };
         log.remove(Box::new(done))?;
         self.context.wait_flushed(&flushed)?;
+        // A later write of its tails would not find the files.
+        self.context.wal.write_segments()?;
         // A checkpoint that captured the partition before its removal still uses the directory.
         let _no_checkpoint = self.context.checkpointing.lock();
         self.context.remove_empty_topics();

@@ -1,9 +1,9 @@
 //! The write-ahead log that all partitions of a data directory share.
 //!
-//! One worker takes all queued records, writes their batches to the segments, writes the records
-//! with one call, syncs once, and reports completion. Another worker keeps the next file ready, so
-//! that switching files takes no time. To open the log, call [`UnrecoveredWal::open`] and then
-//! [`UnrecoveredWal::replay`].
+//! One worker takes all queued records, writes them with one call, syncs once, and reports
+//! completion. A second one writes their batches to the segments. A third one keeps the next file
+//! ready, so that switching files takes no time. To open the log, call [`UnrecoveredWal::open`] and
+//! then [`UnrecoveredWal::replay`].
 
 mod active_file;
 mod bandwidth;
@@ -15,6 +15,7 @@ mod reader;
 mod reference;
 mod referenced;
 mod scan;
+mod segment_writer;
 mod shared;
 mod tails;
 mod writeback;
@@ -135,7 +136,7 @@ pub(crate) struct WalRecord {
     pub(crate) payload: [Bytes; 2],
     /// What the writer may store instead of the payload, if that is a batch.
     pub(crate) reference: Option<Reference>,
-    /// The tail that contains the batch. The writer writes it before the record.
+    /// The tail that contains the batch, if it must be written before the record.
     pub(crate) tail: Option<Arc<dyn Tail>>,
 }
 
@@ -191,6 +192,22 @@ impl Wal {
         done: Completion,
     ) -> Result<Lsn, StorageFailure> {
         self.shared.submit(records, done)
+    }
+
+    pub(crate) fn tails(&self) -> &tails::Tails {
+        &self.shared.tails
+    }
+
+    /// Writes all appended batches to their segments, without a sync. Blocks.
+    ///
+    /// # Errors
+    /// Returns the failure that stopped the log.
+    pub(crate) fn write_segments(&self) -> Result<(), StorageFailure> {
+        self.failure().map_or(Ok(()), Err)?;
+        self.shared
+            .tails
+            .sweep()
+            .map_err(|error| self.shared.fail_with(error))
     }
 
     /// Returns the LSN of the last submitted record.
@@ -308,6 +325,9 @@ impl Wal {
         let wal = Self { shared };
         // A worker can be woken only after its handle is stored here. It misses no earlier change,
         // because it runs a step before it first waits.
+        let segments = Box::new(segment_writer::SegmentWriter(Arc::clone(&wal.shared)));
+        let segments = wal.start_worker(workers, "quipu-segments", segments)?;
+        wal.shared.tails.writer.get_or_init(|| segments);
         let writer = wal.start_worker(workers, "wal-writer", Box::new(writer))?;
         wal.shared.writer.get_or_init(|| writer);
         let preallocator = wal.start_worker(workers, "wal-spares", Box::new(preallocator))?;
@@ -332,10 +352,12 @@ impl Wal {
 
     fn join(&self) {
         self.shared.wake_all();
-        let (writer, preallocator) = (&self.shared.writer, &self.shared.preallocator);
-        for worker in [writer.get(), preallocator.get()].into_iter().flatten() {
+        let shared = &self.shared;
+        let workers = [&shared.writer, &shared.preallocator, &shared.tails.writer];
+        for worker in workers.into_iter().filter_map(|it| it.get()) {
             worker.join();
         }
+        shared.tails.stop();
     }
 }
 

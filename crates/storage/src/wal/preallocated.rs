@@ -67,7 +67,7 @@ impl Worker for Preallocator {
 
 fn next_step(shared: &Shared, timed_out: bool) -> Step {
     let mut state = shared.state.lock();
-    if state.abandoned || state.writer_ended || state.failure.is_some() {
+    if state.has_stopped() {
         return Step::Schedule(Schedule::Never);
     }
     if is_unneeded_while_closing(&state) {

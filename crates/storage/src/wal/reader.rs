@@ -20,6 +20,7 @@ use super::{
     parse_file_name, preallocated,
     scan::{FrameScanner, Tail},
     shared::{Backlog, LiveFile, Shared, State},
+    tails::Tails,
     writer::Writer,
 };
 use crate::{
@@ -334,7 +335,13 @@ impl UnrecoveredWal {
             .map(|UsedFile { file, first }| LiveFile { file, first })
             .collect();
         state.recycle(after);
+        let tails = Tails::new(
+            Arc::clone(&self.disk),
+            Arc::clone(&self.clock),
+            self.config.tail_bytes,
+        );
         let shared = Shared {
+            tails: Arc::new(tails),
             disk: self.disk,
             clock: self.clock,
             config: self.config,

@@ -8,11 +8,13 @@ use std::{
 use bytes::Bytes;
 use quipu_model::Position;
 
+use super::tails::Tail;
 use crate::io::DiskFile;
 
 /// A segment that references can name.
 #[derive(Debug)]
 pub(crate) struct ReferencedFile {
+    pub(super) tail: Arc<dyn Tail>,
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
     /// Only the writer sets it, because an append does not know whether its reference is chosen.
@@ -20,8 +22,9 @@ pub(crate) struct ReferencedFile {
 }
 
 impl ReferencedFile {
-    pub(crate) fn new(file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
+    pub(crate) fn new(tail: Arc<dyn Tail>, file: Arc<dyn DiskFile>, path: PathBuf) -> Self {
         Self {
+            tail,
             file,
             path,
             has_durable_name: AtomicBool::new(false),

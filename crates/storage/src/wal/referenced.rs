@@ -76,30 +76,27 @@ pub(super) fn sync<'a>(
     shared: &Shared,
     records: impl Iterator<Item = &'a WalRecord>,
 ) -> Result<(), StorageFailure> {
-    let mut segments: Vec<&Arc<ReferencedFile>> = Vec::new();
-    for (record, reference) in records.filter_map(|it| Some((it, it.chosen_reference()?))) {
-        let written = record.tail.as_ref().map_or(0, |tail| tail.written_to());
-        assert!(
-            reference.position.get() + reference.bytes <= written,
-            "{reference:?} is flushed before its batch is written"
-        );
-        segments.push(&reference.file);
-    }
-    if segments.is_empty() {
+    let references = records.filter_map(WalRecord::chosen_reference);
+    let mut ends: Vec<_> = references
+        .map(|it| (Arc::clone(&it.file), it.position.get() + it.bytes))
+        .collect();
+    if ends.is_empty() {
         return Ok(());
     }
-    segments.sort_by(|a, b| a.path.as_os_str().cmp(b.path.as_os_str()));
-    // A path can have two files if a repair has replaced the segment.
-    segments.dedup_by(|segment, before| Arc::ptr_eq(segment, before));
-    let files: Vec<_> = segments
-        .iter()
-        .map(|it| Arc::clone(&it.file))
-        .enumerate()
-        .collect();
-    let synced = overlapped(&*shared.disk, files.len(), files, |(index, file)| {
-        file.sync().map_err(|error| (index, error))
+    // The last reference of each segment remains. A path can have two files if a repair has
+    // replaced the segment.
+    ends.reverse();
+    ends.sort_by(|a, b| a.0.path.as_os_str().cmp(b.0.path.as_os_str()));
+    ends.dedup_by(|earlier, later| Arc::ptr_eq(&earlier.0, &later.0));
+    let tails = Arc::clone(&shared.tails);
+    let synced = overlapped(&*shared.disk, ends.len(), ends, move |(segment, end)| {
+        tails.write(&segment.tail, end)?;
+        match segment.file.sync() {
+            Ok(()) => Ok(segment),
+            Err(error) => Err(("sync", segment.path.clone(), error)),
+        }
     });
-    synced.map_err(|(index, error)| shared.fail("sync", &segments[index].path, error))?;
+    let mut segments = synced.map_err(|error| shared.fail_with(error))?;
     segments.retain(|segment| !segment.has_durable_name.load(Ordering::Relaxed));
     let dirs: BTreeSet<_> = segments.iter().filter_map(|it| it.path.parent()).collect();
     for dir in dirs {

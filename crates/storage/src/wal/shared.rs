@@ -13,6 +13,7 @@ use super::{
     Completion, DIRECTORY, Lsn, Reference, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
+    tails::{FileError, Tails},
 };
 use crate::{
     ReserveError,
@@ -138,6 +139,10 @@ pub(super) struct State {
 }
 
 impl State {
+    pub(super) fn has_stopped(&self) -> bool {
+        self.abandoned || self.writer_ended || self.failure.is_some()
+    }
+
     pub(super) fn recycle(&mut self, up_to: Lsn) {
         self.backlog.drop_through(up_to);
         // Keep a file until its successor contains a durable record. Otherwise, a crash could leave
@@ -205,6 +210,7 @@ pub(super) struct Shared {
     pub(super) config: WalConfig,
     pub(super) metrics: WalMetrics,
     pub(super) state: Mutex<State>,
+    pub(super) tails: Arc<Tails>,
     pub(super) writer: OnceLock<Arc<dyn WorkerHandle>>,
     /// The worker that keeps a file ready.
     pub(super) preallocator: OnceLock<Arc<dyn WorkerHandle>>,
@@ -232,6 +238,7 @@ impl Shared {
     pub(super) fn wake_all(&self) {
         self.wake_writer();
         self.wake_preallocator();
+        self.tails.wake_writer();
     }
 
     pub(super) fn submit(
@@ -338,6 +345,10 @@ impl Shared {
             }
             None => state.on_failure.push(f),
         }
+    }
+
+    pub(super) fn fail_with(&self, (operation, path, error): FileError) -> StorageFailure {
+        self.fail(operation, &path, error)
     }
 
     /// Stops the log because of a failure. Only the first failure is kept.

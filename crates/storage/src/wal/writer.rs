@@ -12,8 +12,6 @@ use super::{
     format::FRAME_HEADER_LEN,
     referenced::{self, Thresholds},
     shared::{LiveFile, QueuedRecord, Shared, State, stopped_failure},
-    tails::{self, KeptTails},
-    writeback::{WRITEBACK_BYTES, Writeback, completed_units},
 };
 use crate::{
     error::StorageFailure,
@@ -47,8 +45,6 @@ pub(super) struct Writer {
     /// Whether the next group has waited for reserved records.
     has_waited: bool,
     bandwidth: Bandwidth,
-    tails: KeptTails,
-    writeback: Writeback,
 }
 
 impl Writer {
@@ -62,8 +58,6 @@ impl Writer {
             sync_time: Duration::ZERO,
             has_waited: false,
             bandwidth: Bandwidth::new(),
-            tails: KeptTails::default(),
-            writeback: Writeback::default(),
         }
     }
 
@@ -159,7 +153,7 @@ impl Writer {
             return complete(items, &Ok(()));
         };
         let references = || items.iter().filter_map(QueuedRecord::chosen_reference);
-        let written = self.write_tails(&items, started).and_then(|()| {
+        let written = self.write_tails(&records).and_then(|()| {
             referenced::sync(&self.shared, records.iter().map(|(_, record)| *record))?;
             let began = self.shared.clock.monotonic();
             let bytes = self.write(&records)?;
@@ -188,43 +182,33 @@ impl Writer {
                 .inc_by(i64::from(is_scarce) - i64::from(was_scarce));
             self.marked = false;
         }
-        self.tails.release(self.shared.config.tail_bytes, started);
         complete(items, &written.clone().map(drop));
         if let Ok(bytes) = written {
-            self.start_writeback(bytes + referenced_bytes);
+            // This follows the completions, so the disk works while producers send more.
+            self.shared
+                .tails
+                .after_flush(bytes + referenced_bytes, started);
         }
     }
 
-    fn write_tails(&mut self, items: &[QueuedRecord], now: Duration) -> Result<(), StorageFailure> {
-        let bytes = items.iter().map(QueuedRecord::flushed_bytes).sum();
-        let records = items.iter().filter_map(|item| item.record.as_ref());
-        let unwritten = records.filter_map(|record| record.tail.as_ref());
-        for (tail, written) in tails::write(&self.shared, unwritten, bytes)? {
-            self.tails.add(tail, &written, now);
-            if let Some((position, len)) = completed_units(&written.range, WRITEBACK_BYTES) {
-                self.writeback.add((written.file, position, len));
-            }
-        }
-        Ok(())
+    /// Writes the batches that cannot wait for the worker of the segments.
+    fn write_tails(&self, records: &[(Lsn, &WalRecord)]) -> Result<(), StorageFailure> {
+        let tails = &self.shared.tails;
+        let urgent = records.iter().filter_map(|(_, record)| record.tail.clone());
+        let written = match tails.are_full() {
+            true => tails.sweep(),
+            false => tails.write_each(urgent.map(|tail| (tail, u64::MAX)).collect()),
+        };
+        written.map_err(|error| self.shared.fail_with(error))
     }
 
-    /// Waits for the next record. Only the writer frees tails, so it also wakes for them.
+    /// Waits for the next record.
     fn rest(&mut self) -> Schedule {
         if let Some(active) = &mut self.active {
             active.shrink();
         }
-        let (max_bytes, now) = (self.shared.config.tail_bytes, self.shared.clock.monotonic());
-        let delay = self.tails.release(max_bytes, now);
-        delay.map_or(Schedule::WhenWoken, Schedule::After)
-    }
-
-    /// Runs after the completions, so that the disk works while producers send their next batches.
-    fn start_writeback(&mut self, flushed_bytes: u64) {
-        for (file, position, len) in self.writeback.take(flushed_bytes) {
-            if let Some(file) = file.upgrade() {
-                file.start_writeback(position, len);
-            }
-        }
+        self.shared.tails.after_last_flush();
+        Schedule::WhenWoken
     }
 
     fn mark(&mut self, lsn: Lsn) {

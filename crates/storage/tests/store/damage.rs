@@ -136,6 +136,11 @@ fn corrupt_index_or_producer_snapshot_is_harmless() {
     }
 }
 
+/// Brings the files up to date without a checkpoint. This truncation removes nothing.
+fn write_segments(log: &quipu_storage::PartitionLog) {
+    log.truncate_after(log.state().last).unwrap();
+}
+
 #[test]
 fn seal_detects_earlier_corruption() {
     let disk = FaultyDisk::new(2);
@@ -144,6 +149,7 @@ fn seal_detects_earlier_corruption() {
     for n in 0..8 {
         append(&log, 1, &value(n, 1000));
     }
+    write_segments(&log);
     // Flip a bit in the base offset of the second batch. The batch's checksum does not cover it.
     let second = log
         .read(Offset::ZERO, 1, Offset::new(8))
@@ -292,6 +298,7 @@ fn read_detects_a_flipped_byte_in_an_unsealed_segment_of_any_origin() {
             if origin == "truncation" {
                 log.truncate_after(kept).unwrap();
             }
+            write_segments(&log);
             let expected = values(&log).unwrap();
             let path = format!("{}/{:020}-1.log", dir(partition), 0);
             disk.flip_bit(path, third + u64::from(partition), (partition % 8) as u8);

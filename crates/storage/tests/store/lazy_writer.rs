@@ -1,5 +1,5 @@
-//! A writer of the write-ahead log that runs only while something waits for it. Appended batches
-//! therefore stay unwritten for as long as the store allows it.
+//! Writers that do as little as the store allows. That of the write-ahead log runs only while
+//! something waits for it, and that of the segments only if a test asks for it.
 
 use std::{fmt, io, sync::Arc};
 
@@ -7,12 +7,26 @@ use parking_lot::Mutex;
 use quipu_storage::io::{Schedule, Threads, Worker, WorkerHandle, Workers};
 
 /// Runs all other workers on threads.
-#[derive(Clone, Default)]
-pub(crate) struct LazyWriter(Arc<Mutex<Option<Box<dyn Worker>>>>);
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LazyWriter {
+    pub(crate) log: Arc<Stepped>,
+    pub(crate) segments: Arc<Stepped>,
+}
 
-impl fmt::Debug for LazyWriter {
+#[derive(Default)]
+pub(crate) struct Stepped(Mutex<Option<Box<dyn Worker>>>);
+
+impl fmt::Debug for Stepped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("LazyWriter")
+        f.write_str("Stepped")
+    }
+}
+
+impl Stepped {
+    pub(crate) fn step(&self) {
+        drop(self.0.lock().take_if(|it| it.step(true) == Schedule::Never));
+        // The writer may wait for its next file.
+        std::thread::yield_now();
     }
 }
 
@@ -22,28 +36,28 @@ impl Workers for LazyWriter {
         name: &'static str,
         worker: Box<dyn Worker>,
     ) -> io::Result<Arc<dyn WorkerHandle>> {
-        if name != "wal-writer" {
-            return Threads.start(name, worker);
-        }
-        *self.0.lock() = Some(worker);
-        Ok(Arc::new(self.clone()))
+        let stepped = match name {
+            "wal-writer" => Arc::clone(&self.log),
+            "quipu-segments" => Arc::clone(&self.segments),
+            _ => return Threads.start(name, worker),
+        };
+        *stepped.0.lock() = Some(worker);
+        Ok(stepped)
     }
 
     fn before_blocking(&self, done: &mut dyn FnMut() -> bool) {
         while !done() {
-            let mut writer = self.0.lock();
-            drop(writer.take_if(|it| it.step(true) == Schedule::Never));
-            drop(writer);
-            // The writer may wait for its next file.
-            std::thread::yield_now();
+            self.log.step();
         }
     }
 }
 
-impl WorkerHandle for LazyWriter {
+impl WorkerHandle for Stepped {
     fn wake(&self) {}
 
     fn join(&self) {
-        self.before_blocking(&mut || self.0.lock().is_none());
+        while self.0.lock().is_some() {
+            self.step();
+        }
     }
 }

@@ -101,6 +101,7 @@ fn open(
         wal_max_bytes: 1 << 30,
         min_referenced_bytes: 1024,
         tail_bytes: 12 << 10,
+        segment_write_bytes: 1024,
         ..StoreConfig::default()
     };
     let mut unrecovered =

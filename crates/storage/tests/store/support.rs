@@ -47,6 +47,7 @@ pub(crate) fn small_store() -> StoreConfig {
         checkpoint_bytes: 1 << 20,
         wal_max_bytes: 1 << 30,
         min_referenced_bytes: MIN_REFERENCED_BYTES as u64,
+        segment_write_bytes: 2048,
         scrub_bytes_per_second: 0,
         ..StoreConfig::default()
     }

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Barrier, Once,
         atomic::{AtomicUsize, Ordering},
         mpsc,
     },
@@ -38,7 +38,13 @@ struct Fixture {
 
 impl Fixture {
     fn new(topic: TopicConfig) -> Self {
-        Self::with_store(topic, small_store())
+        Self::with_store(
+            topic,
+            StoreConfig {
+                tail_bytes: TAIL_BYTES,
+                ..small_store()
+            },
+        )
     }
 
     fn with_store(topic: TopicConfig, store: StoreConfig) -> Self {
@@ -46,7 +52,6 @@ impl Fixture {
         let (clock, writer) = (Arc::new(ManualClock::new(NOW)), LazyWriter::default());
         let config = StoreConfig {
             wal_file_bytes: 256 << 10,
-            tail_bytes: TAIL_BYTES,
             ..store
         };
         let watched = Arc::new(Watched(disk.clone(), Arc::clone(&watcher)));
@@ -76,6 +81,28 @@ impl Fixture {
         let flushed = submit(&self.log, 1, Vec::new()).unwrap();
         let mut is_done = || flushed.try_recv().map(Result::unwrap).is_ok();
         self.writer.before_blocking(&mut is_done);
+    }
+
+    /// Returns a store whose flushes need no segment.
+    fn without_references(topic: TopicConfig) -> Self {
+        let store = StoreConfig {
+            min_referenced_bytes: u64::MAX,
+            ..small_store()
+        };
+        Self::with_store(topic, store)
+    }
+
+    /// Returns about how many bytes the file of the first segment has got. Zeros at their end do
+    /// not count.
+    fn written_bytes(&self) -> u64 {
+        let bytes = self
+            .disk
+            .file_bytes(format!("{}/{:020}-1.log", dir(0), 0))
+            .unwrap();
+        bytes
+            .iter()
+            .rposition(|byte| *byte != 0)
+            .map_or(0, |at| at as u64 + 1)
     }
 
     /// Returns the number of records at the end of the log that a reader gets from memory.
@@ -146,6 +173,8 @@ fn memory_is_limited_for_written_batches_only() {
         fixture.submit(1, number..number + 1);
         fixture.flush();
     }
+    assert!(fixture.in_memory() <= TAIL_BYTES as usize * 3 / 2 / VALUE_BYTES);
+    fixture.store.checkpoint().unwrap();
     let kept = fixture.in_memory();
     assert!(
         (1..=TAIL_BYTES as usize / VALUE_BYTES).contains(&kept),
@@ -168,10 +197,7 @@ fn idle_partition_has_no_tail() {
     fixture.flush();
     assert_eq!(fixture.in_memory(), 2);
     fixture.clock.advance(Duration::from_secs(10));
-    let mut steps = 0..3;
-    fixture
-        .writer
-        .before_blocking(&mut || steps.next().is_none());
+    fixture.writer.segments.step();
     assert_eq!(fixture.in_memory(), 0);
     assert!(values(&fixture.log).unwrap() == records(0..2));
 }
@@ -181,11 +207,7 @@ fn checkpoint_includes_unwritten_batches() {
     // With ten records, it also seals segments.
     for count in [2, 10] {
         // A reference would sync the segment, even if the checkpoint did not.
-        let store = StoreConfig {
-            min_referenced_bytes: u64::MAX,
-            ..small_store()
-        };
-        let fixture = Fixture::with_store(small_segments(), store);
+        let fixture = Fixture::without_references(small_segments());
         fixture.submit(1, 0..count);
         fixture.store.checkpoint().unwrap();
         assert_survive_power_loss(&fixture.disk, &records(0..count));
@@ -234,4 +256,149 @@ fn log_answers_during_each_call_of_the_disk() {
     fixture.submit(2, 18..19);
     log.purge(LogId::new(3, 50), Offset::new(50)).unwrap();
     fixture.store.close().unwrap();
+}
+
+#[test]
+fn busy_segment_is_written_in_whole_pieces_and_an_idle_one_completely() {
+    let fixture = Fixture::without_references(TopicConfig::default());
+    let mut written = Vec::new();
+    for number in 0..8 {
+        fixture.submit(1, number..number + 1);
+        fixture.flush();
+        fixture.writer.segments.step();
+        written.push(fixture.written_bytes().next_multiple_of(8));
+        assert!(values(&fixture.log).unwrap() == records(0..number + 1));
+    }
+    assert_eq!(written, [976, 976, 2048, 2048, 4096, 4096, 6144, 6144]);
+    assert_survive_power_loss(&fixture.disk, &records(0..8));
+    // The log writes its mark, and rests.
+    (0..3).for_each(|_| fixture.writer.log.step());
+    fixture.writer.segments.step();
+    assert_eq!(fixture.written_bytes() + 1, fixture.log.state().size_bytes);
+}
+
+#[test]
+fn checkpoint_and_truncation_include_durable_batches_that_the_segment_lacks() {
+    for truncates in [false, true] {
+        let fixture = Fixture::without_references(TopicConfig::default());
+        for numbers in [0..1, 1..6] {
+            fixture.submit(1, numbers);
+            fixture.flush();
+        }
+        assert!(fixture.written_bytes() < 1000);
+        if truncates {
+            fixture.log.truncate_after(Some(LogId::new(1, 3))).unwrap();
+            assert!(values(&fixture.log).unwrap() == records(0..4));
+            fixture.submit(2, 4..6);
+        }
+        fixture.store.checkpoint().unwrap();
+        assert_survive_power_loss(&fixture.disk, &records(0..6));
+    }
+}
+
+#[test]
+fn failed_write_of_a_piece_stops_the_store_and_loses_nothing() {
+    let fixture = Fixture::without_references(TopicConfig::default());
+    for numbers in [0..1, 1..6] {
+        fixture.submit(1, numbers);
+        fixture.flush();
+    }
+    fixture.disk.fail_write_at(1);
+    fixture.writer.segments.step();
+    // The failure can also hit the preparation of the next file of the log.
+    eventually(|| fixture.store.failure().is_some());
+    assert!(fixture.store.checkpoint().is_err());
+    assert_survive_power_loss(&fixture.disk, &records(0..6));
+}
+
+#[test]
+fn replay_keeps_batches_in_a_segment_that_is_larger_than_its_checkpoint_knows() {
+    let fixture = Fixture::without_references(small_segments());
+    fixture.store.checkpoint().unwrap();
+    fixture.log.set_config(TopicConfig::default());
+    for number in 0..10 {
+        fixture.submit(1, number..number + 1);
+        fixture.flush();
+    }
+    let restarted = open(&fixture.disk.fork(1));
+    let log = restarted.partition(key(0)).unwrap();
+    assert!(values(&log).unwrap() == records(0..10));
+    assert_eq!(log.state().segments, 1);
+}
+
+#[test]
+fn written_batches_stay_in_memory_only_for_readers() {
+    for fixture in [
+        Fixture::without_references(TopicConfig::default()),
+        Fixture::with_store(TopicConfig::default(), small_store()),
+    ] {
+        let (log, mut all) = (&fixture.log, Vec::new());
+        let mut add = |len| {
+            let record = value(all.len() as u64, len);
+            submit(log, 1, vec![batch(&record)]).unwrap();
+            all.push(record);
+        };
+        let is_kept = |offset| {
+            fixture.flush();
+            fixture.writer.segments.step();
+            log.is_cached(Offset::new(offset))
+        };
+        add(70_000);
+        add(3000);
+        assert!(!is_kept(1));
+
+        // The first reader finds a batch that was not copied.
+        add(3000);
+        let (offset, id) = (Offset::new(2), LogId::new(1, 2));
+        let stamped = batch(&value(2, 3000)).stamped(offset, id.term.leader_epoch());
+        let read = log.try_read(offset, 1, offset.plus(1)).unwrap();
+        assert_eq!(read.unwrap().bytes, stamped.bytes());
+        let entries = log
+            .try_entries(id.index, id.index.next(), 1)
+            .unwrap()
+            .unwrap();
+        assert!(matches!(&entries[0].payload, Payload::Stamped(found) if *found == stamped));
+        assert!(!is_kept(2));
+        add(3000);
+        assert!(is_kept(3));
+        assert_survive_power_loss(&fixture.disk, &all);
+    }
+}
+
+/// Stops one worker in its first call of the disk, until the other one has done its work.
+#[test]
+fn flushes_and_writes_of_segments_overlap() {
+    for is_log_slow in [false, true] {
+        let fixture = Fixture::without_references(TopicConfig::default());
+        fixture.submit(1, 0..1);
+        fixture.flush();
+        fixture.submit(1, 1..6);
+        let meeting = Arc::new(Barrier::new(2));
+        let (in_call, first) = (Arc::clone(&meeting), Once::new());
+        fixture.watcher.get_or_init(|| {
+            Box::new(move || {
+                if thread::current().name() == Some("slow") {
+                    first.call_once(|| {
+                        in_call.wait();
+                        in_call.wait();
+                    });
+                }
+            })
+        });
+        let work = |is_log: bool| match is_log {
+            true => fixture.flush(),
+            false => {
+                fixture.writer.segments.step();
+                assert!(fixture.written_bytes() > 4000);
+            }
+        };
+        thread::scope(|scope| {
+            let slow = thread::Builder::new().name("slow".to_owned());
+            slow.spawn_scoped(scope, || work(is_log_slow)).unwrap();
+            meeting.wait();
+            work(!is_log_slow);
+            meeting.wait();
+        });
+        assert!(values(&fixture.log).unwrap() == records(0..6));
+    }
 }

@@ -53,7 +53,7 @@ impl SegmentWriter {
         if needed > active.allocated {
             active.allocated = grow(&*active.segment.file, active.allocated, needed)?;
         }
-        active.push(batch, UNKNOWN_RAFT_INDEX, index_interval);
+        active.push(&batch.clone().into(), UNKNOWN_RAFT_INDEX, index_interval);
         Ok(())
     }
 
