@@ -51,6 +51,8 @@ pub(crate) struct Context {
     pub(crate) compactor: OnceLock<CompactorHandle>,
     /// Whether a checkpoint was requested and has not started yet.
     pub(crate) checkpoint_requested: AtomicBool,
+    /// The same for [`Task::CheckpointIfDue`].
+    pub(crate) checkpoint_proposed: AtomicBool,
     /// The directories of removed partitions. Each one stays until a checkpoint includes the
     /// removal.
     pub(crate) removed: Mutex<Vec<RemovedDir>>,
@@ -81,8 +83,8 @@ impl Context {
     /// Requests a checkpoint if enough data waits for one, or if the write-ahead log runs out of
     /// space.
     pub(crate) fn checkpoint_if_due(&self) {
-        if self.wal.needs_checkpoint(self.config.checkpoint_bytes) {
-            self.request_checkpoint();
+        if !self.checkpoint_proposed.swap(true, Ordering::AcqRel) {
+            self.enqueue(Task::CheckpointIfDue);
         }
     }
 

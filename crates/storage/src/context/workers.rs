@@ -16,6 +16,8 @@ use crate::{
 /// A background task.
 pub(crate) enum Task {
     Checkpoint,
+    /// A checkpoint, unless an earlier one has relieved the write-ahead log meanwhile.
+    CheckpointIfDue,
     SharedCheckpoint(Completion),
     Cached(WrittenRange),
     EmptyDir(RemovedDir),

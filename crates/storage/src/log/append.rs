@@ -300,8 +300,14 @@ impl PartitionLog {
         inner.captured = None;
         // The high watermark can pass the records as soon as they are submitted.
         self.publish_first_unstable(inner);
-        inner.lsn = self.context.wal.submit(records, done)?;
-        self.context.checkpoint_if_due();
+        let submitted = self.context.wal.submit(records, done)?;
+        inner.lsn = submitted.last;
+        if self
+            .context
+            .reaches_checkpoint_threshold(submitted.pressure)
+        {
+            self.context.checkpoint_if_due();
+        }
         Ok(())
     }
 

@@ -24,7 +24,7 @@ impl PartitionLog {
             Offset::ZERO,
             Default::default(),
         );
-        inner.lsn = self.context.wal.submit(vec![record], done)?;
+        inner.lsn = self.context.wal.submit(vec![record], done)?.last;
         let gone = std::io::Error::other("the partition was removed from this node");
         inner.stop_reason = Some(StorageFailure {
             operation: "append",

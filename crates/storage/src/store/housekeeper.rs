@@ -49,6 +49,16 @@ impl Worker for Housekeeper {
                     requested.store(false, Ordering::Release);
                     self.checkpoint();
                 }
+                Ok(Task::CheckpointIfDue) => {
+                    let context = &self.context;
+                    context.checkpoint_proposed.store(false, Ordering::Release);
+                    if context
+                        .wal
+                        .needs_checkpoint(context.config.checkpoint_bytes)
+                    {
+                        self.checkpoint();
+                    }
+                }
                 Ok(Task::Cached(range)) => self.cached.add(range, self.context.config.cached_bytes),
                 Ok(Task::EmptyDir(removed)) => removed.empty(&*self.context.disk),
                 Ok(Task::MarkDamaged(key)) => {

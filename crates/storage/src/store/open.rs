@@ -171,6 +171,7 @@ impl UnrecoveredStore {
             compactor: OnceLock::new(),
             compacted: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
+            checkpoint_proposed: AtomicBool::new(false),
             removed: Mutex::new(found.removed),
             recent_removals: Mutex::default(),
             left_topics: Mutex::default(),

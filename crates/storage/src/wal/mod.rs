@@ -32,7 +32,7 @@ pub(crate) use writeback::{WRITEBACK_BYTES, WrittenRange, completed_units};
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use bytes::Bytes;
@@ -172,6 +172,14 @@ pub(crate) struct WalConfig {
     pub(crate) tail_bytes: u64,
 }
 
+/// The result of [`Wal::submit`].
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Submitted {
+    pub(crate) last: Lsn,
+    /// The highest argument for which [`Wal::needs_checkpoint`] is true.
+    pub(crate) pressure: u64,
+}
+
 /// An open write-ahead log. Dropping it without [`Wal::close`] has the same effect as a crash:
 /// queued records are not written, and their completions receive an error.
 #[derive(Debug)]
@@ -190,7 +198,7 @@ impl Wal {
         &self,
         records: Vec<WalRecord>,
         done: Completion,
-    ) -> Result<Lsn, StorageFailure> {
+    ) -> Result<Submitted, StorageFailure> {
         self.shared.submit(records, done)
     }
 
@@ -253,7 +261,7 @@ impl Wal {
     /// least `bytes` bytes, or whether only a checkpoint can provide space for more.
     pub(crate) fn needs_checkpoint(&self, bytes: u64) -> bool {
         let state = self.shared.state.lock();
-        state.live_bytes() >= bytes || state.is_running_out(self.shared.config.file_bytes)
+        state.pressure(self.shared.config.file_bytes) >= bytes
     }
 
     /// Returns whether an append is large enough that the writer may choose references for it.
@@ -263,6 +271,9 @@ impl Wal {
 
     /// Returns the failure that stopped the log, if there was one.
     pub(crate) fn failure(&self) -> Option<StorageFailure> {
+        if !self.shared.has_failed.load(Ordering::Acquire) {
+            return None;
+        }
         self.shared.state.lock().failure.clone()
     }
 

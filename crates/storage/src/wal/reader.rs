@@ -347,6 +347,7 @@ impl UnrecoveredWal {
             config: self.config,
             metrics: self.metrics,
             state: Mutex::new(state),
+            has_failed: false.into(),
             writer: OnceLock::new(),
             preallocator: OnceLock::new(),
         };

@@ -4,13 +4,16 @@ use std::{
     collections::VecDeque,
     io,
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
 
 use super::{
-    Completion, DIRECTORY, Lsn, Reference, WalConfig, WalFile, WalRecord,
+    Completion, DIRECTORY, Lsn, Reference, Submitted, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
     tails::{FileError, Tails},
@@ -189,9 +192,18 @@ impl State {
         }
     }
 
+    /// Returns the bytes that wait for a checkpoint, or the maximum if only a checkpoint can
+    /// provide space for more.
+    pub(super) fn pressure(&self, file_bytes: u64) -> u64 {
+        match self.is_running_out(file_bytes) {
+            true => u64::MAX,
+            false => self.live_bytes(),
+        }
+    }
+
     /// Returns whether the disk is full and the last file almost full. The rest of the file is
     /// reserved for the records that the next checkpoint waits for.
-    pub(super) fn is_running_out(&self, file_bytes: u64) -> bool {
+    fn is_running_out(&self, file_bytes: u64) -> bool {
         self.disk_full.is_some()
             && self.preallocated.is_empty()
             && self.live.len() > 1
@@ -210,6 +222,8 @@ pub(super) struct Shared {
     pub(super) config: WalConfig,
     pub(super) metrics: WalMetrics,
     pub(super) state: Mutex<State>,
+    /// Whether `state` has a failure. Each append asks.
+    pub(super) has_failed: AtomicBool,
     pub(super) tails: Arc<Tails>,
     pub(super) writer: OnceLock<Arc<dyn WorkerHandle>>,
     /// The worker that keeps a file ready.
@@ -245,7 +259,7 @@ impl Shared {
         &self,
         records: Vec<WalRecord>,
         done: Completion,
-    ) -> Result<Lsn, StorageFailure> {
+    ) -> Result<Submitted, StorageFailure> {
         let mut state = self.state.lock();
         if state.writer_ended {
             let failure = state.failure.clone().unwrap_or_else(stopped_failure);
@@ -253,42 +267,36 @@ impl Shared {
             done(Err(failure.clone()));
             return Err(failure);
         }
-        let first = state.next;
-        let mut items: VecDeque<QueuedRecord> = records
-            .into_iter()
-            .map(|record| {
-                let lsn = state.next;
-                state.next = lsn.next();
-                QueuedRecord {
-                    record: Some(record),
-                    lsn,
-                    done: None,
-                }
-            })
-            .collect();
-        let last = state.next.previous();
-        match items.back_mut() {
-            Some(item) => {
-                item.done = Some(done);
-                state.last_submitted = last;
-            }
-            None => items.push_back(QueuedRecord {
-                record: None,
-                lsn: first.previous(),
-                done: Some(done),
-            }),
+        // With records in the queue, the writer is awake or waits for something else.
+        let needs_wake = state.queue.is_empty();
+        let (mut done, count) = (Some(done), records.len());
+        state.last_submitted_bytes = 0;
+        for (at, record) in records.into_iter().enumerate() {
+            let item = QueuedRecord {
+                record: Some(record),
+                lsn: state.next,
+                done: done.take_if(|_| at + 1 == count),
+            };
+            state.next = item.lsn.next();
+            state.last_submitted = item.lsn;
+            state.last_submitted_bytes += item.frame_len();
+            state.queue.push_back(item);
         }
-        state.last_submitted_bytes = items.iter().map(QueuedRecord::frame_len).sum();
+        if done.is_some() {
+            let (record, lsn) = (None, state.next.previous());
+            state.queue.push_back(QueuedRecord { record, lsn, done });
+        }
         state.queued_bytes += state.last_submitted_bytes;
-        state.queue.append(&mut items);
         let failed = state.failure.clone();
-        let last = state.last_submitted;
-        let is_awaited = state.awaited_bytes.is_some();
+        let submitted = Submitted {
+            last: state.last_submitted,
+            pressure: state.pressure(self.config.file_bytes),
+        };
         drop(state);
-        if !is_awaited {
+        if needs_wake {
             self.wake_writer();
         }
-        failed.map_or(Ok(last), Err)
+        failed.map_or(Ok(submitted), Err)
     }
 
     pub(super) fn reserve(&self, bytes: u64) -> Result<(), ReserveError> {
@@ -369,6 +377,7 @@ impl Shared {
         };
         tracing::error!(error = %failure, "the write-ahead log stops");
         state.failure = Some(failure.clone());
+        self.has_failed.store(true, Ordering::Release);
         let listeners = std::mem::take(&mut state.on_failure);
         drop(state);
         self.wake_all();

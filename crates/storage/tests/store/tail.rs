@@ -402,3 +402,32 @@ fn flushes_and_writes_of_segments_overlap() {
         assert!(values(&fixture.log).unwrap() == records(0..6));
     }
 }
+
+#[test]
+fn append_during_a_checkpoint_does_not_cause_another_one() {
+    let store = StoreConfig {
+        checkpoint_bytes: 100_000,
+        ..small_store()
+    };
+    let fixture = Fixture::with_store(TopicConfig::default(), store);
+    let (log, first) = (Arc::downgrade(&fixture.log), Once::new());
+    let (appended, has_appended) = mpsc::channel();
+    fixture.watcher.get_or_init(|| {
+        Box::new(move || {
+            if thread::current().name() == Some("quipu-keeper") {
+                first.call_once(|| {
+                    submit(&log.upgrade().unwrap(), 1, Vec::new()).unwrap();
+                    appended.send(()).unwrap();
+                });
+            }
+        })
+    });
+    submit(&fixture.log, 1, vec![batch(&value(0, 150_000))]).unwrap();
+    has_appended.recv().unwrap();
+    // This waits for the requested checkpoints, and adds one.
+    fixture.store.close().unwrap();
+    let (mut registry, mut text) = (Default::default(), String::new());
+    fixture.store.register_metrics(&mut registry);
+    prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+    assert!(text.contains("checkpoints_total 2\n"), "{text}");
+}
