@@ -439,11 +439,15 @@ impl DiskFile for RealFile {
         let (map, range) = (self.map_to(end)?, start..start + len);
         if self.turns.are_needed() {
             let is_cached = |piece| self.kernel.is_cached(&map, piece);
-            self.turns.read(range.clone(), is_cached, |piece| {
+            self.turns.read(range.clone(), is_cached, |pieces| {
                 // A page fault would read far ahead.
-                self.kernel
-                    .start_reading(&*self.descriptor.file()?, piece.clone());
-                self.load(&map, piece)
+                let file = self.descriptor.file()?;
+                for piece in pieces {
+                    self.kernel.start_reading(&file, piece.clone());
+                }
+                pieces
+                    .iter()
+                    .try_for_each(|piece| self.load(&map, piece.clone()))
             })?;
         }
         self.load(&map, range)

@@ -1,16 +1,18 @@
 //! Lets the background work of a real disk take turns with its flushes.
 //!
 //! A disk serves its queue in order, so a sync waits for all megabytes that others have requested.
-//! While there are flushes, background work therefore has one small piece in flight, and rests
-//! after it as the [`Pace`] demands.
+//! While there are flushes, background work therefore has only small pieces in flight. The [`Pace`]
+//! decides their number, and the rest after them.
 
 use std::{io, ops::Range, time::Duration};
 
-use parking_lot::FairMutex;
+use parking_lot::{Condvar, FairMutex, Mutex};
 
 use super::{Clock, DiskFile, Pace};
 
 const PIECE_BYTES: usize = 256 << 10;
+/// The pieces in flight while they do not delay the flushes.
+const MAX_PIECES: f64 = 16.0;
 /// A file has less than a piece to write back, and mostly much less.
 const PIECE_FILES: usize = 8;
 /// A piece that took longer has waited for something else.
@@ -20,7 +22,20 @@ const MAX_PIECE_TIME: Duration = Duration::from_millis(20);
 pub(super) struct Turns {
     pace: Pace,
     clock: Box<dyn Clock>,
-    turn: FairMutex<()>,
+    /// Held by the next in line.
+    line: FairMutex<()>,
+    pieces: Mutex<usize>,
+    ended: Condvar,
+}
+
+/// The right to have a number of pieces in flight.
+struct Turn<'a>(&'a Turns, usize);
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        *self.0.pieces.lock() -= self.1;
+        self.0.ended.notify_one();
+    }
 }
 
 impl Turns {
@@ -28,7 +43,9 @@ impl Turns {
         Self {
             pace: Pace::default(),
             clock: Box::new(clock),
-            turn: FairMutex::default(),
+            line: FairMutex::default(),
+            pieces: Mutex::new(0),
+            ended: Condvar::new(),
         }
     }
 
@@ -44,18 +61,22 @@ impl Turns {
         self.pace.has_flushes(self.clock.monotonic())
     }
 
-    /// Calls `read` for each piece of a range that is not cached. A consumer that is only slightly
-    /// behind therefore never waits for a replay.
+    /// Calls `read` with the pieces of a range that are not cached, as many at once as may overlap.
+    /// A consumer that is only slightly behind therefore never waits for a replay.
     pub(super) fn read(
         &self,
         range: Range<usize>,
         is_cached: impl Fn(Range<usize>) -> bool,
-        mut read: impl FnMut(Range<usize>) -> io::Result<()>,
+        mut read: impl FnMut(&[Range<usize>]) -> io::Result<()>,
     ) -> io::Result<()> {
         let starts = range.clone().step_by(PIECE_BYTES);
         let pieces = starts.map(|start| start..range.end.min(start + PIECE_BYTES));
-        for piece in pieces.filter(|piece| !is_cached(piece.clone())) {
-            self.take(|| read(piece))?;
+        let cold: Vec<_> = pieces.filter(|piece| !is_cached(piece.clone())).collect();
+        let mut rest = &cold[..];
+        while !rest.is_empty() {
+            let turn = self.wait(rest.len());
+            self.stretch(|| read(&rest[..turn.1]))?;
+            rest = &rest[turn.1..];
         }
         Ok(())
     }
@@ -69,7 +90,8 @@ impl Turns {
         let pieces = files.chunks(PIECE_FILES).enumerate();
         for (number, piece) in pieces.take_while(|_| self.are_needed() && has_time()) {
             let last = piece.len() - 1;
-            let written = self.take(|| {
+            let _turn = self.wait(1);
+            let written = self.stretch(|| {
                 for file in piece {
                     file.start_writeback(Default::default(), 0);
                 }
@@ -81,9 +103,19 @@ impl Turns {
         Ok(())
     }
 
-    fn take<T>(&self, piece: impl FnOnce() -> T) -> T {
-        let _turn = self.turn.lock();
-        self.stretch(piece)
+    /// Waits for a turn with at least one piece, and at most `wanted`. The slowest pace allows one.
+    fn wait(&self, wanted: usize) -> Turn<'_> {
+        let _next = self.line.lock();
+        let mut pieces = self.pieces.lock();
+        loop {
+            let allowed = ((MAX_PIECES / self.slowdown().powi(2)) as usize).max(1);
+            let granted = allowed.saturating_sub(*pieces).min(wanted);
+            if granted > 0 {
+                *pieces += granted;
+                return Turn(self, granted);
+            }
+            self.ended.wait(&mut pieces);
+        }
     }
 
     /// Does a piece of work, and rests after it.
@@ -119,9 +151,9 @@ mod tests {
     #[test]
     fn only_cold_pieces_take_turns() {
         let (turns, mut pieces) = (with_flushes(), Vec::new());
-        let read = |piece| {
-            assert!(turns.turn.is_locked());
-            pieces.push(piece);
+        let read = |together: &[Range<usize>]| {
+            assert_eq!(*turns.pieces.lock(), 2);
+            pieces.extend_from_slice(together);
             Ok(())
         };
         let (second, third) = (PIECE_BYTES, 2 * PIECE_BYTES);
@@ -129,6 +161,36 @@ mod tests {
             .read(0..third + 1, |it| it.start == second, read)
             .unwrap();
         assert_eq!(pieces, [0..second, third..third + 1]);
+    }
+
+    #[test]
+    fn slow_reads_of_several_readers_overlap() {
+        let (turns, all_begun) = (with_flushes(), std::sync::Barrier::new(4));
+        let slow_read = |together: &[Range<usize>]| {
+            all_begun.wait();
+            assert_eq!(together.len(), 4);
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    turns
+                        .read(0..4 * PIECE_BYTES, |_| false, slow_read)
+                        .unwrap()
+                });
+            }
+        });
+    }
+
+    #[test]
+    fn slowest_pace_allows_one_piece() {
+        let turns = with_flushes();
+        // After a period of flushes without work, work starts at the slowest pace.
+        turns.pace.record(
+            turns.clock.monotonic() + Duration::from_millis(100),
+            Duration::ZERO,
+        );
+        assert_eq!(turns.wait(9).1, 1);
     }
 
     #[test]
