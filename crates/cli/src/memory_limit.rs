@@ -1,13 +1,33 @@
-//! The default of `--memory` in a container, or in a service with a limit.
+//! The memory that a node may use, also in a container or in a service with a limit.
 
 use std::{fs, path::Path};
 
 const MIB: u64 = 1 << 20;
 
+/// Returns the memory of the machine, or the limit of the control group if that is lower.
+pub(crate) fn usable_bytes() -> Option<u64> {
+    let total = fs::read_to_string("/proc/meminfo")
+        .ok()
+        .and_then(|it| total_of(&it));
+    total.into_iter().chain(group_limit()).min()
+}
+
+fn total_of(meminfo: &str) -> Option<u64> {
+    let total = meminfo
+        .lines()
+        .find_map(|it| it.strip_prefix("MemTotal:"))?;
+    let kib: u64 = total.strip_suffix("kB")?.trim().parse().ok()?;
+    kib.checked_mul(1024)
+}
+
+fn group_limit() -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    limit_of(&groups, Path::new("/sys/fs/cgroup"))
+}
+
 /// Returns `None` if no control group limits the memory of this process.
 pub(crate) fn default_memory_bytes() -> Option<usize> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let limit = limit_of(&groups, Path::new("/sys/fs/cgroup"))?;
+    let limit = group_limit()?;
     let bytes = share_of(limit);
     tracing::info!(
         limit,
@@ -82,6 +102,15 @@ mod tests {
         ] {
             assert_eq!(limit_of(groups, mount.path()), limit, "{groups}");
         }
+    }
+
+    #[test]
+    fn the_memory_of_the_machine_is_in_kib() {
+        assert_eq!(
+            total_of("MemTotal:    2048 kB\nMemFree:    1 kB\n"),
+            Some(2 * MIB)
+        );
+        assert_eq!(total_of("MemFree:    1 kB\n"), None);
     }
 
     #[test]

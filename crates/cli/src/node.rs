@@ -249,6 +249,9 @@ fn broker_config(
     if let Some(memory) = memory.or_else(crate::memory_limit::default_memory_bytes) {
         config.memory_bytes = memory;
     }
+    if let Some(bytes) = crate::memory_limit::usable_bytes() {
+        config.store.fit_to_memory(bytes);
+    }
     if let Some(rate) = catch_up_rate {
         config.catch_up_rate = rate;
     }

@@ -29,6 +29,9 @@ pub struct StoreConfig {
     /// they reuse the memory of older data. The store releases complete ranges of 8 MiB. The
     /// operating system manages the rest.
     pub cached_bytes: u64,
+    /// The same limit while a reader is far behind. That reader needs the disk only until it
+    /// reaches the data that was written since it began.
+    pub max_cached_bytes: u64,
     /// The interval at which the background scrub checks each segment.
     pub scrub_interval: Duration,
     /// The number of bytes per second that the scrub reads. 0 disables it.
@@ -38,6 +41,15 @@ pub struct StoreConfig {
     /// The maximum size of compaction's key table in bytes. Each key needs about 22 bytes. If a
     /// partition has more new keys, several passes compact it.
     pub compaction_memory_bytes: usize,
+}
+
+impl StoreConfig {
+    /// Sets the limits of the caches for a machine or a control group with this much memory.
+    pub fn fit_to_memory(&mut self, bytes: u64) {
+        self.tail_bytes = self.tail_bytes.min(bytes / 16);
+        self.cached_bytes = self.cached_bytes.min(bytes / 4);
+        self.max_cached_bytes = bytes / 2;
+    }
 }
 
 impl Default for StoreConfig {
@@ -51,6 +63,7 @@ impl Default for StoreConfig {
             tail_bytes: 64 << 20,
             segment_write_bytes: 128 << 10,
             cached_bytes: 512 << 20,
+            max_cached_bytes: 2 << 30,
             scrub_interval: Duration::from_secs(24 * 60 * 60),
             scrub_bytes_per_second: 8 << 20,
             compaction_bytes_per_second: 32 << 20,

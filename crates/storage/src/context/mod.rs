@@ -53,6 +53,8 @@ pub(crate) struct Context {
     pub(crate) checkpoint_requested: AtomicBool,
     /// The same for [`Task::CheckpointIfDue`].
     pub(crate) checkpoint_proposed: AtomicBool,
+    /// Set by each read far from the end of a log, and reset by the housekeeper.
+    pub(crate) has_lagging_reader: AtomicBool,
     /// The directories of removed partitions. Each one stays until a checkpoint includes the
     /// removal.
     pub(crate) removed: Mutex<Vec<RemovedDir>>,
@@ -110,6 +112,13 @@ impl Context {
     pub(crate) fn queue_release(&self, file: &Arc<dyn DiskFile>, appended: &Range<u64>) {
         if let Some((position, len)) = completed_units(appended, CACHED_RANGE_BYTES) {
             self.enqueue(Task::Cached((Arc::downgrade(file), position, len)));
+        }
+    }
+
+    /// Counts a read of a file, `lag_bytes` before the end of its log.
+    pub(crate) fn note_read(&self, lag_bytes: u64) {
+        if lag_bytes > CACHED_RANGE_BYTES {
+            self.has_lagging_reader.store(true, Ordering::Relaxed);
         }
     }
 

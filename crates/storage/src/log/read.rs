@@ -19,6 +19,7 @@ use super::{
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
 pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
+const MAX_COUNTED_SEGMENTS: usize = 16;
 
 impl PartitionLog {
     /// Returns complete batches, starting with the one that contains `from`. All of them are below
@@ -91,11 +92,21 @@ impl PartitionLog {
         let position = start
             .map_err(|error| self.read_error(&segment, error))?
             .position;
+        self.context.note_read(self.lag_bytes(&segment, position));
         let populated = segment.populate(position, max_bytes.saturating_add(READ_AHEAD_BYTES));
         populated.map_err(|error| ReadError::Io {
             path: segment.path.clone(),
             error,
         })
+    }
+
+    /// Returns the bytes from a position to the end of the log. It counts only the newest segments
+    /// in between, because it holds the lock.
+    fn lag_bytes(&self, segment: &Segment, position: Position) -> u64 {
+        let inner = self.inner.lock();
+        let newest = inner.core.segments().rev().take(MAX_COUNTED_SEGMENTS);
+        let later = newest.take_while(|it| it.base > segment.base);
+        segment.len().saturating_sub(position.get()) + later.map(|it| it.len()).sum::<u64>()
     }
 
     /// Returns the first record below `up_to` whose timestamp is `timestamp` or later.

@@ -1,7 +1,6 @@
 //! The worker for checkpoints, and for tasks that no caller waits for.
 
 use std::{
-    collections::VecDeque,
     io,
     sync::{
         Arc,
@@ -11,11 +10,13 @@ use std::{
     time::Duration,
 };
 
-use super::{Partitions, checkpoint, scrub::Scrubber, shared_checkpoints::SharedCheckpoints};
+use super::{
+    Partitions, cached_ranges::CachedRanges, checkpoint, scrub::Scrubber,
+    shared_checkpoints::SharedCheckpoints,
+};
 use crate::{
     context::{Context, Task},
     io::{Schedule, Worker},
-    wal::WrittenRange,
 };
 
 /// The worker that runs checkpoints and other background tasks.
@@ -59,7 +60,13 @@ impl Worker for Housekeeper {
                         self.checkpoint();
                     }
                 }
-                Ok(Task::Cached(range)) => self.cached.add(range, self.context.config.cached_bytes),
+                Ok(Task::Cached(range)) => {
+                    let (context, now) = (&self.context, self.context.clock.monotonic());
+                    if context.has_lagging_reader.swap(false, Ordering::Relaxed) {
+                        self.cached.note_lagging_reader(now);
+                    }
+                    self.cached.add(range, &context.config, now);
+                }
                 Ok(Task::EmptyDir(removed)) => removed.empty(&*self.context.disk),
                 Ok(Task::MarkDamaged(key)) => {
                     let log = self.partitions.read().get(&key).cloned();
@@ -125,29 +132,4 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
             .start_worker(&*context.workers, "quipu-keeper", Box::new(housekeeper))?;
     let _ = context.tasks.set((sender, worker));
     Ok(())
-}
-
-/// The most recently written ranges. They stay in the page cache for readers that follow the end of
-/// the log.
-#[derive(Default)]
-struct CachedRanges {
-    ranges: VecDeque<WrittenRange>,
-    bytes: u64,
-}
-
-impl CachedRanges {
-    /// Adds a range. If the total exceeds the limit, evicts the oldest ranges. New data then reuses
-    /// their memory, which is much cheaper than memory that was never used.
-    fn add(&mut self, range: WrittenRange, max_bytes: u64) {
-        self.bytes += range.2;
-        self.ranges.push_back(range);
-        while self.bytes > max_bytes
-            && let Some((file, position, len)) = self.ranges.pop_front()
-        {
-            if let Some(file) = file.upgrade() {
-                file.evict_from_cache(position, len);
-            }
-            self.bytes -= len;
-        }
-    }
 }

@@ -2,6 +2,7 @@
 
 mod ballast;
 mod cache;
+mod cached_ranges;
 mod checkpoint;
 mod compactor;
 mod directories;

@@ -172,6 +172,7 @@ impl UnrecoveredStore {
             compacted: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
             checkpoint_proposed: AtomicBool::new(false),
+            has_lagging_reader: AtomicBool::new(false),
             removed: Mutex::new(found.removed),
             recent_removals: Mutex::default(),
             left_topics: Mutex::default(),
