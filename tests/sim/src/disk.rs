@@ -212,6 +212,10 @@ impl DiskFile for NodeFile {
         self.disk.count_operation()?;
         self.file.write_at(position, slices)
     }
+    fn write_blocks(&self, position: Position, bytes: &[u8]) -> io::Result<()> {
+        self.disk.count_operation()?;
+        self.file.write_blocks(position, bytes)
+    }
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {
         self.disk.begin_call()?;
         self.file.read(position, len)
