@@ -33,6 +33,8 @@ const MAX_DELAY: Duration = HEALTHY_DELAY.saturating_mul(Stretch::MAX_FACTOR);
 const HANGING_FLUSH: Duration = Duration::from_secs(5);
 /// A disk is stuck if one flush takes this long. The metadata of its node can be as old by then.
 const STUCK_FLUSH: Duration = Duration::from_secs(30);
+/// A link that has only broken, or leads to a node that has just started, opens within this time.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A node is reported as slow after this time. A single stall needs no operator.
 const LASTING_SLOWNESS: Duration = Duration::from_secs(30);
 
@@ -76,6 +78,8 @@ fn factor(delay: Duration) -> u32 {
 struct Peer {
     round_trip: Peak,
     report: PeerReport,
+    /// The first of its reports in a row that it cannot reach this node.
+    one_way_since: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -108,13 +112,24 @@ impl Measured {
         peer.map_or(Duration::ZERO, |it| it.report.disk)
     }
 
-    /// Returns whether the others with quick disks are a majority of the connected nodes.
-    fn are_others_quick(&self) -> bool {
+    fn one_way_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.iter().filter_map(|(node, it)| {
+            let time = it.one_way_since?.elapsed();
+            (time >= RECONNECT_TIMEOUT + self.round_trip(*node) * MARGIN).then_some(*node)
+        })
+    }
+
+    /// See [`Timing::handicap`]. `flush` is the time for which the current flush has waited.
+    fn handicap(&self, flush: Duration) -> Option<&'static str> {
+        let are_most = |others: usize| 2 * others > self.peers.len() + 1;
         let quick = self
             .peers
             .values()
             .filter(|it| it.report.disk < Delays::SLOW);
-        2 * quick.count() > self.peers.len() + 1
+        if flush >= STUCK_FLUSH && are_most(quick.count()) {
+            return Some("its disk hangs");
+        }
+        are_most(self.one_way_peers().count()).then_some("most nodes cannot connect to it")
     }
 
     /// Changes when the [`Stretch`] of a group can have changed.
@@ -132,7 +147,7 @@ pub struct Timing {
     measured: watch::Sender<Measured>,
     /// The start of the one flush that is being timed.
     timed_flush: Mutex<Option<Instant>>,
-    is_stuck: tokio::sync::watch::Sender<bool>,
+    handicap: tokio::sync::watch::Sender<Option<&'static str>>,
 }
 
 /// Times a flush until it is dropped.
@@ -163,6 +178,8 @@ impl Timing {
             let peer = measured.peers.entry(node).or_default();
             peer.round_trip.record(round_trip);
             peer.report = report;
+            let since = peer.one_way_since.unwrap_or_else(Instant::now);
+            peer.one_way_since = report.cannot_reach_back.then_some(since);
         });
     }
 
@@ -194,9 +211,15 @@ impl Timing {
         self.delays().disk >= HANGING_FLUSH
     }
 
-    /// Shows whether a disk has hung for so long that other nodes serve clients better.
-    pub fn stuck(&self) -> tokio::sync::watch::Receiver<bool> {
-        self.is_stuck.subscribe()
+    /// Shows why this node cannot follow the cluster although it reaches nodes that can.
+    pub fn handicap(&self) -> tokio::sync::watch::Receiver<Option<&'static str>> {
+        self.handicap.subscribe()
+    }
+
+    /// Returns the connected nodes that have been unable to connect to this one for a while.
+    pub fn one_way_peers(&self) -> Vec<NodeId> {
+        let measured = self.measured.borrow();
+        measured.one_way_peers().collect()
     }
 
     /// Returns whether the disk of this node hangs, and those of a majority of a group are quick.
@@ -300,11 +323,10 @@ impl Timing {
                 let is_slow = measured.delays().longest() >= Delays::SLOW;
                 measured.slow_since = is_slow.then(|| measured.slow_since.unwrap_or(due));
             });
-            let is_stuck =
-                flush >= Some(STUCK_FLUSH) && timing.measured.borrow().are_others_quick();
+            let now = timing.measured.borrow().handicap(flush.unwrap_or_default());
             timing
-                .is_stuck
-                .send_if_modified(|it| std::mem::replace(it, is_stuck) != is_stuck);
+                .handicap
+                .send_if_modified(|it| std::mem::replace(it, now) != now);
         }
     }
 
@@ -377,7 +399,7 @@ mod tests {
     async fn a_node_is_stuck_only_while_others_can_take_its_clients() {
         let timing = Arc::<Timing>::default();
         tokio::spawn(Timing::measure(Arc::downgrade(&timing)));
-        let (flush, stuck) = (timing.time_flush(), timing.stuck());
+        let (flush, stuck) = (timing.time_flush(), timing.handicap());
         ping(&timing, 2, 0, 0);
         for (other_disk_ms, time, expected) in [
             (0, HANGING_FLUSH * 2, false),
@@ -386,11 +408,30 @@ mod tests {
         ] {
             ping(&timing, 3, 0, other_disk_ms);
             sleep(time).await;
-            assert_eq!(*stuck.borrow(), expected);
+            assert_eq!(stuck.borrow().is_some(), expected);
         }
         drop(flush);
         sleep(SAMPLE_INTERVAL * 2).await;
-        assert!(!*stuck.borrow());
+        assert!(stuck.borrow().is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_is_unreachable_if_most_others_say_so_for_a_while() {
+        let timing = Arc::<Timing>::default();
+        tokio::spawn(Timing::measure(Arc::downgrade(&timing)));
+        ping(&timing, 3, 0, 0);
+        for (node, cannot_reach_back, peers) in
+            [(2, true, 0), (3, true, 1), (3, true, 2), (2, false, 1)]
+        {
+            let report = PeerReport {
+                cannot_reach_back,
+                ..PeerReport::default()
+            };
+            timing.record_ping(NodeId::new(node), Duration::ZERO, report);
+            sleep(RECONNECT_TIMEOUT * 2 / 3).await;
+            assert_eq!(timing.one_way_peers().len(), peers);
+            assert_eq!(timing.handicap().borrow().is_some(), peers == 2);
+        }
     }
 
     #[tokio::test(start_paused = true)]

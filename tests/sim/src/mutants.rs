@@ -241,6 +241,8 @@ pub(crate) enum Mutant {
     TrustsCopiedFiles,
     /// A node that is cut off keeps the connections of its clients.
     KeepsClients,
+    /// A node judges only the links that it has opened.
+    KnowsOneDirection,
 }
 
 impl Mutant {
@@ -270,6 +272,7 @@ impl Mutant {
                 | Self::IgnoresSurvivors
                 | Self::TrustsCopiedFiles
                 | Self::KeepsClients
+                | Self::KnowsOneDirection
         )
     }
 
@@ -552,7 +555,7 @@ impl Mutant {
             Self::IgnoresMissingObjects => &["replaced"],
             Self::DeletesFormerPoints => &["window"],
             Self::ReadyWhileEmpty | Self::AdvisesErasure => &["kept"],
-            Self::KeepsClients => &["dismissed"],
+            Self::KeepsClients | Self::KnowsOneDirection => &["dismissed"],
             Self::ForgetsOwner => &["owned"],
             Self::IgnoresSurvivors => &["undivided"],
             Self::TrustsCopiedFiles => &["kept"],

@@ -48,6 +48,8 @@ type LedMoves = HashMap<PartitionKey, LeaderEpoch>;
 enum Unfit {
     DiskFull,
     DiskHangs,
+    /// Other nodes cannot connect to it, so they cannot forward requests to its leaders.
+    Unreachable,
     Maintenance,
 }
 
@@ -79,16 +81,19 @@ impl ReassignmentController {
         tokio::select! {
             biased;
             () = self.reconcile() => {}
-            () = self.leave_hanging_disk() => {}
+            () = self.give_way() => {}
         }
     }
 
-    /// Never returns. It runs beside the other steps, because each of them can wait for that disk.
-    async fn leave_hanging_disk(&self) {
+    /// Transfers the leaderships that this node cannot serve, and never returns. It runs beside the
+    /// other steps, because each of them can wait for the same failure.
+    async fn give_way(&self) {
         loop {
             tokio::time::sleep(Self::RECONCILE_INTERVAL).await;
             if self.replicator.timing().is_disk_hanging() {
                 self.transfer_all_leaders(Unfit::DiskHangs).await;
+            } else if !self.replicator.timing().one_way_peers().is_empty() {
+                self.transfer_all_leaders(Unfit::Unreachable).await;
             }
         }
     }
@@ -347,11 +352,21 @@ impl ReassignmentController {
     /// Transfers the partitions that this node leads to other replicas.
     async fn transfer_all_leaders(&self, reason: Unfit) {
         let (topics, mut transfers) = (self.node.table.snapshot(), Vec::new());
+        let one_way = self.replicator.timing().one_way_peers();
+        // Only they can vote for a successor, which does not reach this node.
+        let are_majority = |partition: &Partition| {
+            let voters = partition.members().borrow().voters.clone();
+            2 * one_way.iter().filter(|it| voters.contains(*it)).count() > voters.len()
+        };
         for entry in topics.values() {
             let must_move = |partition: &Partition| match reason {
                 // The followers of a sleeping leader replace it when a request fails to wake it.
                 // This node cannot store the vote for a successor, and so reports none.
                 Unfit::DiskHangs => !partition.is_asleep() && partition.has_quorum(),
+                // Its followers count this node as lost, and replace its sleeping leaders.
+                Unfit::Unreachable => {
+                    !partition.is_asleep() && partition.has_quorum() && are_majority(partition)
+                }
                 // The leadership of a state partition follows the leader of its data partition.
                 _ => !entry.topic.is_state_topic() && partition.is_leader(),
             };

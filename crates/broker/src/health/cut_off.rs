@@ -13,15 +13,18 @@ use tokio::time::timeout;
 /// sooner, and a new connection has this time for its requests.
 const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the explanation for clients if the node reaches no majority of the cluster, or if its
-/// disk keeps it from following the cluster.
+/// Returns the explanation for clients if the node reaches no majority of the cluster, or cannot
+/// follow it.
 ///
 /// Both the nodes and the voters of the metadata count. Most partitions still work if only the
 /// voters are missing, and the side with the voters heals the others.
 pub(crate) fn cut_off_reason(node: &Node) -> Option<String> {
-    if *node.timing.stuck().borrow() {
-        let id = node.id;
-        return Some(format!("a disk of node {id} hangs: use another node"));
+    let handicap = *node.timing.handicap().borrow();
+    if let Some(cause) = handicap {
+        return Some(format!(
+            "node {} is cut off, use another one: {cause}",
+            node.id
+        ));
     }
     let image = node.metadata.image();
     let is_reached = |id: &&_| node.node_addresses.is_reachable(**id);
@@ -59,13 +62,13 @@ pub(crate) async fn dismissal(node: &Node) -> String {
 }
 
 async fn wait_until_cut_off_is(node: &Node, wanted: bool) {
-    let (mut links, mut stuck) = (node.connected_nodes.clone(), node.timing.stuck());
+    let (mut links, mut handicap) = (node.connected_nodes.clone(), node.timing.handicap());
     links.mark_unchanged();
     while cut_off_reason(node).is_some() != wanted {
         let changed = tokio::select! {
             biased;
             changed = links.changed() => changed,
-            changed = stuck.changed() => changed,
+            changed = handicap.changed() => changed,
         };
         if changed.is_err() {
             // The node has stopped, which ends its connections.

@@ -217,7 +217,10 @@ impl MachineLinks {
 
     async fn wait_until_broken(&self, host: &dyn Host, node: NodeId, open: &Open) {
         let (link, mut changed) = (&open.link, self.site.changed.subscribe());
-        while open.is_alive() && link.network.are_connected(link.from, link.to) {
+        while open.is_alive()
+            && link.network.are_connected(link.from, link.to)
+            && !self.site.is_closed(link.to)
+        {
             host.clock()
                 .note(node, self.site.clock.now(), host.clock().monotonic());
             let _ = timeout(TIME_INTERVAL, changed.changed()).await;
@@ -232,7 +235,7 @@ impl MachineLinks {
             ..self.own.clone()
         };
         let sent = timeout(CONNECT_TIMEOUT, link.transmit_request()).await;
-        if sent.is_err() || !link.is_sender_up() {
+        if sent.is_err() || self.site.is_closed(to) || !link.is_sender_up() {
             return Err(DialError::Other);
         }
         let boot = link.network.boot(to).ok_or(DialError::NoProcess)?;

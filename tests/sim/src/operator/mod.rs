@@ -15,7 +15,7 @@
 //! | `undivided` | Founders that have lost their disks form no second cluster |
 //! | `owner` | A running cluster loses its bucket only by force, and gets it back |
 //! | `progress` | Partitions and the metadata work while machines are slow, or one is cut off |
-//! | `dismissed` | A node that is cut off, or whose disk hangs, sends its clients away |
+//! | `dismissed` | A node that is cut off in any direction, or whose disk hangs, keeps no client |
 
 mod checks;
 mod commands;
@@ -145,6 +145,7 @@ impl Operator {
             // Without a checkpoint, a node applies no metadata after a crash until it has a leader.
             checkpoint_bytes: *rng.pick(&[64 << 10, 16 << 20]),
             is_crowded: Mutex::new(false),
+            closed: Mutex::default(),
         });
         let mut logs = vec![(BUSY, 0), (IDLE, 0), (IDLE, 1)];
         logs.extend(rng.per_mille(150).then_some((SINGLE, 0)));

@@ -68,7 +68,7 @@ impl Records {
         }
     }
 
-    async fn leader(&self, (topic, partition): Log) -> Result<Place, String> {
+    pub(super) async fn leader(&self, (topic, partition): Log) -> Result<Place, String> {
         let (_, partitions) = self
             .site
             .on_any(async |it: Session| it.topics().describe_topic(topic))
@@ -82,6 +82,10 @@ impl Records {
     }
 
     pub(super) async fn write(&self, log: Log, bytes: usize) -> Result<(), String> {
+        self.write_at(self.leader(log).await?, log, bytes).await
+    }
+
+    pub(super) async fn write_at(&self, at: Place, log: Log, bytes: usize) -> Result<(), String> {
         let (site, key) = (&self.site, self.site.random().to_string());
         let mut batch = BatchBuilder::new(Compression::None);
         batch.append(
@@ -104,7 +108,7 @@ impl Records {
                 .append()
                 .await
         };
-        let appended = site.on(self.leader(log).await?, append).await?;
+        let appended = site.on(at, append).await?;
         let offset = appended.base_offset.ok_or("no offset")?;
         self.acknowledged
             .lock()

@@ -46,17 +46,24 @@ pub(super) struct Site {
     pub(super) checkpoint_bytes: u64,
     /// Whether each node that starts behaves as if it had thousands of replicas.
     pub(super) is_crowded: Mutex<bool>,
+    /// No other machine can connect to this one. Its own connections work.
+    pub(super) closed: Mutex<Option<Place>>,
 }
 
 impl Servers for Site {
     fn routes(&self, at: Place) -> Option<Routes> {
-        Some(self.broker(at)?.routes.clone())
+        let broker = self.broker(at).filter(|_| !self.is_closed(at))?;
+        Some(broker.routes.clone())
     }
 }
 
 impl Site {
     pub(super) fn random(&self) -> u64 {
         self.rng.lock().next()
+    }
+
+    pub(super) fn is_closed(&self, at: Place) -> bool {
+        *self.closed.lock() == Some(at)
     }
 
     pub(super) fn broker(&self, at: Place) -> Option<Arc<Broker>> {

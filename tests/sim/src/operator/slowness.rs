@@ -3,9 +3,9 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use quipu_replication::PeerReport;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{Operator, fleet::Outage, records::SINGLE, site::Place};
+use super::{Operator, fleet::Outage, records::SINGLE, site::Place, until};
 use crate::{
     invariants::{Check, violated},
     mutants::Mutant,
@@ -63,32 +63,65 @@ impl Operator {
             sleep(SETTLING_TIME).await;
             Check::Ok(())
         };
-        tokio::select! {
-            biased;
-            () = self.ping() => Ok(()),
-            checked = checking => checked,
+        self.with_pings(checking).await
+    }
+
+    /// Lets no machine connect to the leader of a busy partition, whose heartbeats still arrive.
+    pub(super) async fn close_port(&mut self) -> Check {
+        self.make_whole().await?;
+        let (site, records, log) = (&self.site, &self.records, self.records.logs[0]);
+        let place = until("healthy", async || records.leader(log).await).await?;
+        until("healthy", async || records.write(log, 100).await).await?;
+        note!(site.trace, "operator: closes the port of machine {place}");
+        *site.closed.lock() = Some(place);
+        site.changed.send_replace(());
+        let checking = async {
+            let end = Instant::now() + DISMISSAL_TIMEOUT;
+            while Instant::now() < end {
+                // A failed write promises nothing.
+                let _ = records.write_at(place, log, 100).await;
+                sleep(PING_INTERVAL).await;
+            }
+            if records.write_at(place, log, 100).await.is_ok() {
+                return violated("dismissed", format!("machine {place} still leads {log:?}"));
+            }
+            self.check_dismissal(place).await?;
+            self.check_progress().await?;
+            *site.closed.lock() = None;
+            sleep(SETTLING_TIME).await;
+            Check::Ok(())
+        };
+        self.with_pings(checking).await
+    }
+
+    /// The links send no pings, because healthy machines have nothing to measure.
+    async fn with_pings(&self, checking: impl Future<Output = Check>) -> Check {
+        let mut checking = Box::pin(checking);
+        loop {
+            let places = self.fleet.places();
+            for to in places.iter().filter(|it| !self.site.is_closed(**it)) {
+                for from in places.iter().filter(|it| *it != to) {
+                    self.ping(*from, *to);
+                }
+            }
+            if let Ok(checked) = timeout(PING_INTERVAL, &mut checking).await {
+                return checked;
+            }
         }
     }
 
-    /// Never returns. The links send no pings, because healthy machines have nothing to measure.
-    async fn ping(&self) {
+    fn ping(&self, from: Place, to: Place) {
         let network = &self.site.network;
-        loop {
-            let places = self.fleet.places().into_iter();
-            let hosts: Vec<_> = places.filter_map(|it| network.host(it)).collect();
-            for other in &hosts {
-                let node = other.identity().node;
-                let report = PeerReport {
-                    disk: other.timing().delays().disk,
-                    cannot_reach_back: false,
-                };
-                for host in hosts.iter().filter(|it| !Arc::ptr_eq(it, other)) {
-                    host.timing()
-                        .record_ping(node, network.round_trip(), report);
-                }
-            }
-            sleep(PING_INTERVAL).await;
-        }
+        let Some((own, other)) = network.host(from).zip(network.host(to)) else {
+            return;
+        };
+        let report = PeerReport {
+            disk: other.timing().delays().disk,
+            cannot_reach_back: self.site.is_closed(from)
+                && self.site.mutant != Some(Mutant::KnowsOneDirection),
+        };
+        own.timing()
+            .record_ping(other.identity().node, network.round_trip(), report);
     }
 
     /// Cuts a machine off from the others.

@@ -36,10 +36,11 @@ pub(super) enum Step {
     MakeWhole,
     SlowDown,
     Isolate,
+    ClosePort,
 }
 
 /// The steps with their weights.
-const STEPS: [(Step, usize); 26] = [
+const STEPS: [(Step, usize); 27] = [
     (Step::Join, 3),
     (Step::Interrupt, 5),
     (Step::LoseZone, 2),
@@ -66,6 +67,7 @@ const STEPS: [(Step, usize); 26] = [
     (Step::MakeWhole, 2),
     (Step::SlowDown, 3),
     (Step::Isolate, 1),
+    (Step::ClosePort, 1),
 ];
 
 /// Returns the steps of a run, each as often as it is likely. Every third seed favours a few of
@@ -75,8 +77,11 @@ pub(super) fn mix(seed: u64, mutant: Option<Mutant>) -> Vec<Step> {
     let weighted = STEPS.into_iter().flat_map(|(step, weight)| {
         let is_favoured = match mutant {
             Some(Mutant::KeepsClients) => matches!(step, Step::Isolate),
+            Some(Mutant::KnowsOneDirection) => matches!(step, Step::ClosePort),
             // Their checks could detect another mutant before its own invariant does.
-            Some(_) if matches!(step, Step::SlowDown | Step::Isolate) => return Vec::new(),
+            Some(_) if matches!(step, Step::SlowDown | Step::Isolate | Step::ClosePort) => {
+                return Vec::new();
+            }
             Some(Mutant::ForgetsAddresses) => matches!(step, Step::Wipe | Step::CutAllPower),
             Some(Mutant::SkipsDrainingLostNodes) => {
                 matches!(step, Step::Disaster | Step::Join | Step::MakeWhole)
@@ -192,6 +197,7 @@ impl Operator {
             Step::MakeWhole => self.make_whole().await?,
             Step::SlowDown => self.slow_down().await?,
             Step::Isolate => self.isolate().await?,
+            Step::ClosePort => self.close_port().await?,
         }
         Ok(())
     }
