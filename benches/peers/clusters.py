@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import itertools
+import json
 import os
 import pathlib
 import socket
@@ -17,6 +18,7 @@ import tools
 
 HERE = pathlib.Path(__file__).resolve().parent
 CACHE = HERE.parent.parent / "target/peers"
+KAFKA, NATS = f"Kafka {tools.KAFKA}", f"NATS {tools.NATS}"
 START_TIMEOUT = 180
 # The options of Kafka's start script.
 BROKER_JVM = [
@@ -43,7 +45,6 @@ class Setup(NamedTuple):
     sync_ms: float
     disk_mb_s: float
     rtt_ms: float
-    kafka_syncs: int
     link_mbit_s: float = 0
 
 
@@ -82,9 +83,9 @@ class Cluster:
         self.brokers: list[int] = []
         self.commands: list[list[object]] = []
         stack.callback(self.stop)
-        # `inner` has Quipu's gRPC ports or Kafka's controllers.
+        # `inner` has Quipu's gRPC ports, Kafka's controllers or the routes of NATS.
         self.clients, self.inner, self.http = ([next(addresses) for _ in range(setup.nodes)] for _ in range(3))
-        self.loaded_seconds, self.repeated_turns = 0.0, 0
+        self.loaded_seconds = 0.0
 
     def stop(self) -> None:
         self.guard.communicate()
@@ -190,13 +191,28 @@ class Cluster:
                 f"listeners=PLAINTEXT://{self.clients[index]},CONTROLLER://{self.inner[index]}",
                 f"advertised.listeners=PLAINTEXT://{self.behind_link(self.clients[index])}",
                 f"min.insync.replicas={majority}", f"offsets.topic.replication.factor={nodes}",
-                "log.flush.interval.messages=1" if self.setup.kafka_syncs else "",
             ]  # fmt: skip
             for state in ("transaction.state.log", "share.coordinator.state.topic"):
                 lines += [f"{state}.replication.factor={nodes}", f"{state}.min.isr={majority}"]
             file.write_text(KAFKA_SETTINGS + "\n".join(lines))
             self.run(*java("-XX:TieredStopAtLevel=1", "kafka.tools.StorageTool", "format", "-t", "cXVpcHUtYmVuY2gtY2xvdQ", "-c", file))
         self.start([java(*BROKER_JVM, "kafka.Kafka", file) for file in files])
+
+    def configure_kafka(self, syncs: bool, fetchers: int) -> None:
+        """A leader syncs on a thread for requests, and a follower on a fetcher, one partition after another."""
+        settings = [f"log.flush.interval.messages={1 if syncs else 2**63 - 1}", f"num.io.threads={32 if syncs else 8}", f"num.replica.fetchers={fetchers}"]
+        self.run(program("light"), f"-broker={self.clients[0]}", f"-replicas={self.setup.nodes}", "configure", *settings)
+
+    def start_nats(self) -> None:
+        files = [self.folder / f"{index}.conf" for index in range(self.setup.nodes)]
+        for index, file in enumerate(files):
+            settings = {
+                "server_name": str(port_of(self.clients[index])), "listen": self.clients[index],
+                "jetstream": {"store_dir": f"{self.folder}/{index}", "sync_interval": "always"},
+                "cluster": {"name": "bench", "listen": self.inner[index], "routes": [f"nats://{it}" for it in self.inner]},
+            }  # fmt: skip
+            file.write_text(json.dumps(settings, indent=1))
+        self.start([[tools.nats_server(CACHE), "-c", file] for file in files])
 
     def start_rabbitmq(self, script: pathlib.Path) -> None:
         # RabbitMQ would otherwise start a port mapper that outlives it.

@@ -28,6 +28,10 @@ def written_bytes(folder: pathlib.Path) -> int:
     return int(device_counters(folder).read_text().split()[6]) * SECTOR_BYTES
 
 
+def flushes(folder: pathlib.Path) -> int:
+    return int(device_counters(folder).read_text().split()[15])
+
+
 def has_deleted_segments(pid: int) -> bool:
     # Unlike readlink, realpath accepts a descriptor that was closed meanwhile.
     with contextlib.suppress(OSError):

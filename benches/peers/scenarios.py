@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import machine
 import tools
-from clusters import CACHE, HERE, Cluster, Setup, java, program
+from clusters import CACHE, HERE, NATS, Cluster, Setup, java, program
 from machine import Figures
 
 # Clients that need a number of records get this many bytes for each second of a turn.
@@ -36,22 +36,25 @@ class Scenario:
     sync_ms: float = 0.0
     disk_mb_s: float = 0.0
     rtt_ms: float = 0.0
-    kafka_syncs: int = 0
     producers: int = 4
     batch: int = 15
     request: int = 4
+    behind_s: float = 0.0
+    fetchers: int = 1
+    streams: int = 3
+    fast_batches: int = 0
 
     def light_flags(self) -> list[str]:
         shape = [f"-{name}={getattr(self, name)}" for name in ("producers", "size", "batch", "request")]
         return [*shape, f"-requests={self.rate / self.batch / self.request}"]
 
     def setup(self) -> Setup:
-        return Setup(self.nodes, self.sync_ms, self.disk_mb_s, self.rtt_ms, self.kafka_syncs)
+        return Setup(self.nodes, self.sync_ms, self.disk_mb_s, self.rtt_ms)
 
 
 @dataclasses.dataclass
 class Turn:
-    """One run of a load on one peer, with a new topic."""
+    """One run of a load on one peer, in an existing topic."""
 
     scenario: Scenario
     cluster: Cluster
@@ -64,14 +67,17 @@ class Turn:
 
     def light_command(self, command: str, *flags: str) -> list[object]:
         shape = [f"-partitions={self.scenario.partitions}", f"-replicas={self.scenario.nodes}"]
+        if self.cluster.name == NATS:
+            shape += [f"-streams={self.scenario.streams}", f"-fast-batches={bool(self.scenario.fast_batches)}"]
         return [program("light"), f"-broker={self.cluster.clients[0]}", f"-topic={self.topic}", *shape, *flags, command]
 
     def light(self, command: str, *flags: str) -> str:
         return self.cluster.run(*self.light_command(command, *flags))
 
     def create_files(self) -> float:
-        """Writes a record to each partition, and returns their number. Quipu creates files only then."""
-        return last_json(self.light("produce", "-duration=0s"))["records"]
+        """Writes a record to each partition, because Quipu creates files only then. Returns the records of the topic."""
+        self.light("produce", "-duration=0s")
+        return last_json(self.light("count"))["records"]
 
     def java_tool(self, name: str, *flags: object) -> str:
         target = ["--bootstrap-server", self.cluster.clients[0], "--topic", self.topic]
@@ -89,15 +95,16 @@ class Turn:
         """Adds the costs to the figures of some work, which include `records` and `records/s`."""
 
         def counters() -> list[float]:
-            return [time.monotonic(), self.cluster.processor_seconds(), machine.client_seconds(), machine.busy_seconds()]
+            return [time.monotonic(), self.cluster.processor_seconds(), machine.client_seconds(), machine.busy_seconds(), machine.flushes(self.cluster.folder)]
 
         before, figures = counters(), work()
-        elapsed, brokers, client, busy = (end - start for start, end in zip(before, counters(), strict=True))
+        elapsed, brokers, client, busy, flushes = (end - start for start, end in zip(before, counters(), strict=True))
         percent = 100 / elapsed / (os.cpu_count() or 1)
         return {"MB/s": figures["records/s"] * self.scenario.size / 1e6} | figures | {
             "brokers s/GB": brokers * 1e9 / figures["records"] / self.scenario.size,
             "client %": client * percent,
             "others %": max(0, busy - brokers - client) * percent,
+            "disk flushes/s": flushes / elapsed,
         }
 
     def write(self, work: Callable[[], Figures], earlier_records: float = 0) -> Figures:
@@ -130,6 +137,13 @@ def parse(output: str, pattern: str, *names: str) -> Figures:
 def light(turn: Turn) -> Figures:
     flags = turn.scenario.light_flags()
     return turn.write(lambda: last_json(turn.light("produce", f"-duration={turn.seconds}s", *flags)), turn.create_files())
+
+
+def catch_up(turn: Turn) -> Figures:
+    peak, behind = light(turn), turn.scenario.behind_s
+    half = dataclasses.replace(turn.scenario, rate=round(peak["records/s"] / 2))
+    flags = [*half.light_flags(), f"-behind={behind}s", f"-duration={3 * behind}s"]
+    return {"peak MB/s": peak["MB/s"]} | turn.write(lambda: last_json(turn.light("catch-up", *flags)), turn.create_files())
 
 
 def java_producer(turn: Turn) -> Figures:
@@ -221,13 +235,14 @@ def quorum_queue(turn: Turn) -> Figures:
     return last_json(turn.cluster.run(program("amqp"), f"-address={turn.cluster.clients[0]}", f"-scale={turn.seconds / 20}"))
 
 
+ALL_LOGS = ("quipu", "kafka", "kafka-sync", "nats")
 # Neighbours with the same setup share their brokers.
 SCENARIOS = {
-    "batches": Scenario("Batches of 16 KiB", light),
-    "disk-bytes": Scenario("Batches of 16 KiB", light, ("disk bytes per byte",)),
-    "large-batches": Scenario("Batches of 256 kB", light, batch=250, request=1),
+    "batches": Scenario("Batches of 16 KiB", light, peers=ALL_LOGS),
+    "disk-bytes": Scenario("Batches of 16 KiB", light, ("disk bytes per byte",), ALL_LOGS),
+    "large-batches": Scenario("Batches of 256 kB", light, peers=ALL_LOGS, batch=250, request=1),
     "many-partitions": Scenario("1,000 partitions", light, ("MB/s",), partitions=1000, batch=1, request=64),
-    "single-records": Scenario("One record in each request", light, ("records/s",), size=100, producers=32, batch=1, request=1),
+    "single-records": Scenario("One record in each request", light, ("records/s",), ALL_LOGS, size=100, producers=32, batch=1, request=1),
     "java": Scenario("Java's default producer", java_producer, ("MB/s",)),
     "java-steady": Scenario("Java at 3,000 records/s", java_producer, ("p50 ms", "p99 ms"), rate=3000),
     "grpc": Scenario("The Rust client, with a group reading along", rust_client, ("MB/s", "replay MB/s"), ("quipu",)),
@@ -236,6 +251,7 @@ SCENARIOS = {
     "one-broker": Scenario("One broker", light, nodes=1, partitions=16),
 }
 ON_REQUEST = {
+    "catch-up": Scenario("A consumer that is a minute behind", catch_up, ("consumer MB/s",), behind_s=60.0),
     "java-clients": Scenario("Java's clients", java_clients, ("MB/s", "replay MB/s"), nodes=1, partitions=16),
     "librdkafka": Scenario("librdkafka", librdkafka, ("MB/s", "replay MB/s"), nodes=1, partitions=16),
     "share-groups": Scenario("Java's share consumer", share_groups, ("share group, records/s",), nodes=1, partitions=16),

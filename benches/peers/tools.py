@@ -1,10 +1,11 @@
-"""Downloads Kafka and builds the load generators, in a cache directory."""
+"""Downloads Kafka and builds NATS and the load generators, in a cache directory."""
 
 import pathlib
 import shutil
 import subprocess
 
 KAFKA = "4.4.0"
+NATS = "2.15.3"
 RDKAFKA_SYS = "4.10.0"
 
 POM = f"""<project xmlns="http://maven.apache.org/POM/4.0.0">
@@ -49,6 +50,14 @@ def jars(cache):
         (fresh / "lib").rename(folder)
         shutil.rmtree(fresh)
     return f"{folder}/*"
+
+
+def nats_server(cache: pathlib.Path) -> pathlib.Path:
+    """Builds the server from its Go module, because the one in Debian 12 has no `sync_interval`."""
+    binary = cache / f"nats-{NATS}/nats-server"
+    if not binary.exists():
+        sh("env", f"GOBIN={binary.parent}", "go", "install", f"github.com/nats-io/nats-server/v2@v{NATS}")
+    return binary
 
 
 def rdkafka_performance(cache):

@@ -1,5 +1,5 @@
-// The parts of benches/peers/run that must cost little processor time: a Kafka client, and a
-// network with a delay. Usage: light FLAG... create|produce|turns|probe|state|count|delete|link
+// The parts of the benchmarks that must cost little processor time: clients for Kafka and NATS,
+// and a network with a delay. Usage: light FLAG... COMMAND
 package main
 
 import (
@@ -80,6 +80,10 @@ func main() {
 	if flag.Arg(0) == "link" {
 		link()
 	}
+	if *natsStreams > 0 {
+		jetStream(flag.Arg(0))
+		return
+	}
 	metadataAge := 50 * time.Millisecond
 	if flag.Arg(0) == "probe" {
 		metadataAge = 500 * time.Millisecond
@@ -97,14 +101,18 @@ func main() {
 		eventually(settled)
 		count(admin)
 	case "produce":
-		check(json.NewEncoder(os.Stdout).Encode(produce(connect(client, eventually(settled)), *duration)))
+		check(json.NewEncoder(os.Stdout).Encode(produce(ctx, connect(client, eventually(settled)), *duration)))
 	case "turns":
 		// Each line of the input has the length of a turn.
 		// A broker closes a new connection that stays silent, so the first turn connects.
 		streams := sync.OnceValue(func() []*stream { return connect(client, eventually(settled)) })
 		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-			check(json.NewEncoder(os.Stdout).Encode(produce(streams(), must(time.ParseDuration(lines.Text())))))
+			check(json.NewEncoder(os.Stdout).Encode(produce(ctx, streams(), must(time.ParseDuration(lines.Text())))))
 		}
+	case "catch-up":
+		check(json.NewEncoder(os.Stdout).Encode(catchUp(admin, connect(client, eventually(settled)))))
+	case "configure":
+		configure(admin, flag.Args()[1:])
 	case "probe":
 		probe(client)
 	case "state":
@@ -120,6 +128,6 @@ func main() {
 	case "delete":
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
-		log.Fatalf("unknown command %q: use create, produce, turns, probe, state, count, delete or link", flag.Arg(0))
+		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, configure, probe, state, count, delete or link", flag.Arg(0))
 	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"cmp"
+	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"flag"
@@ -116,7 +117,7 @@ func (s *stream) awaitResponse(input *bufio.Reader) {
 }
 
 // run sends a request at `due`, and then one in each interval. Late requests follow without a pause.
-func (s *stream) run(due time.Time, interval time.Duration, end time.Time) {
+func (s *stream) run(turn context.Context, due time.Time, interval time.Duration, end time.Time) {
 	check(s.socket.SetDeadline(end.Add(timeout)))
 	input, formatter := bufio.NewReader(s.socket), kmsg.NewRequestFormatter(kmsg.FormatterClientID("light"))
 	perRequest := len(s.request.Topics[0].Partitions)
@@ -124,7 +125,7 @@ func (s *stream) run(due time.Time, interval time.Duration, end time.Time) {
 	s.records, s.milliseconds = 0, s.milliseconds[:0]
 	for first := s.sent; ; {
 		now := time.Now()
-		hasMore := s.sent == first || s.sent*perRequest < len(s.partitions) || now.Before(end)
+		hasMore := s.sent == first || s.sent*perRequest < len(s.partitions) || (now.Before(end) && turn.Err() == nil)
 		switch {
 		case hasMore && s.sent-s.answered < maxInFlight && !now.Before(due):
 			s.advance(s.sent)
@@ -167,7 +168,7 @@ func connect(client *kgo.Client, led map[int32][]int32) []*stream {
 }
 
 // produce sends prepared batches with acks=all for one turn, and returns the figures.
-func produce(streams []*stream, length time.Duration) map[string]float64 {
+func produce(turn context.Context, streams []*stream, length time.Duration) map[string]float64 {
 	var gap time.Duration
 	if *requestRate > 0 {
 		gap = time.Duration(float64(time.Second) / *requestRate)
@@ -175,7 +176,7 @@ func produce(streams []*stream, length time.Duration) map[string]float64 {
 	start, finished := time.Now(), make(chan *stream)
 	for index, s := range streams {
 		go func() {
-			s.run(start.Add(time.Duration(index)*gap), time.Duration(len(streams))*gap, start.Add(length))
+			s.run(turn, start.Add(time.Duration(index)*gap), time.Duration(len(streams))*gap, start.Add(length))
 			finished <- s
 		}()
 	}
