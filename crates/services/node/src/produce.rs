@@ -145,6 +145,7 @@ impl Appender {
         payload: Payload,
         admission: &dyn Admission,
     ) -> Result<Appended, BrokerError> {
+        let _admitted = self.intake.admit_from_broker(payload.size()).await;
         let found = self.node.find_by_id(key)?;
         let topic = Arc::clone(&found.topic);
         let request = Produce {
