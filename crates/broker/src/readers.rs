@@ -23,6 +23,16 @@ impl Readers {
         of_queues.into_iter().chain(of_streams).min()
     }
 
+    /// Like [`Self::first_needed`], without the messages that the bucket has lost. They block their
+    /// queue until they are deleted.
+    async fn first_deliverable(&self, key: PartitionKey) -> Option<Offset> {
+        let needed = self.first_needed(key, Spared::All).await?;
+        let replica = self.node.table.replica(key);
+        Some(replica.map_or(needed, |it| {
+            it.skip_lost_objects(needed.max(it.start_offset()))
+        }))
+    }
+
     fn owner_of(&self, topic: &Topic) -> Ownership {
         self.node.metadata.image().owner_of(topic).into_owned()
     }
@@ -63,9 +73,9 @@ impl Readers {
         let problem = match owner.rules().trim {
             Trim::Any => return Ok(()),
             Trim::Never => "keeps all records: `quipu cluster status` has the remedy".to_owned(),
-            Trim::Finished => match self.first_needed(key, Spared::All).await {
+            Trim::Finished => match self.first_deliverable(key).await {
                 Some(needed) if needed < before => format!(
-                    "consumers wait for the records from offset {needed} on: delete only earlier ones, or run `quipu queue purge {name}` first"
+                    "consumers wait for the records from offset {needed} on: delete only earlier ones, or first discard all its messages with `quipu queue purge {name}`"
                 ),
                 _ => return Ok(()),
             },

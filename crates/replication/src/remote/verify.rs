@@ -119,6 +119,19 @@ impl Partition {
         missing.map(|it| it.0).collect()
     }
 
+    /// Returns the first offset from `from` on that is not known to be only in a damaged object.
+    pub fn skip_lost_objects(&self, mut from: Offset) -> Offset {
+        let mut lost = self.damaged_objects();
+        lost.retain(|it| !self.is_on_disk(&it.0));
+        while let Some((object, _)) = lost
+            .iter()
+            .find(|it| (it.0.base..it.0.next).contains(&from))
+        {
+            from = object.next;
+        }
+        from
+    }
+
     /// Checks the footer of an object, or all of its bytes, and remembers the result.
     pub(super) async fn check_object(
         &self,
@@ -154,7 +167,7 @@ impl Partition {
             true if self.is_leader() => "the leader uploads them again".to_owned(),
             true => "this replica has them: if the problem stays, let it lead with `quipu cluster transfer-leader`".to_owned(),
             false => format!(
-                "put the object back and run `quipu remote verify --all-bytes`, or delete the records before offset {}",
+                "put the object back and run `quipu remote verify --all-bytes`, or delete the records before offset {} once nobody needs the intact ones among them",
                 object.next
             ),
         };

@@ -231,3 +231,43 @@ fn a_consumer_group_and_a_queue_with_one_name_have_their_own_rows() -> Result<()
     assert!(fronts.cli("queue list")?.contains("AMQP queue \"pay:all\""));
     Ok(())
 }
+
+#[test]
+fn only_the_lost_messages_of_a_queue_can_be_deleted() -> Result<()> {
+    let directory = scratch()?;
+    let (fronts, bucket) = (
+        Fronts::start(directory.path())?,
+        directory.path().join("bucket"),
+    );
+    std::fs::create_dir(&bucket)?;
+    fronts.cli(&format!(
+        "cluster config --set quipu.bucket.url={}",
+        bucket.display()
+    ))?;
+    let mut channel = fronts.amqp()?;
+    channel.declare("pay:q", &[])?;
+    fronts.pipe("lost", "produce pay:q")?;
+    eventually("a restore point", || fronts.cli("remote save").is_ok());
+    // Restored records are only in the bucket.
+    channel.delete("pay:q")?;
+    fronts.cli("topic restore pay:q")?;
+    let topic: Value = serde_json::from_str(&fronts.cli("topic describe pay:q --json")?)?;
+    for cluster in std::fs::read_dir(&bucket)? {
+        let objects = cluster?.path().join(topic["id"].as_str().unwrap());
+        if objects.is_dir() {
+            std::fs::remove_dir_all(objects)?;
+        }
+    }
+    channel.declare("pay:q", &[])?;
+    fronts.pipe("intact", "produce pay:q")?;
+    assert_refused(fronts.cli("remote verify"), "missing or corrupt");
+    let trim = |before: u64| {
+        fronts.cli(&format!(
+            "topic delete-records pay:q --partition 0 --before {before} --yes"
+        ))
+    };
+    assert_refused(trim(2), "from offset 1 on");
+    trim(1)?;
+    assert_eq!(channel.get("pay:q", true)?.as_deref(), Some("intact"));
+    Ok(())
+}
