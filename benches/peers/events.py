@@ -79,7 +79,7 @@ def allocator_offsets(binary: pathlib.Path, libraries: list[pathlib.Path]) -> li
 
 
 def change_probes(line: str) -> None:
-    # Python's mode "w" would remove the probes of other programs, and the file refuses the seek of "a".
+    # Mode "w" would remove the probes of other programs, and the file refuses the seek of "a".
     with open(os.open(PROBES, os.O_WRONLY | os.O_APPEND), "w") as file:
         print(line, file=file)
 

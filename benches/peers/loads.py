@@ -91,6 +91,7 @@ THREE_NODES: dict[str, Load] = {
     "large-batches": LightLoad(SCENARIOS["large-batches"], is_heavy=True),
     # A request takes several tenths of a second.
     "many-partitions": LightLoad(SCENARIOS["many-partitions"], seconds=0.6),
+    "many-partitions-gentle": LightLoad(dataclasses.replace(SCENARIOS["many-partitions"], producers=1, request=16), seconds=0.6),
 }
 LAYOUTS = {
     "active": ("--partitions 1 --config segment.bytes=1073741824", "1MiB"),

@@ -116,7 +116,7 @@ func (s *stream) awaitResponse(input *bufio.Reader) {
 	}
 }
 
-// run sends a request at `due`, and then one in each interval. Late requests follow without a pause.
+// run sends a request at `due`, and then one in each interval. Late requests follow at once.
 func (s *stream) run(turn context.Context, due time.Time, interval time.Duration, end time.Time) {
 	check(s.socket.SetDeadline(end.Add(timeout)))
 	input, formatter := bufio.NewReader(s.socket), kmsg.NewRequestFormatter(kmsg.FormatterClientID("light"))
