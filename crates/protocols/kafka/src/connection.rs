@@ -8,8 +8,9 @@
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use futures::{
-    FutureExt,
+    FutureExt, StreamExt,
     future::{BoxFuture, OptionFuture},
+    stream::FuturesUnordered,
 };
 use quipu_broker::{
     BrokerError,
@@ -124,8 +125,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns an error if the connection had to be closed.
     pub(crate) async fn serve(mut self) -> Result<(), ConnectionError> {
         let api = self.client.api.clone();
-        let (stopping, mut dismissal) = (api.stopping(), api.dismissal());
-        tokio::pin!(stopping);
+        let ending: BoxFuture<'_, ()> = Box::pin(async move {
+            tokio::select! {
+                () = api.stopping() => {}
+                _ = api.dismissal() => {}
+            }
+        });
+        // Each poll would take locks that all connections share. The set polls only after a wake.
+        let mut ending = FuturesUnordered::from_iter([ending]);
         loop {
             let muted_until = self.client.muted_until();
             let is_blocked = self.deferred.is_some() || self.queued.is_some();
@@ -180,8 +187,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     Err(error) => return Err(error.into()),
                 },
                 () = async { sleep_until(wake_at.unwrap_or_else(Instant::now)).await }, if wake_at.is_some() => {}
-                () = &mut stopping, if !self.closing => self.closing = true,
-                _ = &mut dismissal, if !self.closing => self.closing = true,
+                _ = ending.next(), if !self.closing => self.closing = true,
             }
         }
     }

@@ -130,6 +130,12 @@ impl IncomingFrame {
     /// reservation, in steps between `MIN_GROWTH_BYTES` and `MAX_SMALL_REQUEST_BYTES`. Returns how
     /// long the request waited, including cancelled calls.
     async fn grow(&mut self, memory: &ClientMemory) -> Result<Duration, BrokerError> {
+        if self.length <= MAX_TINY_REQUEST_BYTES {
+            // The request is complete, so it has no timeout to extend.
+            self.memory = memory.reserve_for_request(self.length).await?;
+            self.reserved = self.length;
+            return Ok(Duration::ZERO);
+        }
         let started = *self.growing_since.get_or_insert_with(Instant::now);
         let growth = match self.length <= MAX_SMALL_REQUEST_BYTES {
             true => self.length,
@@ -219,8 +225,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             if self.incoming.is_none() && self.buffer.len() >= HEADER_BYTES {
                 let length = check_length(&self.buffer, config.max_request_bytes)?;
                 self.incoming = Some(IncomingFrame::begin(length, memory).await?);
-                // Time spent waiting for memory does not count towards the client's timeout.
-                self.resume();
+                if length > MAX_TINY_REQUEST_BYTES {
+                    // Time spent waiting for memory does not count towards the client's timeout.
+                    self.resume();
+                }
             }
             if let Some(incoming) = &mut self.incoming
                 && incoming.needs_memory(self.buffer.len())

@@ -121,9 +121,15 @@ impl Writer {
         }
     }
 
-    /// Returns the parts of the message in order. The first part is the total length.
+    /// Returns the parts of the message in order. They start with the total length.
     pub(crate) fn into_frame(mut self) -> Vec<Bytes> {
         let length = self.parts_len + self.rest.len();
+        if length < MIN_ZERO_COPY_BYTES {
+            // The buffer has the whole message.
+            self.rest.put_u32(length as u32);
+            self.rest.rotate_right(size_of::<u32>());
+            return vec![self.rest.freeze()];
+        }
         let mut frame = Vec::with_capacity(self.parts.len() + 2);
         frame.push(Bytes::copy_from_slice(&(length as u32).to_be_bytes()));
         frame.append(&mut self.parts);
