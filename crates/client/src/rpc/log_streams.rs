@@ -1,5 +1,5 @@
-//! The streams that carry record batches. The generated client would copy each batch between its
-//! message and the frames of the connection.
+//! The streams that carry record batches. The generated client would copy each fetched batch out of
+//! its frame, and would send each large request in a frame of its own.
 
 use std::fmt;
 
@@ -12,9 +12,7 @@ use prost::{
     Message,
     encoding::{self, DecodeContext, WireType},
 };
-use quipu_proto::v1::{
-    FetchResponse, FetchStreamRequest, ProduceRequest, ProduceResponse, produce_request::Payload,
-};
+use quipu_proto::v1::{FetchResponse, FetchStreamRequest, ProduceRequest, ProduceResponse};
 use tonic::{Code, Request, Status, body::Body};
 
 use super::chunks::Chunks;
@@ -26,15 +24,13 @@ pub(crate) const MAX_MESSAGE_BYTES: usize =
     quipu_model::TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize + (64 << 10);
 /// Each message starts with a flag for compression and its length.
 const PREFIX_BYTES: usize = 5;
-/// The numbers of `ProduceRequest.batch` and `FetchResponse.batches`.
-const BATCH_FIELD: u32 = 6;
+/// The number of `FetchResponse.batches`.
 const BATCHES_FIELD: u32 = 2;
 /// The position of a batch's length, which counts the bytes after it.
 const BATCH_LENGTH_AT: usize = 8;
-/// The sizes of a batch that is a frame of its own. Smaller ones share frames. A broker need not
-/// copy a larger one if its whole message is in one frame.
-const UNCOPIED_BYTES: std::ops::Range<usize> = (32 << 10)..(256 << 10);
-const MAX_REQUESTS_PER_FRAME: usize = 8;
+/// Requests that are ready share a frame up to this size. Each frame costs system calls.
+const MAX_SHARED_FRAME_BYTES: usize = 272 << 10;
+const MAX_REQUESTS_PER_FRAME: usize = 16;
 
 /// Opens a produce stream.
 pub(crate) async fn produce(
@@ -52,7 +48,7 @@ pub(crate) async fn fetch(
 ) -> Result<Responses, Status> {
     let request = request.map(|message| {
         let mut bytes = BytesMut::new();
-        put_message(&mut bytes, &message, 0);
+        put_message(&mut bytes, &message);
         Body::new(Full::new(bytes.freeze()))
     });
     open(channel, "/quipu.v1.Log/FetchStream", request).await
@@ -112,51 +108,28 @@ fn produce_body(requests: impl Stream<Item = ProduceRequest> + Send + 'static) -
     Body::new(StreamBody::new(frames))
 }
 
-fn produce_frames(requests: Vec<ProduceRequest>) -> impl Iterator<Item = Bytes> + Send {
-    let sizes = requests.iter().map(|it| PREFIX_BYTES + it.encoded_len());
-    let mut frame = BytesMut::with_capacity(sizes.filter(|it| *it < UNCOPIED_BYTES.start).sum());
-    let (mut requests, mut uncopied) = (requests.into_iter(), None::<Bytes>);
+fn produce_frames(mut requests: Vec<ProduceRequest>) -> impl Iterator<Item = Bytes> + Send {
     std::iter::from_fn(move || {
-        if let Some(batch) = uncopied.take() {
-            return Some(batch);
+        let (mut count, mut bytes) = (0, 0);
+        for request in &requests {
+            let more = bytes + PREFIX_BYTES + request.encoded_len();
+            if count > 0 && more > MAX_SHARED_FRAME_BYTES {
+                break;
+            }
+            (count, bytes) = (count + 1, more);
         }
-        while uncopied.is_none()
-            && frame.len() < UNCOPIED_BYTES.end
-            && let Some(request) = requests.next()
-        {
-            uncopied = put_request(&mut frame, request);
+        let mut frame = BytesMut::with_capacity(bytes);
+        for request in requests.drain(..count) {
+            put_message(&mut frame, &request);
         }
-        (!frame.is_empty()).then(|| frame.split().freeze())
+        (count > 0).then(|| frame.freeze())
     })
 }
 
-/// Encodes a request. Returns its batch if that must follow in the next frame.
-fn put_request(frame: &mut BytesMut, mut request: ProduceRequest) -> Option<Bytes> {
-    let uncopied = request
-        .payload
-        .take_if(|it| matches!(it, Payload::Batch(batch) if UNCOPIED_BYTES.contains(&batch.len())));
-    let Some(Payload::Batch(batch)) = uncopied else {
-        put_message(frame, &request, 0);
-        return None;
-    };
-    // Protobuf allows any order of fields.
-    put_message(
-        frame,
-        &request,
-        encoding::bytes::encoded_len(BATCH_FIELD, &batch),
-    );
-    encoding::encode_key(BATCH_FIELD, WireType::LengthDelimited, frame);
-    encoding::encode_varint(batch.len() as u64, frame);
-    Some(batch)
-}
-
-/// Encodes a message to which the caller adds `more_bytes`.
-fn put_message(frame: &mut BytesMut, message: &impl Message, more_bytes: usize) {
-    let len = message.encoded_len();
-    frame.reserve(PREFIX_BYTES + len);
+fn put_message(frame: &mut BytesMut, message: &impl Message) {
     frame.put_u8(0);
     // A batch has at most 2 GiB.
-    frame.put_u32((len + more_bytes) as u32);
+    frame.put_u32(message.encoded_len() as u32);
     message.encode_raw(frame);
 }
 
@@ -252,6 +225,8 @@ fn invalid(cause: impl fmt::Display) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use quipu_proto::v1::produce_request::Payload;
+
     use super::*;
 
     fn batch(len: u32) -> Bytes {
@@ -279,7 +254,7 @@ mod tests {
             ..FetchResponse::default()
         };
         let mut bytes = BytesMut::new();
-        put_message(&mut bytes, &response, 0);
+        put_message(&mut bytes, &response);
         response.batches.clear();
         (Fetched { response, batches }, bytes.freeze())
     }
