@@ -11,7 +11,10 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use quipu_model::{TimestampMs, batch::BatchBuilder};
+use quipu_model::{
+    TimestampMs,
+    batch::{BatchBuilder, BatchHeader},
+};
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
@@ -338,7 +341,9 @@ impl Partition {
             self.seal(&mut pending);
         }
         let opened = pending.open.is_none();
-        let capacity = pending.expected_bytes.max(bytes);
+        // Without a margin, a few more bytes than last time would copy the whole batch.
+        let expected = pending.expected_bytes + pending.expected_bytes / 16;
+        let capacity = expected.min(limit).max(BatchHeader::LEN + bytes);
         let open = pending.open.get_or_insert_with(|| PendingBatch {
             builder: BatchBuilder::with_capacity(config.compression, capacity),
             state: Arc::default(),

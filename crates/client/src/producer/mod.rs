@@ -321,10 +321,12 @@ impl Producer {
 
     /// Waits for buffer space. If the wait is long, sends lingering batches early to free space.
     async fn wait_for_space(&self, permits: u32) -> Result<SemaphorePermit<'_>> {
+        // A timer for each wait would wake the driver of the runtime.
+        let lingers_long = self.accumulator.config.linger > MAX_LINGER_WITH_FULL_BUFFER;
         let mut acquired = pin!(self.accumulator.buffer_space.acquire_many(permits));
         let permit = tokio::select! {
             permit = &mut acquired => permit,
-            () = sleep(MAX_LINGER_WITH_FULL_BUFFER) => {
+            () = sleep(MAX_LINGER_WITH_FULL_BUFFER), if lingers_long => {
                 self.start_flush();
                 acquired.await
             }

@@ -111,8 +111,12 @@ impl Sender {
         mut events: mpsc::UnboundedReceiver<Event>,
     ) {
         let mut commands_open = true;
+        let mut due = std::pin::pin!(sleep_until(Instant::now()));
         while !self.is_finished() {
             let timer = self.timers.first().map(|(at, _)| *at);
+            if let Some(at) = timer.filter(|at| *at != due.deadline()) {
+                due.as_mut().reset(at);
+            }
             tokio::select! {
                 Some(event) = events.recv() => self.on_event(event),
                 command = commands.recv(), if commands_open => match command {
@@ -126,7 +130,7 @@ impl Sender {
                         }
                     }
                 },
-                () = sleep_until(timer.unwrap_or_else(Instant::now)), if timer.is_some() => {
+                () = &mut due, if timer.is_some() => {
                     self.on_timer(Instant::now());
                 }
             }
