@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use parking_lot::Mutex;
-use quipu_model::{Isolation, Offset, RecordBatch, TopicId};
+use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::BatchHeader};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
@@ -59,9 +59,16 @@ pub(super) type ConnectionPool = Mutex<HashMap<Box<str>, Vec<Arc<BrokerChannel>>
 #[derive(Debug)]
 pub(super) enum FetchEvent {
     /// All batches before this offset. There are none if the broker skipped all of them.
-    Batches(Vec<RecordBatch>, Offset, Space),
+    Batches(Vec<UncheckedBatch>, Offset, Space),
     /// The position was out of range. Reading continues at this offset.
     PositionReset(Offset),
+}
+
+/// The consumer checks a batch just before it decodes it, so that it loads the bytes only once.
+#[derive(Debug)]
+pub(super) struct UncheckedBatch {
+    pub(super) base_offset: Offset,
+    pub(super) bytes: Bytes,
 }
 
 pub(super) struct Fetcher {
@@ -336,12 +343,12 @@ impl Fetcher {
         newer.await
     }
 
-    /// Validates the batches of a message, and moves the position past them.
+    /// Reads the headers in a message, and moves the position past them.
     fn decode_batches(
         &mut self,
         message: FetchResponse,
         batches: Vec<Bytes>,
-    ) -> Result<Vec<RecordBatch>> {
+    ) -> Result<Vec<UncheckedBatch>> {
         if let Some(error) = message.error {
             return Err(Error::from_proto(error));
         }
@@ -351,18 +358,24 @@ impl Fetcher {
         };
         *self.readable_end.lock() = Some(Offset::new(end));
         let mut fetched = Vec::with_capacity(batches.len());
-        for batch in batches {
-            let batch = RecordBatch::from_bytes(batch).map_err(|error| {
+        for bytes in batches {
+            let bad = |error| {
                 Error::malformed(format_args!(
                     "{}/{} at offset {}: the broker sent an invalid record batch: {error}",
                     self.topic, self.partition, self.position
                 ))
-            })?;
-            let next = batch.header().next_offset();
-            if next > self.position {
-                self.position = next;
-                fetched.push(batch);
+            };
+            let header = BatchHeader::parse(&bytes).map_err(bad)?;
+            if header.next_offset() <= self.position {
+                // A corrupt header must not hide records.
+                RecordBatch::from_bytes(bytes).map_err(bad)?;
+                continue;
             }
+            self.position = header.next_offset();
+            fetched.push(UncheckedBatch {
+                base_offset: header.base_offset,
+                bytes,
+            });
         }
         if let Some(next) = message.next_offset {
             self.position = self.position.max(Offset::new(next));

@@ -11,7 +11,11 @@ use parking_lot::Mutex;
 use quipu_model::{Offset, RecordBatch, TopicId, batch::Record as StoredRecord};
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use super::{buffer::Space, fetcher::FetchEvent, statistics::PartitionProgress};
+use super::{
+    buffer::Space,
+    fetcher::{FetchEvent, UncheckedBatch},
+    statistics::PartitionProgress,
+};
 use crate::{Result, error::Error};
 
 /// The maximum number of records for which memory is allocated before they are decoded.
@@ -29,7 +33,7 @@ pub(super) struct AssignedPartition {
     pub(super) paused: bool,
     /// `None` while paused, and after the end is reached.
     pub(super) fetch_task: Option<FetchTask>,
-    pub(super) batches: VecDeque<RecordBatch>,
+    pub(super) batches: VecDeque<UncheckedBatch>,
     /// The space of the message from which the batches come.
     space: Option<Space>,
     /// The offset after the last message from the fetcher.
@@ -103,7 +107,7 @@ impl AssignedPartition {
         let next = self
             .batches
             .front()
-            .map_or(self.fetched_to, |batch| batch.header().base_offset);
+            .map_or(self.fetched_to, |batch| batch.base_offset);
         let next = self.end.map_or(next, |end| next.min(end));
         self.position = self.position.max(next);
     }
@@ -120,7 +124,7 @@ impl AssignedPartition {
         loop {
             while let Some(batch) = self.batches.pop_front() {
                 self.space.take_if(|_| self.batches.is_empty());
-                match self.records(&batch) {
+                match self.records(batch) {
                     // Compaction removed the records, or they are before the position.
                     Ok(records) if records.is_empty() => {}
                     Ok(records) => return Poll::Ready(Some(Ok(records))),
@@ -166,18 +170,18 @@ impl AssignedPartition {
     }
 
     /// Returns the records of a batch between the position and the end.
-    fn records(&self, batch: &RecordBatch) -> Result<Vec<StoredRecord>> {
+    fn records(&self, batch: UncheckedBatch) -> Result<Vec<StoredRecord>> {
+        let UncheckedBatch { base_offset, bytes } = batch;
+        let bad = |error| {
+            Error::malformed(format_args!(
+                "{}/{}, batch at offset {base_offset}: {error}",
+                self.topic, self.partition
+            ))
+        };
+        let batch = RecordBatch::from_bytes(bytes).map_err(bad)?;
         if batch.header().is_control() {
             return Ok(Vec::new());
         }
-        let bad = |error| {
-            Error::malformed(format_args!(
-                "{}/{}, batch at offset {}: {error}",
-                self.topic,
-                self.partition,
-                batch.header().base_offset
-            ))
-        };
         // Limit the allocation: the count of a compressed batch may be wrong.
         let count = batch.header().record_count as usize;
         let mut records = Vec::with_capacity(count.min(MAX_PREALLOCATED_RECORDS));
