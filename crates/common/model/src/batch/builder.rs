@@ -137,7 +137,7 @@ impl BatchBuilder {
             record_count: self.count,
         };
         header.write(&mut batch);
-        header.crc = crc32c::crc32c(&batch[BatchHeader::CRC_DATA_OFFSET..]);
+        header.crc = crc_fast::crc32_iscsi(&batch[BatchHeader::CRC_DATA_OFFSET..]);
         header.write(&mut batch);
         Ok(RecordBatch {
             header,

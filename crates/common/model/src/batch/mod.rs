@@ -59,7 +59,7 @@ impl RecordBatch {
             return Err(BatchError::TrailingBytes { extra });
         }
         let stored = header.crc;
-        let computed = crc32c::crc32c(&bytes[BatchHeader::CRC_DATA_OFFSET..]);
+        let computed = crc_fast::crc32_iscsi(&bytes[BatchHeader::CRC_DATA_OFFSET..]);
         if stored != computed {
             return Err(BatchError::CrcMismatch { stored, computed });
         }
@@ -243,7 +243,7 @@ impl RecordBatch {
     /// `bytes` and computes the CRC.
     fn with_computed_crc(mut header: BatchHeader, mut bytes: Vec<u8>) -> Self {
         header.write(&mut bytes);
-        header.crc = crc32c::crc32c(&bytes[BatchHeader::CRC_DATA_OFFSET..]);
+        header.crc = crc_fast::crc32_iscsi(&bytes[BatchHeader::CRC_DATA_OFFSET..]);
         header.write(&mut bytes);
         Self {
             header,
