@@ -150,8 +150,8 @@ impl PartitionLog {
             });
         }
         if bytes >= self.context.config.segment_write_bytes {
-            // Their flush may need the batches in the segment. The write overlaps the current sync.
-            self.context.wal.tails().wake_writer();
+            // Their flush may need the batches in the segment.
+            self.context.wal.tails().write_ahead();
         }
         if records.len() == entries.len() {
             return self.submit(inner, records, done).map(|()| None);

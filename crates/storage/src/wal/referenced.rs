@@ -92,7 +92,10 @@ pub(super) fn sync<'a>(
     let synced = overlapped(&*shared.disk, ends.len(), ends, move |(segment, end)| {
         tails.write(&segment.tail, end)?;
         match segment.file.sync() {
-            Ok(()) => Ok(segment),
+            Ok(()) => {
+                tails.forget_synced(&segment.tail, &segment.file, end);
+                Ok(segment)
+            }
             Err(error) => Err(("sync", segment.path.clone(), error)),
         }
     });

@@ -10,7 +10,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     time::Duration,
 };
@@ -24,9 +24,9 @@ use crate::io::{Clock, Disk, DiskFile, WorkerHandle, overlapped};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle writer releases old batches no more often than this.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
-/// A further thread helps with this many writes.
+/// A further thread helps with this many writes, or with this many unwritten bytes.
 const WRITES_PER_THREAD: usize = 32;
-const MAX_THREADS: usize = 4;
+const BYTES_PER_THREAD: u64 = 4 << 20;
 
 /// A failed operation on a file.
 pub(crate) type FileError = (&'static str, PathBuf, io::Error);
@@ -60,6 +60,9 @@ pub(crate) struct Tails {
     clock: Arc<dyn Clock>,
     /// See [`StoreConfig::tail_bytes`](crate::StoreConfig::tail_bytes).
     max_bytes: u64,
+    cores: usize,
+    /// Whether the thread of the log is busy with a flush.
+    pub(super) is_flushing: AtomicBool,
     /// It is negative if a write overtakes the count of its batch.
     unwritten_bytes: AtomicI64,
     /// Appends take this lock, so it is never held during a call to the disk.
@@ -92,6 +95,8 @@ impl Tails {
             disk,
             clock,
             max_bytes,
+            cores: std::thread::available_parallelism().map_or(1, usize::from),
+            is_flushing: AtomicBool::new(false),
             unwritten_bytes: AtomicI64::new(0),
             waiting: Mutex::new(waiting),
             sweeping: Mutex::new(false),
@@ -120,7 +125,24 @@ impl Tails {
         self.waiting.lock().pieces.push((tail, end));
     }
 
-    pub(crate) fn wake_writer(&self) {
+    /// Starts the queued writes if they can overlap a flush. Otherwise, the next flush begins at
+    /// once, and would only wait for another thread.
+    pub(crate) fn write_ahead(&self) {
+        if self.is_flushing.load(Ordering::Relaxed) {
+            self.wake_writer();
+        }
+    }
+
+    /// Drops the work for a segment that is synced up to `end`, so that it wakes no thread.
+    pub(super) fn forget_synced(&self, tail: &Arc<dyn Tail>, file: &Arc<dyn DiskFile>, end: u64) {
+        let mut waiting = self.waiting.lock();
+        waiting
+            .pieces
+            .retain(|it| !Arc::ptr_eq(&it.0, tail) || it.1 > end);
+        waiting.writeback.forget(&Arc::downgrade(file), end);
+    }
+
+    pub(super) fn wake_writer(&self) {
         if let Some(writer) = self.writer.get() {
             writer.wake();
         }
@@ -161,11 +183,17 @@ impl Tails {
         let pieces = std::mem::take(&mut waiting.pieces);
         let is_sweep_due = std::mem::take(&mut waiting.is_sweep_due);
         drop(waiting);
-        for (file, position, len) in ranges {
-            if let Some(file) = file.upgrade() {
-                file.start_writeback(position, len);
-            }
-        }
+        overlapped(
+            &*self.disk,
+            self.threads_for(ranges.len()),
+            ranges,
+            |(file, position, len)| {
+                if let Some(file) = file.upgrade() {
+                    file.start_writeback(position, len);
+                }
+                Ok::<_, FileError>(())
+            },
+        )?;
         match is_sweep_due {
             true => self.sweep(),
             false => self.write_each(pieces),
@@ -200,11 +228,16 @@ impl Tails {
         let _unwritten = std::mem::take(&mut *self.waiting.lock());
     }
 
+    /// A writer that falls behind gets more threads, up to half of the cores.
+    fn threads_for(&self, writes: usize) -> usize {
+        let for_bytes = (self.unwritten_bytes() / BYTES_PER_THREAD) as usize;
+        for_bytes
+            .max(writes / WRITES_PER_THREAD)
+            .min(self.cores / 2)
+    }
+
     pub(super) fn write_each(self: &Arc<Self>, pieces: Vec<Piece>) -> Result<(), FileError> {
-        let (tails, threads) = (
-            Arc::clone(self),
-            MAX_THREADS.min(pieces.len() / WRITES_PER_THREAD),
-        );
+        let (tails, threads) = (Arc::clone(self), self.threads_for(pieces.len()));
         overlapped(&*self.disk, threads, pieces, move |(tail, end)| {
             tails.write(&tail, end)
         })

@@ -36,6 +36,12 @@ impl Writeback {
         self.waiting.push_back(range);
     }
 
+    /// Drops the ranges before `end` of a file that was synced.
+    pub(super) fn forget(&mut self, synced: &Weak<dyn DiskFile>, end: u64) {
+        self.waiting
+            .retain(|(file, position, len)| !file.ptr_eq(synced) || position.get() + len > end);
+    }
+
     /// Returns the ranges to write back after a flush of `bytes` bytes. A further quarter lets the
     /// queue shrink under any load. An unused share is not saved, because that would allow a burst.
     pub(super) fn take(&mut self, bytes: u64) -> Vec<WrittenRange> {
@@ -68,5 +74,17 @@ mod tests {
         }
         let started = [40, 40, 40, 40, 160, 1000].map(|bytes| writeback.take(bytes).len());
         assert_eq!(started, [1, 0, 1, 0, 2, 2]);
+    }
+
+    #[test]
+    fn synced_ranges_need_no_writeback() {
+        let (disk, mut writeback) = (FaultyDisk::new(1), Writeback::default());
+        let files = ["a", "b"].map(|name| disk.open(name.as_ref(), OpenMode::CreateNew).unwrap());
+        for (file, position) in [(0, 0), (1, 10), (0, 100)] {
+            writeback.add((Arc::downgrade(&files[file]), Position::new(position), 100));
+        }
+        writeback.forget(&Arc::downgrade(&files[0]), 150);
+        let started = writeback.take(1000).into_iter().map(|it| it.1.get());
+        assert_eq!(started.collect::<Vec<_>>(), [10, 100]);
     }
 }

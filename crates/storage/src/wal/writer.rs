@@ -1,6 +1,12 @@
 //! The worker that writes the log. It writes all waiting records with one call and one sync.
 
-use std::{collections::VecDeque, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    io,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quipu_model::{LogId, Offset, PartitionKey};
@@ -153,6 +159,7 @@ impl Writer {
             return complete(items, &Ok(()));
         };
         let references = || items.iter().filter_map(QueuedRecord::chosen_reference);
+        self.shared.tails.is_flushing.store(true, Ordering::Relaxed);
         let written = self.write_tails(&records).and_then(|()| {
             referenced::sync(&self.shared, records.iter().map(|(_, record)| *record))?;
             let began = self.shared.clock.monotonic();
@@ -163,6 +170,10 @@ impl Writer {
             self.sync_time = took.min(self.sync_time + took / 64);
             Ok(bytes)
         });
+        self.shared
+            .tails
+            .is_flushing
+            .store(false, Ordering::Relaxed);
         let referenced_bytes: u64 = references().map(|it| it.bytes).sum();
         if let Ok(bytes) = written {
             let metrics = &self.shared.metrics;
