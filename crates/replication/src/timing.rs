@@ -147,6 +147,8 @@ pub struct Timing {
     measured: watch::Sender<Measured>,
     /// The start of the one flush that is being timed.
     timed_flush: Mutex<Option<Instant>>,
+    /// The number of unfinished allocations, and the time since which none has finished.
+    allocations: Mutex<(usize, Option<Instant>)>,
     handicap: tokio::sync::watch::Sender<Option<&'static str>>,
 }
 
@@ -157,6 +159,18 @@ pub(crate) struct TimedFlush(Arc<Timing>);
 impl Drop for TimedFlush {
     fn drop(&mut self) {
         *self.0.timed_flush.lock() = None;
+    }
+}
+
+/// Counts an allocation of file space until it is dropped.
+#[derive(Debug)]
+pub(crate) struct TimedAllocation(Arc<Timing>);
+
+impl Drop for TimedAllocation {
+    fn drop(&mut self) {
+        let (count, since) = &mut *self.0.allocations.lock();
+        *count -= 1;
+        *since = (*count > 0).then(Instant::now);
     }
 }
 
@@ -306,6 +320,15 @@ impl Timing {
         Some(TimedFlush(Arc::clone(self)))
     }
 
+    /// Times an allocation like a flush, because its batch starts no flush meanwhile. A long queue
+    /// that moves is only load, so the time starts again whenever one ends.
+    pub(crate) fn time_allocation(self: &Arc<Self>) -> TimedAllocation {
+        let (count, since) = &mut *self.allocations.lock();
+        *count += 1;
+        since.get_or_insert_with(Instant::now);
+        TimedAllocation(Arc::clone(self))
+    }
+
     /// Measures the delays of a node until it has ended.
     pub(crate) async fn measure(timing: Weak<Self>) {
         loop {
@@ -315,6 +338,7 @@ impl Timing {
                 return;
             };
             let (late, began) = (due.elapsed(), *timing.timed_flush.lock());
+            let began = began.into_iter().chain(timing.allocations.lock().1).min();
             // A pause of the process is not the fault of its disk.
             let flush = began.map(|it| it.elapsed().saturating_sub(late));
             timing.update(|measured| {
@@ -432,6 +456,23 @@ mod tests {
             assert_eq!(timing.one_way_peers().len(), peers);
             assert_eq!(timing.handicap().borrow().is_some(), peers == 2);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn allocations_hang_only_if_none_of_them_ends() {
+        let timing = Arc::<Timing>::default();
+        tokio::spawn(Timing::measure(Arc::downgrade(&timing)));
+        let last = timing.time_allocation();
+        for _ in 0..4 {
+            let _earlier = timing.time_allocation();
+            sleep(HANGING_FLUSH / 2).await;
+            assert!(!timing.is_disk_hanging());
+        }
+        sleep(HANGING_FLUSH * 2).await;
+        assert!(timing.is_disk_hanging());
+        drop(last);
+        sleep(HANGING_FLUSH).await;
+        assert_eq!(timing.delays().disk, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
