@@ -404,7 +404,8 @@ impl Partition {
         deadline: Instant,
     ) -> Result<Reservation, AppendError> {
         loop {
-            match self.inner().replica.reserve(bytes).await {
+            let timing = &self.inner().network.timing;
+            match self.inner().replica.reserve(bytes, timing).await {
                 Ok(reservation) => return Ok(reservation),
                 Err(ReserveError::Busy) if Instant::now() + RESERVE_RETRY_INTERVAL < deadline => {
                     self.inner().metrics.append_backpressure.inc();

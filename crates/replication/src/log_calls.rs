@@ -12,15 +12,25 @@ use tokio::sync::oneshot;
 use crate::{
     blocking::blocking,
     replica::{Replica, offset_after, try_offset_after},
+    timing::Timing,
 };
 
 impl Replica {
     /// See [`PartitionLog::reserve`].
-    pub(crate) async fn reserve(&self, bytes: u64) -> Result<Reservation, ReserveError> {
-        match self.log.try_reserve(bytes)? {
-            Some(reservation) => Ok(reservation),
-            None => self.change_files(move |log| log.reserve(bytes)).await?,
+    pub(crate) async fn reserve(
+        &self,
+        bytes: u64,
+        timing: &Arc<Timing>,
+    ) -> Result<Reservation, ReserveError> {
+        if let Some(reservation) = self.log.try_reserve(bytes)? {
+            return Ok(reservation);
         }
+        let timed = timing.time_allocation();
+        let allocating = self.change_files(move |log| {
+            let _timed = timed;
+            log.reserve(bytes)
+        });
+        allocating.await?
     }
 
     /// See [`PartitionLog::append`]. The reservations last until the entries are appended.

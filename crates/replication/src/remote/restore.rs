@@ -256,7 +256,8 @@ impl Filler<'_> {
         // The download may have taken longer than the lease, and the group may have quiesced.
         let raft_handle = partition.instance().await?;
         partition.change_list(term, &Change::BARRIER).await?;
-        let reservation = Some(partition.inner().replica.reserve(bytes).await?);
+        let timing = &partition.inner().network.timing;
+        let reservation = Some(partition.inner().replica.reserve(bytes, timing).await?);
         let proposal = |batch, reservation| Proposal::Batch {
             batch,
             pending_append: None,
