@@ -50,6 +50,10 @@ impl Lifecycle {
         let Some(raft_handle) = self.handle_if_led_by(node) else {
             return false;
         };
+        // The instance reports a vote only after its sync. A campaign would depose that candidate.
+        if self.replica().log.vote().is_some_and(|it| it.node != node) {
+            return false;
+        }
         raft_handle.raft.trigger().elect(true).await.is_ok()
     }
 }
