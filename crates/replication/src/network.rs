@@ -215,10 +215,9 @@ impl Peer {
     /// replacement takes no longer.
     async fn is_leader_staying(&self, request: VoteRequest) -> bool {
         let (network, within) = (&self.network, self.clock.stretched(LEASE));
+        // The vote for a leader that wakes is not committed yet.
         let leader = network.log.vote().filter(|it| {
-            it.committed
-                && it.node != request.candidate.node
-                && network.transport.has_answered(it.node, within)
+            it.node != request.candidate.node && network.transport.has_answered(it.node, within)
         });
         let Some(leader) = leader else {
             return false;

@@ -61,13 +61,15 @@ impl Partition {
     ) -> Result<VoteResponse, AppendError> {
         let (view, inner) = (self.view()?, self.inner());
         let answer = view.vote_rejection();
-        let stays = answer.vote.term.get() + 1 >= request.candidate.term.get()
+        let is_late = answer.vote.term.get() + 1 >= request.candidate.term.get()
             && view.members().voters.contains(&view.node())
-            && !inner.lifecycle.is_stopping()
-            && !inner.network.timing.is_disk_hanging()
             && self
                 .quorum_silence(&view)
                 .is_some_and(|it| self.is_quorum_slow(&view, it));
+        // A leader that wakes is silent while it stores its votes. Its wake has a time limit.
+        let stays = (is_late || inner.lifecycle.is_waking())
+            && !inner.lifecycle.is_stopping()
+            && !inner.network.timing.is_disk_hanging();
         Ok(VoteResponse {
             granted: !stays,
             ..answer
