@@ -26,7 +26,7 @@ impl Sizes {
             min_referenced_bytes: 1024 / self.divisor,
             // Reads from memory and from the disk are both common.
             tail_bytes: (32 << 10) / self.divisor,
-            // Pieces end within batches, and some batches are larger than a piece.
+            // Pieces are common, and some batches are larger than a piece.
             segment_write_bytes: 2048 / self.divisor,
             scrub_interval: Duration::from_secs(20),
             // This is too little for all keys, so most partitions need several passes.

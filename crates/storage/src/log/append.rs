@@ -386,12 +386,10 @@ impl PartitionLog {
         if !segment.is_listed.swap(true, Ordering::SeqCst) {
             tails.list(Arc::clone(segment) as _);
         }
-        // The page cache handles aligned pieces most cheaply. A large batch may be borrowed, so it
-        // is written completely.
+        // A piece ends with a batch, so that the file of a killed node has no part of one.
         let end = segment.len();
-        let beyond_piece = if bytes >= unit { 0 } else { end % unit };
-        if beyond_piece < bytes {
-            tails.queue_piece(Arc::clone(segment) as _, end - beyond_piece);
+        if end % unit < bytes {
+            tails.queue_piece(Arc::clone(segment) as _, end);
         }
     }
 

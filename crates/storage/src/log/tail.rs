@@ -21,7 +21,7 @@ pub(super) struct SegmentTail(Mutex<Option<Box<Batches>>>);
 #[derive(Debug)]
 struct Batches {
     entries: VecDeque<Entry>,
-    /// The position up to which the file has the bytes. It can be within a batch.
+    /// The position up to which the file has the bytes.
     written_to: u64,
 }
 

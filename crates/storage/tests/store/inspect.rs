@@ -21,6 +21,8 @@ fn filled() -> FaultyDisk {
     }
     store.checkpoint().unwrap();
     append(&log, 1, &value(6, 900));
+    // This truncation removes nothing, but waits until the segment is written.
+    log.truncate_after(log.state().last).unwrap();
     disk
 }
 

@@ -266,10 +266,13 @@ fn busy_segment_is_written_in_whole_pieces_and_an_idle_one_completely() {
         fixture.submit(1, number..number + 1);
         fixture.flush();
         fixture.writer.segments.step();
-        written.push(fixture.written_bytes().next_multiple_of(8));
+        written.push(fixture.written_bytes() + 1);
         assert!(values(&fixture.log).unwrap() == records(0..number + 1));
     }
-    assert_eq!(written, [976, 976, 2048, 2048, 4096, 4096, 6144, 6144]);
+    assert_eq!(
+        written,
+        [1, 1, 3, 3, 5, 5, 7, 7].map(|batches| batches * 970)
+    );
     assert_survive_power_loss(&fixture.disk, &records(0..8));
     // The log writes its mark, and rests.
     (0..3).for_each(|_| fixture.writer.log.step());
