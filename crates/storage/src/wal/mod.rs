@@ -17,6 +17,7 @@ mod referenced;
 mod scan;
 mod segment_writer;
 mod shared;
+mod slow_syncs;
 mod tails;
 mod writeback;
 mod writer;

@@ -5,12 +5,12 @@
 //! behind writes less.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, atomic::Ordering},
 };
 
 use super::{
-    ReferencedFile, WalConfig, WalRecord,
+    FileError, ReferencedFile, WalConfig, WalRecord,
     shared::{QueuedRecord, Shared},
 };
 use crate::{error::StorageFailure, io::overlapped};
@@ -89,25 +89,33 @@ pub(super) fn sync<'a>(
     ends.sort_by(|a, b| a.0.path.as_os_str().cmp(b.0.path.as_os_str()));
     ends.dedup_by(|earlier, later| Arc::ptr_eq(&earlier.0, &later.0));
     let tails = Arc::clone(&shared.tails);
-    let synced = overlapped(&*shared.disk, ends.len(), ends, move |(segment, end)| {
-        tails.write(&segment.tail, end)?;
-        match segment.file.sync() {
-            Ok(()) => {
+    let disk = Arc::clone(&shared.disk);
+    // The syncs of directories overlap those of the files.
+    let unnamed = ends
+        .iter()
+        .filter(|it| !it.0.has_durable_name.load(Ordering::Relaxed));
+    let files = ends.iter().map(|it| (it.clone(), false));
+    let syncs: Vec<_> = files.chain(unnamed.map(|it| (it.clone(), true))).collect();
+    let synced = overlapped(
+        &*shared.disk,
+        syncs.len(),
+        syncs,
+        move |((segment, end), is_for_name)| {
+            // This also gives the file its name.
+            tails.write(&segment.tail, end)?;
+            if let Some(dir) = segment.path.parent().filter(|_| is_for_name) {
+                disk.sync_dir(dir)
+                    .map_err(|error| ("sync", dir.to_owned(), error))?;
+                segment.has_durable_name.store(true, Ordering::Relaxed);
+            } else {
+                segment
+                    .file
+                    .sync()
+                    .map_err(|error| ("sync", segment.path.clone(), error))?;
                 tails.forget_synced(&segment.tail, &segment.file, end);
-                Ok(segment)
             }
-            Err(error) => Err(("sync", segment.path.clone(), error)),
-        }
-    });
-    let mut segments = synced.map_err(|error| shared.fail_with(error))?;
-    segments.retain(|segment| !segment.has_durable_name.load(Ordering::Relaxed));
-    let dirs: BTreeSet<_> = segments.iter().filter_map(|it| it.path.parent()).collect();
-    for dir in dirs {
-        let synced = shared.disk.sync_dir(dir);
-        synced.map_err(|error| shared.fail("sync", dir, error))?;
-    }
-    for segment in segments {
-        segment.has_durable_name.store(true, Ordering::Relaxed);
-    }
-    Ok(())
+            Ok::<_, FileError>(())
+        },
+    );
+    synced.map(drop).map_err(|error| shared.fail_with(error))
 }

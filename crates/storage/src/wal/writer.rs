@@ -18,6 +18,7 @@ use super::{
     format::FRAME_HEADER_LEN,
     referenced::{self, Thresholds},
     shared::{LiveFile, QueuedRecord, Shared, State, stopped_failure},
+    slow_syncs::SlowSyncs,
 };
 use crate::{
     error::StorageFailure,
@@ -51,6 +52,9 @@ pub(super) struct Writer {
     /// Whether the next group has waited for reserved records.
     has_waited: bool,
     bandwidth: Bandwidth,
+    slow_syncs: SlowSyncs,
+    /// See [`SlowSyncs::pause`].
+    paused_until: Option<Duration>,
 }
 
 impl Writer {
@@ -64,6 +68,8 @@ impl Writer {
             sync_time: Duration::ZERO,
             has_waited: false,
             bandwidth: Bandwidth::new(),
+            slow_syncs: SlowSyncs::default(),
+            paused_until: None,
         }
     }
 
@@ -117,7 +123,10 @@ impl Writer {
             false => Thresholds::normal(&self.shared.config),
         };
         let most = group_len(&state.queue);
-        state.queued_bytes -= referenced::choose(&mut state.queue, most, thresholds);
+        // References need two syncs in a row.
+        if self.slow_syncs.pause().is_none() {
+            state.queued_bytes -= referenced::choose(&mut state.queue, most, thresholds);
+        }
         let (mut bytes, mut with_referenced, mut count) = (0, 0, 0);
         // A record that is larger than a file gets its own file, which grows.
         let room = self.active.as_ref().map_or(0, ActiveFile::room);
@@ -168,6 +177,8 @@ impl Writer {
             let took = self.shared.clock.monotonic().saturating_sub(began);
             // One slow sync must not make the following groups wait.
             self.sync_time = took.min(self.sync_time + took / 64);
+            self.slow_syncs.record(took, bytes);
+            self.paused_until = self.slow_syncs.pause().map(|pause| began + took + pause);
             Ok(bytes)
         });
         self.shared
@@ -322,6 +333,13 @@ impl Writer {
 
 impl Worker for Writer {
     fn step(&mut self, timed_out: bool) -> Schedule {
+        if let Some(until) = self.paused_until {
+            let rest = until.saturating_sub(self.shared.clock.monotonic());
+            if !timed_out && !rest.is_zero() {
+                return Schedule::After(rest);
+            }
+            self.paused_until = None;
+        }
         match self.next_step(timed_out) {
             Step::Write(items) => self.commit(items),
             Step::Refuse(items, failure) => complete(items, &Err(failure)),

@@ -18,7 +18,7 @@ use quipu_storage::{
 
 use super::{
     lazy_writer::LazyWriter,
-    references::assert_survive_power_loss,
+    references::{assert_survive_power_loss, is_in_wal},
     support::*,
     watched_disk::{Watched, Watcher},
 };
@@ -433,4 +433,19 @@ fn append_during_a_checkpoint_does_not_cause_another_one() {
     fixture.store.register_metrics(&mut registry);
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
     assert!(text.contains("checkpoints_total 2\n"), "{text}");
+}
+
+#[test]
+fn disk_with_slow_syncs_gets_no_references() {
+    let fixture = Fixture::new(TopicConfig::default());
+    let clock = Arc::clone(&fixture.clock);
+    fixture
+        .watcher
+        .get_or_init(|| Box::new(move || clock.advance(Duration::from_secs(1))));
+    let logged = [0, 2, 4].map(|first| {
+        fixture.submit(1, first..first + 2);
+        fixture.flush();
+        is_in_wal(&fixture.disk, &value(first, VALUE_BYTES))
+    });
+    assert_eq!(logged, [false, false, true]);
 }
