@@ -61,6 +61,28 @@ fn activity(inner: &Inner, view: &RaftView) -> Option<Activity> {
     })
 }
 
+/// Flushes the log of a replica that falls asleep. No instance can start meanwhile, so a leader
+/// that is needed while its disk hangs fails, and lets the others elect.
+async fn flush_or_give_way(inner: &Inner) -> Result<(), String> {
+    let (lifecycle, timing) = (&inner.lifecycle, &inner.network.timing);
+    let (mut flushing, mut timed) = (std::pin::pin!(inner.replica.flush()), None);
+    loop {
+        if let Ok(flushed) = tokio::time::timeout(CHECK_INTERVAL, &mut flushing).await {
+            return flushed;
+        }
+        timed = timed.or_else(|| timing.time_flush());
+        let is_wanted = *lifecycle.wanted.borrow();
+        if is_wanted
+            && lifecycle.current_leadership().leader == Some(inner.replica.node)
+            && timing.hangs_alone(|| lifecycle.members().clone())
+            && lifecycle.record_failure("its disk hangs".to_owned())
+        {
+            lifecycle.notify_watchers();
+            inner.quiescence.wake_voters();
+        }
+    }
+}
+
 /// Decides when a replica falls asleep.
 #[derive(Debug)]
 pub(crate) struct Drowsiness {
@@ -176,7 +198,7 @@ impl Drowsiness {
         lifecycle.keep_view(&raft_handle.compact(replica));
         raft_handle.shut_down().await;
         // The next instance takes the whole log for durable.
-        if replica.flush().await.is_err() {
+        if flush_or_give_way(inner).await.is_err() {
             // Its start finds the damage or the failure.
             lifecycle.request_instance();
         }

@@ -278,7 +278,10 @@ async fn restart(
             Err(error) => error.to_string(),
             Ok(()) => "its Raft task stopped".to_owned(),
         },
-        None => "its log could not be read".to_owned(),
+        None => match &*inner.lifecycle.run_state() {
+            RunState::Failed(reason) => reason.clone(),
+            _ => "its log could not be read".to_owned(),
+        },
     };
     loop {
         if inner.replica.log.damage().is_some() {
