@@ -91,6 +91,8 @@ func main() {
 	client := must(kgo.NewClient(
 		kgo.SeedBrokers(*broker), kgo.MetadataMinAge(metadataAge), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProduceRequestTimeout(30*time.Second),
+		// A link to a killed broker accepts a connection, and then closes it.
+		kgo.AlwaysRetryEOF(),
 	))
 	admin := kadm.NewClient(client)
 	admin.SetTimeoutMillis(int32(timeout.Milliseconds()))
