@@ -282,7 +282,11 @@ impl MembershipManager {
         // Do not wait beyond the lease. After that, the partitions may belong to another member.
         let deadline = Instant::now() + self.join_timeout;
         let deadline = self.lease.map_or(deadline, |lease| lease.min(deadline));
-        let mut session = match timeout_at(deadline, self.open_session()).await {
+        let opening = async {
+            start::note_topics(&self.progress, &self.config).await;
+            self.open_session().await
+        };
+        let mut session = match timeout_at(deadline, opening).await {
             Ok(Ok(session)) => session,
             Ok(Err(error)) => return self.classify_error(error),
             Err(_) => {

@@ -40,7 +40,7 @@ pub(super) struct Progress {
     drained: Notify,
     /// The ids of the topics in the newest assignment.
     topic_ids: Mutex<HashMap<String, TopicId>>,
-    /// The ids under which this member first started its topics.
+    /// The ids under which this member first saw its topics.
     first_topic_ids: Mutex<HashMap<String, TopicId>>,
     /// The metadata for the commits in partition 0 of each topic.
     metadata: Mutex<HashMap<String, String>>,
@@ -114,10 +114,18 @@ impl Progress {
 
     /// Notes the start of a topic. Returns whether an earlier one had another topic of this name.
     pub(super) fn starts_recreated(&self, topic: &str) -> bool {
-        self.topic_id(topic).is_some_and(|id| {
-            let mut first = self.first_topic_ids.lock();
-            *first.entry(topic.to_owned()).or_insert(id) != id
-        })
+        self.topic_id(topic)
+            .is_some_and(|id| self.first_id_or(topic, id) != id)
+    }
+
+    pub(super) fn has_first_id(&self, topic: &str) -> bool {
+        self.first_topic_ids.lock().contains_key(topic)
+    }
+
+    /// Returns the first id of a topic. Without an earlier one, `id` becomes it.
+    pub(super) fn first_id_or(&self, topic: &str, id: TopicId) -> TopicId {
+        let mut first = self.first_topic_ids.lock();
+        *first.entry(topic.to_owned()).or_insert(id)
     }
 
     pub(super) fn set_metadata(&self, topic: &str, metadata: String) {

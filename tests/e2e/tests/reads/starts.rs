@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quipu_client::{Client, GroupConfig, ProducerConfig, Record, StartOffset, TimestampMs};
+use quipu_client::{
+    Client, GroupConfig, GroupConsumer, ProducerConfig, Record, StartOffset, TimestampMs,
+};
 use quipu_tests::{Launch, scratch};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,9 +70,18 @@ async fn a_command_warns_of_the_partitions_of_other_members() -> Result<()> {
     Ok(())
 }
 
-/// The commands block the only thread, so the member learns of the new topic after its records.
 #[tokio::test]
 async fn running_member_reads_all_of_a_recreated_topic() -> Result<()> {
+    read_recreated_topic(false).await
+}
+
+#[tokio::test]
+async fn member_without_partitions_reads_all_of_a_recreated_topic() -> Result<()> {
+    read_recreated_topic(true).await
+}
+
+/// The commands block the only thread, so the member learns of the new topic after its records.
+async fn read_recreated_topic(by_standby: bool) -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
     let create = |lines: &[u8]| {
@@ -79,17 +90,27 @@ async fn running_member_reads_all_of_a_recreated_topic() -> Result<()> {
     };
     create(b"a\nb\n")?;
     let client = Client::connect(broker.grpc()).await?;
-    let mut member = client.group_consumer(GroupConfig {
+    let config = GroupConfig {
         start: StartOffset::FromEnd(1),
         ..GroupConfig::new("g", "t")
-    })?;
-    let mut next = async || {
+    };
+    let mut member = client.group_consumer(config.clone())?;
+    let next = async |member: &mut GroupConsumer| {
         let batch = tokio::time::timeout(Duration::from_secs(120), member.next_batch()).await?;
         anyhow::Ok(batch.unwrap()?.records[0].offset.get())
     };
-    assert_eq!(next().await?, 1);
+    assert_eq!(next(&mut member).await?, 1);
+    if by_standby {
+        let standby = client.group_consumer(config)?;
+        let joining = async {
+            while client.admin().describe_group("g").await?.members.len() < 2 {}
+            anyhow::Ok(())
+        };
+        tokio::time::timeout(Duration::from_secs(120), joining).await??;
+        member = standby;
+    }
     broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
     create(b"c\nd\ne\n")?;
-    assert_eq!(next().await?, 0);
+    assert_eq!(next(&mut member).await?, 0);
     Ok(())
 }

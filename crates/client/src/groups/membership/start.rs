@@ -35,7 +35,7 @@ pub(super) async fn start_offset(
 ) -> Result<Offset> {
     let began = now();
     let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
-    let is_relative = matches!(config.start, StartOffset::Latest | StartOffset::FromEnd(_));
+    let is_relative = starts_at_end(config);
     let is_recreated = is_relative && progress.starts_recreated(topic);
     if is_relative && *partition == 0 {
         let count = match stored.first().and_then(first_partitions) {
@@ -72,6 +72,27 @@ pub(super) async fn start_offset(
         }
     }
     Ok(offset)
+}
+
+/// Notes the ids of the topics before a member joins. An assignment has them only for a member with
+/// partitions, and the others must also recognize a topic that is created again.
+pub(super) async fn note_topics(progress: &Progress, config: &GroupConfig) {
+    if !starts_at_end(config) {
+        return;
+    }
+    for topic in &config.topics {
+        // After an error, the next join or the first assignment gives the id.
+        if !progress.has_first_id(topic)
+            && let Ok(summary) = progress.cluster().topic_summary(topic).await
+            && let Some(id) = summary.id
+        {
+            progress.first_id_or(topic, id);
+        }
+    }
+}
+
+fn starts_at_end(config: &GroupConfig) -> bool {
+    matches!(config.start, StartOffset::Latest | StartOffset::FromEnd(_))
 }
 
 fn first_partitions(commit: &GroupOffset) -> Option<u32> {
