@@ -19,7 +19,7 @@ use quipu_model::{
 };
 use quipu_storage::{
     RecoveryReport, Store, StoreConfig, UnrecoveredStore,
-    io::{Disk, FaultyDisk, ManualClock},
+    io::{Disk, FaultyDisk, ManualClock, Threads, Workers},
 };
 
 use crate::{NoPeers, Partition, Replicator, StartMode};
@@ -46,16 +46,16 @@ fn small_config() -> StoreConfig {
 }
 
 pub(crate) fn open(disk: Arc<dyn Disk>) -> Arc<Store> {
-    let (store, report) = open_damaged(disk);
+    let (store, report) = open_damaged(disk, Arc::new(Threads));
     assert!(report.damaged.is_empty(), "{:?}", report.damaged);
     store
 }
 
 /// Opens a store that may contain damaged partitions.
-fn open_damaged(disk: Arc<dyn Disk>) -> (Arc<Store>, RecoveryReport) {
+fn open_damaged(disk: Arc<dyn Disk>, workers: Arc<dyn Workers>) -> (Arc<Store>, RecoveryReport) {
     let clock = Arc::new(ManualClock::new(NOW));
     let unrecovered = UnrecoveredStore::open(disk, clock, small_config()).unwrap();
-    let (store, report) = unrecovered.recover().unwrap();
+    let (store, report) = unrecovered.with_workers(workers).recover().unwrap();
     (Arc::new(store), report)
 }
 

@@ -126,7 +126,7 @@ async fn evict(partition: &Partition, beyond: u64) {
     tokio::time::timeout(TEST_TIMEOUT, evicting).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_missed_the_uploads_gets_the_list_with_its_snapshot() {
     let (mut cluster, bucket) = start().await;
     let [behind, other] = cluster.followers().await;
@@ -159,7 +159,7 @@ async fn a_follower_that_missed_the_uploads_gets_the_list_with_its_snapshot() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn no_record_is_deleted_until_the_last_restore_point_has_ended_its_hold() {
     let (cluster, _) = start().await;
     cluster.fill(0, 400).await;
@@ -188,7 +188,7 @@ async fn no_record_is_deleted_until_the_last_restore_point_has_ended_its_hold() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn lookups_give_the_same_answers_before_and_after_an_eviction() {
     let (cluster, _) = start().await;
     cluster.fill(0, 100).await;
@@ -214,7 +214,7 @@ async fn lookups_give_the_same_answers_before_and_after_an_eviction() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
     let (cluster, bucket) = start().await;
     for end in [100, 200, 300, 400] {
@@ -274,7 +274,7 @@ async fn retention_counts_each_record_once_and_a_sweep_deletes_only_garbage() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_missing_object_prevents_its_eviction_and_is_uploaded_again() {
     let (cluster, bucket) = start().await;
     for end in [200, 400] {
@@ -323,7 +323,7 @@ const SWEEP: SweepPlan = SweepPlan {
     interval: Duration::ZERO,
 };
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_the_missing_objects_are_uploaded_again() {
     let (cluster, bucket) = start_with_small_objects().await;
     let (_, leader) = cluster.leader().await;
@@ -352,7 +352,7 @@ async fn only_the_missing_objects_are_uploaded_again() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_upload_of_several_objects_continues_after_each_failure_and_sweep() {
     let (cluster, bucket) = start_with_small_objects().await;
     let (_, leader) = cluster.leader().await;
@@ -374,7 +374,7 @@ async fn an_upload_of_several_objects_continues_after_each_failure_and_sweep() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_request_of_a_cancelled_upload_goes_on_and_is_used_by_the_next() {
     let (cluster, bucket) = start().await;
     cluster.fill(0, 100).await;
@@ -391,7 +391,7 @@ async fn the_request_of_a_cancelled_upload_goes_on_and_is_used_by_the_next() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
     let (cluster, _bucket) = start().await;
     cluster.fill(0, 400).await;
@@ -408,7 +408,7 @@ async fn a_paced_partition_takes_the_next_batch_after_an_eviction() {
     assert_eq!(append.await.unwrap().base_offset, at(400));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records() {
     let (cluster, _bucket) = start().await;
     let (_, leader) = cluster.leader().await;
@@ -492,7 +492,7 @@ async fn start_with_blocks() -> (Cluster, Arc<MemoryBucket>, Vec<u8>) {
     (cluster, bucket, log)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_sequential_reader_downloads_each_byte_once_and_several_blocks_at_a_time() {
     let (cluster, bucket, log) = start_with_blocks().await;
     assert!(bytes_from(cluster.leader().await.1, 0).await == log);
@@ -503,7 +503,7 @@ async fn a_sequential_reader_downloads_each_byte_once_and_several_blocks_at_a_ti
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn scattered_reads_download_each_block_once_although_the_cache_is_small() {
     let (cluster, bucket, log) = start_with_blocks().await;
     let (_, leader) = cluster.leader().await;
@@ -521,7 +521,7 @@ async fn scattered_reads_download_each_block_once_although_the_cache_is_small() 
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_corrupt_block_does_not_affect_the_others_of_its_request() {
     let (cluster, bucket, log) = start_with_blocks().await;
     let (block_bytes, corrupt) = (log.len() / (BLOCKS as usize + 1), 10);

@@ -49,7 +49,7 @@ pub(super) async fn wait_until(mut holds: impl FnMut() -> bool) {
     tokio::time::timeout(TEST_TIMEOUT, waiting).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn returning_follower_copies_segments_then_follows() {
     let cluster = Cluster::start_with_segment_copies().await;
     cluster.fill(0, 10).await;
@@ -80,7 +80,7 @@ async fn returning_follower_copies_segments_then_follows() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn interrupted_copy_resumes_after_crash() {
     let mut cluster = Cluster::start_with_segment_copies().await;
     cluster.fill(0, 2).await;
@@ -114,7 +114,7 @@ async fn interrupted_copy_resumes_after_crash() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn new_replica_copies_segments_and_can_lead() {
     let mut cluster = Cluster::start_with_segment_copies().await;
     cluster.fill(0, 1000).await;
@@ -142,7 +142,7 @@ async fn new_replica_copies_segments_and_can_lead() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn copy_restarts_after_source_is_trimmed() {
     let cluster = Cluster::start_with_segment_copies().await;
     cluster.fill(0, 2).await;

@@ -45,7 +45,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_nobody_has_replaced_sleeps_on_and_writes_in_a_new_epoch() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, others) = cluster.sleeping_roles().await;
@@ -67,7 +67,7 @@ async fn a_leader_that_nobody_has_replaced_sleeps_on_and_writes_in_a_new_epoch()
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_sleeping_successor_catches_the_former_leader_up() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, others) = cluster.sleeping_roles().await;
@@ -88,7 +88,7 @@ async fn a_sleeping_successor_catches_the_former_leader_up() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_old_copy_of_a_leader_does_not_lead_with_a_follower_that_is_as_old() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, [behind, _]) = cluster.sleeping_roles().await;

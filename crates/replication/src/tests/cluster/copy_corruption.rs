@@ -37,7 +37,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn copy_resumes_after_corrupt_source_is_repaired() {
     let cluster = Cluster::start_with_segment_copies().await;
     let behind = cluster.interrupt_copy(5).await;
@@ -61,7 +61,7 @@ async fn copy_resumes_after_corrupt_source_is_repaired() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_partial_copy_is_not_installed() {
     let mut cluster = Cluster::start_with_segment_copies().await;
     let behind = cluster.interrupt_copy(9).await;
@@ -83,7 +83,7 @@ async fn corrupt_partial_copy_is_not_installed() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_target_is_repaired_before_copy_resumes() {
     let cluster = Cluster::start_with_segment_copies().await;
     let behind = cluster.interrupt_copy(3).await;

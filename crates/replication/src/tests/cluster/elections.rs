@@ -7,8 +7,8 @@ use quipu_model::{NodeId, PartitionId, PartitionKey, TopicConfig};
 use quipu_storage::{Store, io::FaultyDisk};
 
 use super::{
-    super::{TEST_TIMEOUT, key, open, plain_batch},
-    TestNetwork, TestTransport, node, wait_for_leadership,
+    super::{TEST_TIMEOUT, key, open_damaged, plain_batch},
+    PacedThreads, TestNetwork, TestTransport, node, wait_for_leadership,
 };
 use crate::{Acks, Partition, Replicator, StartMode};
 
@@ -24,7 +24,8 @@ struct BusyNode {
 
 impl BusyNode {
     async fn start(id: NodeId, disk: Arc<FaultyDisk>, network: &Arc<TestNetwork>) -> Self {
-        let store = open(disk.clone());
+        let (store, report) = open_damaged(disk.clone(), PacedThreads::new());
+        assert!(report.damaged.is_empty(), "{:?}", report.damaged);
         let transport = TestTransport {
             from: id,
             network: Arc::clone(network),
@@ -94,7 +95,7 @@ async fn append_to_all(nodes: &[BusyNode]) {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn groups_elect_leaders_in_turns_after_all_nodes_restarted() {
     let network = Arc::default();
     let mut nodes = Vec::new();
@@ -141,7 +142,7 @@ async fn groups_elect_leaders_in_turns_after_all_nodes_restarted() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_preferred_leader_wins_the_first_election_in_any_order_of_starts() {
     let voters = [1, 2, 3].map(super::node);
     for order in [[0, 1, 2], [1, 2, 0]] {

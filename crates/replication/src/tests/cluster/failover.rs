@@ -39,7 +39,7 @@ async fn report_exit(cluster: &Cluster, old: NodeId, followers: [NodeId; 2]) {
     cluster.heal();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn exited_leader_is_replaced_without_timeout() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -60,7 +60,7 @@ async fn exited_leader_is_replaced_without_timeout() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn single_false_exit_report_keeps_leader() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -95,7 +95,7 @@ async fn single_false_exit_report_keeps_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn draining_node_does_not_replace_exited_leader() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -117,15 +117,15 @@ async fn draining_node_does_not_replace_exited_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_disk_hangs_refuses_batches_after_its_transfer() {
     let cluster = Cluster::start().await;
     let (old, leader) = cluster.leader().await;
     cluster.fill(0, 10).await;
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
     let [next, _] = cluster.followers().await;
-    let gate = &cluster.members[&old].gate;
-    gate.hold();
+    let workers = &cluster.members[&old].workers;
+    workers.hold_flushes();
     // It cannot store its vote for the successor, and so never learns the result.
     let transferred = leader.transfer_leader(next, TEST_TIMEOUT).await;
     assert!(transferred.is_err());
@@ -133,6 +133,6 @@ async fn a_leader_whose_disk_hangs_refuses_batches_after_its_transfer() {
     assert!(!leader.has_quorum());
     let appended = leader.append(plain_batch(1), Acks::All, TEST_TIMEOUT).await;
     assert!(matches!(appended, Err(AppendError::NotLeader { .. })));
-    gate.release();
+    workers.release_flushes();
     cluster.stop().await;
 }

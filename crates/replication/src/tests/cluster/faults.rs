@@ -14,7 +14,7 @@ use crate::{Acks, AppendError};
 /// An upper limit for the time until an isolated leader is replaced, including several split votes.
 const MAX_ELECTION_TIME: Duration = Duration::from_secs(15);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_is_replaced_and_becomes_follower() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 100).await;
@@ -60,7 +60,7 @@ async fn isolated_leader_is_replaced_and_becomes_follower() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn acks_leader_needs_no_quorum() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -74,7 +74,7 @@ async fn acks_leader_needs_no_quorum() {
 }
 
 /// If each append waited for a quorum in turn, the last one would be refused after seven minutes.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_refuses_waiting_appends_together() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -94,7 +94,7 @@ async fn isolated_leader_refuses_waiting_appends_together() {
 
 /// A group coordinator must detect a lost quorum, because its responses must not be older than the
 /// state that another coordinator has stored.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_reports_lost_quorum() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -119,7 +119,7 @@ async fn isolated_leader_reports_lost_quorum() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leader_that_misses_its_successor_after_a_transfer_is_not_confirmed() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -147,7 +147,7 @@ async fn leader_that_misses_its_successor_after_a_transfer_is_not_confirmed() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn appends_to_isolated_leader_fail_early() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -169,7 +169,7 @@ async fn appends_to_isolated_leader_fail_early() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn shutdown_fails_pending_append_with_retryable_error() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -183,7 +183,7 @@ async fn shutdown_fails_pending_append_with_retryable_error() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn pipelined_retries_after_failover_are_stored_once() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -231,7 +231,7 @@ async fn pipelined_retries_after_failover_are_stored_once() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn crashed_leader_restarts_as_follower() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 20).await;
@@ -249,7 +249,7 @@ async fn crashed_leader_restarts_as_follower() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn acknowledged_records_survive_majority_crash() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 40).await;

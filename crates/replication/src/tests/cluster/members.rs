@@ -20,7 +20,7 @@ fn nodes(ids: &[u64]) -> BTreeSet<NodeId> {
     ids.iter().copied().map(node).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn new_replica_becomes_learner_then_voter() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 40).await;
@@ -75,7 +75,7 @@ async fn new_replica_becomes_learner_then_voter() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn removed_voter_leaves_and_learners_stay() {
     let mut cluster = Cluster::start().await;
     cluster.add(node(4), StartMode::Join(None)).await;
@@ -121,7 +121,7 @@ async fn removed_voter_leaves_and_learners_stay() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leader_can_remove_itself() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -139,7 +139,7 @@ async fn leader_can_remove_itself() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn removed_leader_changes_no_members() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -151,7 +151,7 @@ async fn removed_leader_changes_no_members() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn group_shrinks_to_one_voter_and_grows() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -173,7 +173,7 @@ async fn group_shrinks_to_one_voter_and_grows() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn append_in_old_epoch_fails_after_transfer() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -219,7 +219,7 @@ async fn append_in_old_epoch_fails_after_transfer() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn gap_from_rejected_batch_closes_after_failover() {
     let cluster = Cluster::start().await;
     let [to, _] = cluster.followers().await;
@@ -256,7 +256,7 @@ async fn gap_from_rejected_batch_closes_after_failover() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn transfer_to_ineligible_replica_is_refused() {
     let mut cluster = Cluster::start().await;
     cluster.add(node(4), StartMode::Join(None)).await;
@@ -290,7 +290,7 @@ async fn transfer_to_ineligible_replica_is_refused() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn transfer_waits_for_the_first_acknowledgement_of_its_target() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -308,7 +308,7 @@ async fn transfer_waits_for_the_first_acknowledgement_of_its_target() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn stopped_replica_reports_no_leader() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -326,7 +326,7 @@ async fn stopped_replica_reports_no_leader() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn uncommitted_membership_change_is_rolled_back() {
     let mut cluster = Cluster::start().await;
     cluster.add(node(4), StartMode::Join(None)).await;
@@ -362,7 +362,7 @@ async fn uncommitted_membership_change_is_rolled_back() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn membership_change_waits_without_busy_polling() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;

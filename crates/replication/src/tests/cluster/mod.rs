@@ -1,4 +1,4 @@
-//! Tests of groups with several replicas in one process.
+//! Tests of groups with several replicas in one process, on the paused clock.
 
 mod bucket;
 mod catch_up;
@@ -18,6 +18,7 @@ mod rounds;
 mod shutdown;
 mod sleep;
 mod transactions;
+mod workers;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -33,11 +34,8 @@ use parking_lot::Mutex;
 use quipu_model::{NodeId, Offset, PartitionKey, TopicConfig};
 use quipu_storage::{Store, io::FaultyDisk};
 
-use super::{
-    TEST_TIMEOUT, at,
-    disk::{Gate, GatedDisk},
-    idempotent_batch, key, open_damaged,
-};
+use self::workers::PacedThreads;
+use super::{TEST_TIMEOUT, at, idempotent_batch, key, open_damaged};
 use crate::{
     Acks, AppendRequest, AppendResponseStream, CopyResponse, Leadership, Partition, Replicator,
     Request, Response, StartMode, Transport, TransportError, TransportFuture,
@@ -197,8 +195,7 @@ impl Transport for TestTransport {
 
 struct Member {
     disk: Arc<FaultyDisk>,
-    /// Blocks the disk's syncs.
-    gate: Arc<Gate>,
+    workers: Arc<PacedThreads>,
     store: Arc<Store>,
     replicator: Replicator,
     partition: Partition,
@@ -274,12 +271,8 @@ impl Cluster {
         disk: Arc<FaultyDisk>,
         start_mode: StartMode<'_>,
     ) -> Partition {
-        let gate = Arc::new(Gate::default());
-        let gated = GatedDisk {
-            disk: disk.clone(),
-            gate: Arc::clone(&gate),
-        };
-        let (store, _) = open_damaged(Arc::new(gated));
+        let workers = PacedThreads::new();
+        let (store, _) = open_damaged(disk.clone(), workers.clone());
         let transport = TestTransport {
             from: node,
             network: Arc::clone(&self.network),
@@ -300,7 +293,7 @@ impl Cluster {
         drop(partitions);
         let member = Member {
             disk,
-            gate,
+            workers,
             store,
             replicator,
             partition: partition.clone(),

@@ -34,7 +34,7 @@ async fn wait_until(holds: impl Fn() -> bool) {
     tokio::time::timeout(TEST_TIMEOUT, waiting).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_copy_is_repaired_without_a_further_write() {
     let mut cluster = Cluster::start().await;
     let follower = roll_back(&mut cluster, 40).await;
@@ -44,7 +44,7 @@ async fn old_copy_is_repaired_without_a_further_write() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_copy_does_not_vote_during_its_repair() {
     let mut cluster = Cluster::start_with_segment_copies().await;
     let follower = roll_back(&mut cluster, 600).await;
@@ -77,7 +77,7 @@ async fn old_copy_does_not_vote_during_its_repair() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn old_copy_supports_only_the_longest_log() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 20).await;

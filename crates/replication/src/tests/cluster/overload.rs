@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{Acks, config::LEASE};
 
+/// Only a real clock runs while a task blocks its thread.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_that_outlasts_the_lease_in_the_queue_of_raft_is_stored() {
     let cluster = Cluster::start().await;
@@ -27,7 +28,7 @@ async fn a_batch_that_outlasts_the_lease_in_the_queue_of_raft_is_stored() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_node_answers_is_replaced_only_after_a_long_silence() {
     let cluster = Cluster::start().await;
     let network = &cluster.network;

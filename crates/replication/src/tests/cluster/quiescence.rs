@@ -30,13 +30,6 @@ impl Cluster {
     }
 }
 
-/// Advances the clock immediately. In the meantime, only tasks that wait for a timer continue.
-async fn advance_time(time: Duration) {
-    tokio::time::pause();
-    tokio::time::sleep(time).await;
-    tokio::time::resume();
-}
-
 fn is_quiesced(partition: &Partition) -> bool {
     partition.is_quiesced()
 }
@@ -46,7 +39,7 @@ async fn ready_leader(cluster: &Cluster) -> (NodeId, Leadership) {
     (leading, wait_for_leadership(leader, |l| l.ready).await)
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quiesced_group_sends_nothing_until_append() {
     let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -57,7 +50,7 @@ async fn quiesced_group_sends_nothing_until_append() {
     for (time, end) in [(HOUR / 720, 12), (HOUR / 300, 14), (HOUR, 16)] {
         cluster.wait_until_quiesced().await;
         let sent = cluster.sent();
-        advance_time(time).await;
+        tokio::time::sleep(time).await;
         assert_eq!(cluster.sent(), sent, "a quiesced group sent messages");
         let append = cluster
             .partition(leading)
@@ -79,7 +72,7 @@ async fn start_among_many() -> Cluster {
     cluster
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_among_many_learn_of_the_last_commit_and_quiesce() {
     let cluster = start_among_many().await;
     cluster.wait_until_quiesced().await;
@@ -87,7 +80,7 @@ async fn followers_among_many_learn_of_the_last_commit_and_quiesce() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn awake_leader_among_many_keeps_its_leadership_with_fewer_heartbeats() {
     let mut messages = Vec::new();
     for cluster in [Cluster::start().await, start_among_many().await] {
@@ -100,7 +93,7 @@ async fn awake_leader_among_many_keeps_its_leadership_with_fewer_heartbeats() {
         let before = leader.leader();
         let count = || cluster.network.streams.lock()[&follower];
         let earlier = count();
-        advance_time(HOUR / 60).await;
+        tokio::time::sleep(HOUR / 60).await;
         messages.push(count() - earlier);
         assert!(leader.has_quorum() && !leader.is_quiesced());
         assert_eq!(cluster.partition(follower).leader(), before);
@@ -110,14 +103,14 @@ async fn awake_leader_among_many_keeps_its_leadership_with_fewer_heartbeats() {
     assert!(messages[1] < messages[0], "{messages:?}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn woken_leader_waits_for_a_slow_quorum_but_not_for_a_silent_one() {
     for is_only_slow in [true, false] {
         let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
         cluster.fill(0, 10).await;
         let (leading, leader) = cluster.leader().await;
         cluster.wait_until_quiesced().await;
-        advance_time(HOUR).await;
+        tokio::time::sleep(HOUR).await;
         let network = &cluster.network;
         network.is_only_slow.store(is_only_slow, Ordering::Relaxed);
         cluster.cut_off(leading);
@@ -131,13 +124,13 @@ async fn woken_leader_waits_for_a_slow_quorum_but_not_for_a_silent_one() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_that_shuts_down_does_not_wait_for_a_slow_quorum() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
     let (leading, leader) = cluster.leader().await;
     cluster.wait_until_quiesced().await;
-    advance_time(HOUR).await;
+    tokio::time::sleep(HOUR).await;
     cluster.network.is_only_slow.store(true, Ordering::Relaxed);
     cluster.cut_off(leading);
     let appending = leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT);
@@ -148,13 +141,13 @@ async fn leader_that_shuts_down_does_not_wait_for_a_slow_quorum() {
 
 /// If a woken leader assumed that it had lost its quorum, it would wrongly report new appends as
 /// lost, and clients would send them again. Group coordinators would reject their members.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn woken_leader_still_has_quorum() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
     let (leading, _) = ready_leader(&cluster).await;
     cluster.wait_until_quiesced().await;
-    advance_time(HOUR).await;
+    tokio::time::sleep(HOUR).await;
     let leader = cluster.partition(leading);
     assert!(leader.has_quorum());
     assert!(leader.inner().quiescence.wake());
@@ -165,7 +158,7 @@ async fn woken_leader_still_has_quorum() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quiesced_leader_is_replaced_after_node_loss() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -173,7 +166,7 @@ async fn quiesced_leader_is_replaced_after_node_loss() {
     let others = cluster.followers().await;
     cluster.wait_until_quiesced().await;
     cluster.cut_off(old);
-    advance_time(HOUR).await;
+    tokio::time::sleep(HOUR).await;
     for other in others {
         assert!(is_quiesced(cluster.partition(other)));
         cluster.members[&other].replicator.node_lost(old);
@@ -195,7 +188,7 @@ async fn quiesced_leader_is_replaced_after_node_loss() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn group_quiesces_without_lost_member_until_its_return() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -233,7 +226,7 @@ async fn group_quiesces_without_lost_member_until_its_return() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn group_quiesces_until_a_returned_node_has_started_its_replica() {
     let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 2).await;
@@ -255,7 +248,7 @@ async fn group_quiesces_until_a_returned_node_has_started_its_replica() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quiesced_leader_sends_a_lost_member_nothing() {
     let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 2).await;
@@ -269,14 +262,14 @@ async fn quiesced_leader_sends_a_lost_member_nothing() {
     }
     cluster.fill(2, 4).await;
     cluster.wait_until_quiesced().await;
-    advance_time(Duration::from_secs(1)).await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
     let before = cluster.sent();
-    advance_time(Duration::from_secs(60)).await;
+    tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(cluster.sent(), before);
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leader_survives_false_node_loss_report() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -296,7 +289,7 @@ async fn leader_survives_false_node_loss_report() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn restarted_members_rejoin_quiesced_group_without_election() {
     let mut cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     let learner = node(4);
@@ -322,7 +315,7 @@ async fn restarted_members_rejoin_quiesced_group_without_election() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quiesced_leader_wakes_followers_on_shutdown() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -338,7 +331,7 @@ async fn quiesced_leader_wakes_followers_on_shutdown() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lagging_or_doubting_followers_refuse_to_quiesce() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;
@@ -374,13 +367,13 @@ async fn lagging_or_doubting_followers_refuse_to_quiesce() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn end_of_a_quiesced_group_needs_a_quorum_but_no_wake_up() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 2).await;
     cluster.wait_until_quiesced().await;
     // Until the lease has ended, the last heartbeat is a proof too.
-    advance_time(crate::config::LEASE).await;
+    tokio::time::sleep(crate::config::LEASE).await;
     let (leader, [first, second]) = (cluster.leader().await.1, cluster.followers().await);
     assert!(
         cluster
@@ -403,7 +396,7 @@ async fn end_of_a_quiesced_group_needs_a_quorum_but_no_wake_up() {
 }
 
 /// A leader cannot cancel a transfer, so only an election lets the group accept appends again.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quiesced_followers_elect_a_leader_after_a_lost_transfer() {
     let cluster = Cluster::start_with_idle_timeout(IDLE_TIMEOUT).await;
     cluster.fill(0, 10).await;

@@ -135,7 +135,7 @@ impl ReassignedGroup {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn returned_replica_cannot_vote_until_caught_up() {
     let mut moved = ReassignedGroup::start().await;
     moved.assert_vote_refused().await;
@@ -167,7 +167,7 @@ async fn returned_replica_cannot_vote_until_caught_up() {
     moved.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn returned_replica_rejects_leaders_of_old_terms() {
     let moved = ReassignedGroup::start().await;
     let leader = Vote {
@@ -184,7 +184,7 @@ async fn returned_replica_rejects_leaders_of_old_terms() {
     moved.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn returned_replica_does_not_campaign() {
     let moved = ReassignedGroup::start().await;
     let answer = moved.append(moved.stable_membership.leader).await;

@@ -70,7 +70,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_follower_is_repaired_while_others_serve() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -93,7 +93,7 @@ async fn corrupt_follower_is_repaired_while_others_serve() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_leader_steps_down_immediately() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -121,7 +121,7 @@ async fn corrupt_leader_steps_down_immediately() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn two_corrupt_replicas_are_repaired_after_restart() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -151,7 +151,7 @@ async fn two_corrupt_replicas_are_repaired_after_restart() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_active_segments_on_majority_lose_nothing() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -174,7 +174,7 @@ async fn corrupt_active_segments_on_majority_lose_nothing() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn repair_retries_until_another_replica_is_reachable() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -208,7 +208,7 @@ async fn repair_retries_until_another_replica_is_reachable() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_replica_redirects_producers_after_restart() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 300).await;
@@ -221,7 +221,7 @@ async fn corrupt_replica_redirects_producers_after_restart() {
     member.partition.shutdown().await;
     member.store.close().unwrap();
     // Simulate a start that ended before Raft had reported the voters.
-    let (store, _) = open_damaged(disk.clone());
+    let (store, _) = open_damaged(disk.clone(), super::PacedThreads::new());
     let newest = store.partition(key()).unwrap().state().segments as usize - 1;
     store.close().unwrap();
     let disk = Arc::new(disk.fork(corrupt.get()));
@@ -243,7 +243,7 @@ async fn corrupt_replica_redirects_producers_after_restart() {
 }
 
 /// The replica's last checkpoint contains only the replica itself as a member.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn corrupt_replica_is_repaired_using_replica_hints() {
     let mut cluster = Cluster::with_voters(&[1]).await;
     cluster.fill(0, 300).await;
@@ -298,7 +298,7 @@ async fn trim_on_others(cluster: &Cluster) -> Offset {
     start
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn damaged_replica_copies_log_after_others_trimmed() {
     let mut cluster = Cluster::start().await;
     cluster.fill(0, 400).await;

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::Acks;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn lagging_follower_resumes_at_trimmed_start_offset() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -45,7 +45,7 @@ async fn lagging_follower_resumes_at_trimmed_start_offset() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn emptied_partition_accepts_appends_on_all_replicas() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -70,7 +70,7 @@ async fn emptied_partition_accepts_appends_on_all_replicas() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn follower_with_full_disk_catches_up_later() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -93,7 +93,7 @@ async fn follower_with_full_disk_catches_up_later() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn followers_learn_of_committed_batches_without_further_messages() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -107,7 +107,7 @@ async fn followers_learn_of_committed_batches_without_further_messages() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn follower_that_falls_behind_has_no_readers_until_it_catches_up() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;

@@ -13,6 +13,7 @@ use tokio::{sync::oneshot, time::timeout};
 use super::{
     super::{TEST_TIMEOUT, at, idempotent_batch, plain_batch},
     Cluster,
+    sleep::until,
 };
 use crate::{Acks, AppendError, Partition, rounds::MAX_HELD_BYTES, turns::give_turns};
 
@@ -47,7 +48,7 @@ fn offsets(outcomes: Vec<Outcome>) -> Vec<Option<Offset>> {
     outcomes.into_iter().map(Result::unwrap).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn held_batches_keep_their_order_and_a_repeated_one_is_stored_once() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -60,7 +61,7 @@ async fn held_batches_keep_their_order_and_a_repeated_one_is_stored_once() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn held_batches_share_their_messages() {
     const BATCHES: u64 = 30;
     let cluster = Cluster::start().await;
@@ -82,7 +83,7 @@ async fn held_batches_share_their_messages() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn append_of_a_coordinator_needs_no_turn_and_overtakes_nothing() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -96,7 +97,7 @@ async fn append_of_a_coordinator_needs_no_turn_and_overtakes_nothing() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn partition_holds_at_most_a_segment_or_a_full_round() {
     for segment_bytes in [4096, 4 * MAX_HELD_BYTES as u64] {
         let cluster = Cluster::start().await;
@@ -122,7 +123,7 @@ async fn partition_holds_at_most_a_segment_or_a_full_round() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn transfer_of_the_leadership_commits_held_batches_first() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -135,7 +136,7 @@ async fn transfer_of_the_leadership_commits_held_batches_first() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn batch_that_a_deposed_leader_has_held_is_not_stored_beside_its_retry() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -156,7 +157,7 @@ async fn batch_that_a_deposed_leader_has_held_is_not_stored_beside_its_retry() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn group_without_a_quorum_gives_up_its_turn() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
@@ -167,20 +168,16 @@ async fn group_without_a_quorum_gives_up_its_turn() {
     let mut held = hold(leader, &[2]).await;
     cluster.cut_off(leading);
     drop(occupied);
-    while leader.end_offset().get() == 2 {
-        tokio::task::yield_now().await;
-    }
+    until(|| leader.end_offset().get() != 2).await;
     drop(others);
-    while rounds.must_hold() {
-        tokio::task::yield_now().await;
-    }
+    until(|| !rounds.must_hold()).await;
     assert!(poll!(&mut held).is_pending());
     drop(held);
     cluster.heal();
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_busy_node_holds_a_batch() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;

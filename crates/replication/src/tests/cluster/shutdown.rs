@@ -5,11 +5,13 @@ use quipu_model::{LogId, Term, Vote};
 
 use super::{
     super::{TEST_TIMEOUT, at, plain_batch},
-    Cluster, wait_for_leadership,
+    Cluster,
+    sleep::until,
+    wait_for_leadership,
 };
 use crate::{Acks, AppendError, VoteRequest};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn transfer_is_refused_with_append_in_flight() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -18,22 +20,18 @@ async fn transfer_is_refused_with_append_in_flight() {
     let before = wait_for_leadership(leader, |l| l.ready).await;
     // The next leader has the batch, but it is not synced on a quorum.
     cluster.cut_off(other);
-    cluster.members[&old].gate.hold();
+    cluster.members[&old].workers.hold_flushes();
     let appending = {
         let leader = leader.clone();
         tokio::spawn(async move { leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT).await })
     };
-    let mut end = leader.end_offset();
-    while Some(end) != at(12) {
-        tokio::task::yield_now().await;
-        end = leader.end_offset();
-    }
+    until(|| Some(leader.end_offset()) == at(12)).await;
     let refused = leader.transfer_leader(to, TEST_TIMEOUT).await.unwrap_err();
     assert!(
         matches!(refused, AppendError::Refused { .. }),
         "{refused:?}"
     );
-    cluster.members[&old].gate.release();
+    cluster.members[&old].workers.release_flushes();
     cluster.heal();
     let appended = appending.await.unwrap().unwrap();
     assert_eq!(appended.base_offset, at(10));
@@ -45,7 +43,7 @@ async fn transfer_is_refused_with_append_in_flight() {
 
 /// An append that kept waiting would delay its client and the shutdown of the node until the
 /// client's timeout.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn append_fails_after_leader_is_deposed() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
@@ -54,9 +52,7 @@ async fn append_fails_after_leader_is_deposed() {
     cluster.cut_off(old);
     let appending = leader.append(plain_batch(2), Acks::All, TEST_TIMEOUT);
     let deposing = async {
-        while Some(leader.end_offset()) != at(12) {
-            tokio::task::yield_now().await;
-        }
+        until(|| Some(leader.end_offset()) == at(12)).await;
         let election = VoteRequest {
             candidate: Vote {
                 term: Term::new(100),
@@ -78,7 +74,7 @@ async fn append_fails_after_leader_is_deposed() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn draining_node_refuses_leadership() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;

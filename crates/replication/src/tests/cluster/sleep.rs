@@ -50,7 +50,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_wakes_wins_an_epoch_without_a_break_for_its_clients() {
     for voters in [&[1][..], &[1, 2, 3]] {
         let cluster = Cluster::drowsy(voters).await;
@@ -79,7 +79,7 @@ async fn a_leader_that_wakes_wins_an_epoch_without_a_break_for_its_clients() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leadership_that_another_replica_has_interrupted_begins_anew() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, leader, before) = cluster.asleep().await;
@@ -98,13 +98,13 @@ async fn a_leadership_that_another_replica_has_interrupted_begins_anew() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn followers_replace_a_sleeping_leader_whose_disk_hangs() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, leader, _) = cluster.asleep().await;
     let [follower, _] = cluster.followers().await;
-    let gate = &cluster.members[&id].gate;
-    gate.hold();
+    let workers = &cluster.members[&id].workers;
+    workers.hold_flushes();
     let refused = leader.append(plain_batch(1), Acks::All, TEST_TIMEOUT).await;
     assert!(
         matches!(refused, Err(AppendError::NotLeader { .. })),
@@ -112,12 +112,12 @@ async fn followers_replace_a_sleeping_leader_whose_disk_hangs() {
     );
     let is_replaced = |now: &Leadership| now.leader.is_some_and(|it| it != id);
     wait_for_leadership(cluster.partition(follower), is_replaced).await;
-    gate.release();
+    workers.release_flushes();
     cluster.fill(10, 12).await;
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn readers_and_monitors_wake_no_replica() {
     for voters in [&[1][..], &[1, 2, 3]] {
         let cluster = Cluster::drowsy(voters).await;
@@ -138,7 +138,7 @@ async fn readers_and_monitors_wake_no_replica() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_returns_to_the_agenda_when_it_has_woken() {
     let cluster = Cluster::drowsy(&[1]).await;
     let (id, leader, _) = cluster.asleep().await;
@@ -154,7 +154,7 @@ async fn a_replica_returns_to_the_agenda_when_it_has_woken() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_follower_keeps_its_instance_while_its_lease_lasts() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let [follower, _] = cluster.followers().await;
@@ -166,7 +166,7 @@ async fn a_follower_keeps_its_instance_while_its_lease_lasts() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_replica_does_not_fall_asleep_while_a_request_uses_its_instance() {
     let cluster = Cluster::drowsy(&[1]).await;
     let (_, leader) = cluster.leader().await;
@@ -177,7 +177,7 @@ async fn a_replica_does_not_fall_asleep_while_a_request_uses_its_instance() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_was_replaced_in_its_sleep_confirms_nothing() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (old, leader, before) = cluster.asleep().await;
@@ -205,7 +205,7 @@ async fn a_leader_that_was_replaced_in_its_sleep_confirms_nothing() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_short_break_of_a_link_wakes_no_replica() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (leader, _, _) = cluster.asleep().await;
@@ -227,7 +227,7 @@ async fn a_short_break_of_a_link_wakes_no_replica() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_crashes_in_its_sleep_needs_an_election() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (old, _, before) = cluster.asleep().await;
@@ -238,7 +238,7 @@ async fn a_leader_that_crashes_in_its_sleep_needs_an_election() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn voters_that_start_asleep_name_no_leader_until_they_have_elected_one() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (_, _, before) = cluster.asleep().await;
@@ -261,25 +261,23 @@ async fn voters_that_start_asleep_name_no_leader_until_they_have_elected_one() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_keeps_its_instance_after_it_has_offered_its_leadership() {
     let cluster = Cluster::drowsy(&[1]).await;
     let (_, leader) = cluster.leader().await;
     let offered = &leader.inner().network.transferred_term;
     offered.set(leader.leading().unwrap());
-    tokio::time::pause();
     sleep(Duration::from_secs(3600)).await;
-    tokio::time::resume();
     assert!(!leader.is_asleep());
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_leader_resumes_only_when_its_own_log_is_flushed() {
     let cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (id, leader) = cluster.leader().await;
-    let gate = &cluster.members[&id].gate;
-    gate.hold();
+    let workers = &cluster.members[&id].workers;
+    workers.hold_flushes();
     // The followers commit this batch without the leader's disk.
     leader
         .append(plain_batch(2), Acks::All, TEST_TIMEOUT)
@@ -290,7 +288,7 @@ async fn a_leader_resumes_only_when_its_own_log_is_flushed() {
     let sent = cluster.network.sent.load(Ordering::Relaxed);
     assert!(timeout(LEASE, leader.instance()).await.is_err());
     assert_eq!(cluster.network.sent.load(Ordering::Relaxed), sent);
-    gate.release();
+    workers.release_flushes();
     leader
         .append(plain_batch(2), Acks::All, TEST_TIMEOUT)
         .await
@@ -299,7 +297,7 @@ async fn a_leader_resumes_only_when_its_own_log_is_flushed() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn trims_transfers_and_new_members_wake_a_group() {
     let mut cluster = Cluster::drowsy(&[1, 2, 3]).await;
     let (_, leader, _) = cluster.asleep().await;

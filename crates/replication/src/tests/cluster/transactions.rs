@@ -51,7 +51,9 @@ impl Cluster {
     ) -> Result<T, AppendError> {
         loop {
             match operation(self.leader().await.1).await {
-                Err(error) if error.is_retryable() => tokio::task::yield_now().await,
+                Err(error) if error.is_retryable() => {
+                    tokio::time::sleep(std::time::Duration::from_millis(10)).await
+                }
                 result => return result,
             }
         }
@@ -91,7 +93,7 @@ impl Cluster {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_first_batch_of_each_transaction_needs_a_registration() {
     let cluster = Cluster::with_voters(&[1]).await;
     assert_eq!(
@@ -113,7 +115,7 @@ async fn only_first_batch_of_each_transaction_needs_a_registration() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn marker_voids_the_registration_that_it_overtakes() {
     let cluster = Cluster::with_voters(&[1]).await;
     let leader = cluster.leader().await.1.clone();
@@ -130,7 +132,7 @@ async fn marker_voids_the_registration_that_it_overtakes() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_batches_of_the_same_producer_wait_behind_a_registration() {
     let cluster = Cluster::with_voters(&[1]).await;
     let leader = cluster.leader().await.1.clone();
@@ -150,7 +152,7 @@ async fn only_batches_of_the_same_producer_wait_behind_a_registration() {
     cluster.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn marker_with_higher_epoch_fences_and_restarts_sequences() {
     let cluster = Cluster::with_voters(&[1]).await;
     assert_eq!(cluster.send(record(0, 0), Some(1)).await.unwrap(), Ok(0));
@@ -167,7 +169,7 @@ async fn marker_with_higher_epoch_fences_and_restarts_sequences() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn new_leader_recognizes_late_markers_and_registrations() {
     let cluster = Cluster::start().await;
     assert_eq!(cluster.send(record(0, 0), Some(1)).await.unwrap(), Ok(0));

@@ -4,7 +4,7 @@ use quipu_remote::{Object, RemoteLog, partition_directory};
 
 use super::*;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
     let (cluster, _bucket) = start().await;
     let (_, leader) = cluster.leader().await;
@@ -37,7 +37,7 @@ async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_list_from_the_past_takes_the_merged_object_of_a_restore_point() {
     let (cluster, bucket) = start().await;
     let (_, leader) = cluster.leader().await;
