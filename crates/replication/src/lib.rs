@@ -22,6 +22,7 @@ mod error;
 mod factory;
 mod failover;
 mod first_election;
+mod first_entry;
 mod forced_voters;
 mod gaps;
 mod in_sync;

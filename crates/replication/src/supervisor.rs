@@ -17,6 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use self::{pulse::Pulse, requests::Requests};
 use crate::{
     factory::{ReplicaFactory, StartedRaft},
+    first_entry::FIRST_ENTRY_TIMEOUT,
     lifecycle::{Lifecycle, RunState},
     opaque::Opaque,
     partition::Inner,
@@ -24,6 +25,7 @@ use crate::{
     raft_view::QuiescePoint,
     sleep::{self, Drowsiness},
     trims::{free_files, purge_or_warn, trim_or_warn},
+    type_config::from_raft_vote,
 };
 
 /// The delay before a failed replica is restarted. It doubles with each attempt up to the maximum.
@@ -159,13 +161,21 @@ async fn event_loop(
     let beat_timer = sleep_until(pulse.next_beat(inner));
     let sleep_timer = sleep_until(drowsiness.next_check());
     tokio::pin!(beat_timer, sleep_timer);
-    let mut settled_term = None;
+    let (mut settled_term, mut first_entry_due) = (None, None::<Instant>);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
             (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
-            raft_handle = Box::pin(restart_with_survivors(inner, factory, &raft_handle)).await?;
+            let key = inner.replica.log.key();
+            tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
+            raft_handle = Box::pin(reload_members(inner, factory, &raft_handle)).await?;
         }
+        let vote = from_raft_vote(&raft_handle.vote());
+        let lacks_entry = inner
+            .replica
+            .lacks_first_entry(&factory.initial_voters, vote);
+        let patience = || Instant::now() + inner.network.timing.for_election(FIRST_ENTRY_TIMEOUT);
+        first_entry_due = lacks_entry.then(|| first_entry_due.unwrap_or_else(patience));
         let stretch = inner.network.timing.stretch(|| raft_handle.members());
         raft_handle.clock.set_stretch(stretch);
         let applied = *inner.replica.applied_term.borrow();
@@ -217,6 +227,13 @@ async fn event_loop(
             }
             () = inner.began_abstention.notified() => {}
             Some(()) = OptionFuture::from(next_look.map(sleep_until)) => {}
+            Some(()) = OptionFuture::from(first_entry_due.map(sleep_until)) => {
+                first_entry_due = None;
+                // A leader that sends segments needs longer.
+                if inner.replica.log.state().last.is_none() && !inner.sync_samples.hears_leader(false) {
+                    raft_handle = Box::pin(reload_members(inner, factory, &raft_handle)).await?;
+                }
+            }
             () = timing_changes.next() => {}
             _ = phase.changed() => {
                 pulse.reset();
@@ -305,13 +322,11 @@ async fn restart(
 }
 
 /// Restarts the Raft instance, which reads its members only when it starts.
-async fn restart_with_survivors(
+async fn reload_members(
     inner: &Opaque<Inner>,
     factory: &ReplicaFactory,
     before: &RaftHandle,
 ) -> Option<RaftHandle> {
-    let key = inner.replica.log.key();
-    tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
     before.shut_down().await;
     let Ok(StartedRaft { raft_handle, .. }) = factory.start(&inner.replica).await else {
         return restart(inner, factory, Some(before)).await;

@@ -1,6 +1,9 @@
 //! Tests of a node with many groups after a restart.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicConfig};
@@ -155,4 +158,23 @@ async fn the_preferred_leader_wins_the_first_election_in_any_order_of_starts() {
         assert_eq!(cluster.leader().await.0, voters[0], "{order:?}");
         cluster.stop().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_group_elects_a_leader_if_its_first_candidate_is_lost_before_its_first_append() {
+    let mut cluster = super::Cluster::with_voters(&[]).await;
+    cluster.network.drops_appends.store(true, Relaxed);
+    cluster.bootstrap(&[1, 2, 3]).await;
+    let has_voted = |id| cluster.partition(node(id)).log().vote().is_some();
+    while !(has_voted(2) && has_voted(3)) {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    cluster.cut_off(node(1));
+    cluster.network.drops_appends.store(false, Relaxed);
+
+    let filling = tokio::time::timeout(TEST_TIMEOUT, cluster.fill(0, 4));
+    filling.await.expect("no other replica leads");
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 4).await;
+    cluster.stop().await;
 }
