@@ -46,6 +46,12 @@ pub trait StateMachine: Sized + Send + 'static {
     /// Precedes the first event after a time in which the node could serve no request.
     fn on_pause(&mut self, _pause: Duration) {}
 
+    /// Returns whether the next [`StateMachine::tick`] can take too long for a thread of the async
+    /// runtime.
+    fn is_tick_slow(&self) -> bool {
+        false
+    }
+
     /// Processes all timeouts that have expired.
     fn tick(&mut self, now: Now, effects: &mut EffectsOf<Self>);
 }

@@ -127,18 +127,26 @@ impl Keyspace {
         }
     }
 
+    fn elements_of(&self, key: &Key) -> usize {
+        let collection = self.store.stored(key).and_then(Object::collection);
+        collection.map_or(0, |it| it.len())
+    }
+
     /// An expired key needs no record, so this works on a full disk. The next rewrite makes the
-    /// removal permanent, which is why it needs a confirmed time.
-    fn sweep(&mut self, now: Now, effects: &mut Effects) {
+    /// removal permanent, which is why it needs a confirmed time. Without `may_block`, the
+    /// sweep ends before a large collection.
+    fn sweep(&mut self, now: Now, may_block: bool, effects: &mut Effects) {
         let mut items = 0;
         while let Some((end, key)) = self.store.next_expiry().cloned()
             && end <= now.wall.get()
             && now.confirmed
             && items < SWEEP_ITEMS
         {
-            let collection = self.store.stored(&key).and_then(Object::collection);
-            items += 1 + collection.map_or(0, |it| it.len());
-            self.store.apply(&key, Change::Delete, Journal(None));
+            let elements = self.elements_of(&key);
+            items += 1 + elements;
+            if may_block || elements <= SWEEP_ITEMS {
+                self.store.apply(&key, Change::Delete, Journal(None));
+            }
         }
         self.outcomes.trim(now.elapsed);
         self.next_sweep = (items >= SWEEP_ITEMS).then_some(now.elapsed);
@@ -187,7 +195,7 @@ impl StateMachine for Keyspace {
         self.inherited_bytes = self.used_bytes();
         self.outcomes.renew(now.elapsed);
         self.messages.renew(now.elapsed);
-        self.sweep(now, effects);
+        self.sweep(now, false, effects);
     }
 
     fn topics_changed(&mut self, _: Now, _: Arc<TopicsView>, _: &mut Effects) {}
@@ -201,11 +209,16 @@ impl StateMachine for Keyspace {
         deadlines.into_iter().flatten().min()
     }
 
+    fn is_tick_slow(&self) -> bool {
+        let next = self.store.next_expiry();
+        next.is_some_and(|(_, key)| self.elements_of(key) > SWEEP_ITEMS)
+    }
+
     fn tick(&mut self, now: Now, effects: &mut Effects) {
         self.waiters.tick(&self.store, now, &mut effects.replies);
         self.messages.trim(now.elapsed);
         if self.sweep_deadline().is_some_and(|it| it <= now.elapsed) {
-            self.sweep(now, effects);
+            self.sweep(now, self.is_tick_slow(), effects);
         }
     }
 }

@@ -157,3 +157,22 @@ fn stream_keeps_its_key_in_database_0() {
     );
     assert_eq!(leader.perform(step(1, "set stream 1")), crate::Reply::OK);
 }
+
+#[test]
+fn only_a_slow_tick_frees_a_large_collection() {
+    let mut leader = Leader::new();
+    leader.run(&format!("rpush large{}", " a".repeat(6000)));
+    leader.run("set small 1 px 10; pexpire large 20");
+    leader.now.elapsed += std::time::Duration::from_secs(5);
+    leader.now.wall = quipu_model::TimestampMs::new(6000);
+    let mut tick = || {
+        let keyspace = &mut leader.keyspace;
+        assert!(keyspace.next_deadline() <= Some(leader.now.elapsed));
+        let is_slow = keyspace.is_tick_slow();
+        keyspace.tick(leader.now, &mut leader.effects);
+        let is_stored = |name: &[u8]| keyspace.store.stored(&Key::new(0, name)).is_some();
+        (is_slow, is_stored(b"small"), is_stored(b"large"))
+    };
+    assert_eq!(tick(), (false, false, true));
+    assert_eq!(tick(), (true, false, false));
+}

@@ -33,6 +33,18 @@ pub(super) struct Operation<S: StateMachine> {
     pub(super) is_slow: Option<IsSlow<S>>,
 }
 
+impl<S: StateMachine> Operation<S> {
+    pub(super) fn tick() -> Self {
+        Self {
+            apply: Box::new(|state_machine: &mut S, now, effects| {
+                state_machine.tick(now, effects);
+                None
+            }),
+            is_slow: None,
+        }
+    }
+}
+
 /// The state of a coordinator.
 pub(super) enum State<S: StateMachine> {
     /// The local replica does not lead.

@@ -293,6 +293,10 @@ impl<S: StateMachine> Runtime<S> {
                 }
             }
             match event {
+                Event::Deadline if state_machine.is_tick_slow() => {
+                    writer.release();
+                    Box::pin(self.run_slow(state_machine, Operation::tick(), writer)).await?;
+                }
                 Event::Deadline => {
                     self.apply(writer, |now, effects| state_machine.tick(now, effects));
                 }
