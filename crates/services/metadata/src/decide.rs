@@ -293,7 +293,7 @@ fn assign_replicas(
         check_formed(image, name.as_str(), Reason::NotLeader)?;
     }
     let factor = match wanted {
-        0 if is_short_of_nodes(image, &placement) => {
+        0 if is_short_of_nodes(image) && has_replicated_topics(image) => {
             return Err(refused(
                 Reason::InvalidRequest,
                 format!(
@@ -307,14 +307,17 @@ fn assign_replicas(
     Ok(place(&mut placement, partitions, factor))
 }
 
-/// A drain during a replacement can leave a replicated cluster with two nodes that accept
-/// partitions. Its users expect three replicas, and a topic does not gain any by itself.
-fn is_short_of_nodes(image: &MetadataImage, placement: &Placement<'_>) -> bool {
-    placement.node_count() < DEFAULT_REPLICATION_FACTOR
+/// Returns whether a new topic would get one replica only because nodes are leaving, as during a
+/// drain and a replacement. Users expect three replicas, and a topic does not gain any by itself.
+pub fn is_short_of_nodes(image: &MetadataImage) -> bool {
+    image.cluster_config.replication_factor.is_none()
         && image.nodes.len() >= DEFAULT_REPLICATION_FACTOR
-        && image.topics().any(|it| {
-            !it.is_cluster_metadata() && it.replication_factor() >= DEFAULT_REPLICATION_FACTOR
-        })
+        && default_replication_factor(image) == 1
+}
+
+fn has_replicated_topics(image: &MetadataImage) -> bool {
+    let mut topics = image.topics().filter(|it| !it.is_cluster_metadata());
+    topics.any(|it| it.replication_factor() >= DEFAULT_REPLICATION_FACTOR)
 }
 
 /// Returns the default replication factor of a new topic.

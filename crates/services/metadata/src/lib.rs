@@ -45,8 +45,8 @@ pub use balance::{Move, plan_moves};
 pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};
 pub use controller::{Claim, Controller, ControllerChannel, Provision};
 pub use decide::{
-    check_reader, default_replication_factor, internal_topic_error, partitions_to_replicate,
-    shortened_topics, validate_change, with_missed,
+    check_reader, default_replication_factor, internal_topic_error, is_short_of_nodes,
+    partitions_to_replicate, shortened_topics, validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{

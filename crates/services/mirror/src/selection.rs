@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_metadata::{BrokerError, MetadataImage, default_replication_factor, is_followed_setting};
+use quipu_metadata::{BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes};
 use quipu_model::{IgnoredSetting, Offset, RemoteConfig, SchemaRules, TopicConfig, TopicName};
 use quipu_proto::{
     peer::v1::{FollowTopics, FollowedTopic, alter_mirror::Step},
@@ -160,14 +160,6 @@ pub(crate) async fn translate(
     Ok(each.collect())
 }
 
-/// Nobody watches a mirror create a topic, and its number of replicas does not grow later.
-fn is_short_of_nodes(image: &MetadataImage) -> bool {
-    let settings = image.cluster_config.given();
-    !settings.contains_key("default.replication.factor")
-        && image.nodes.len() >= 3
-        && default_replication_factor(image) == 1
-}
-
 /// Returns the id under which the mirror knows a topic, unless it cannot copy that topic.
 fn source_id(
     image: &MetadataImage,
@@ -179,6 +171,7 @@ fn source_id(
         return Err(invalid("the source lists no partitions: try again"));
     }
     match image.topic(&name).map(|it| it.mirrored()) {
+        // Nobody watches a mirror create a topic, so this also covers the cluster's first one.
         None if is_short_of_nodes(image) => Err(invalid(
             "it would get one replica, because fewer than three nodes accept partitions at present: finish the replacement or the drain of nodes, or set default.replication.factor",
         )),
