@@ -18,7 +18,11 @@ async fn full_disk_rejects_appends_and_recovers() -> Result<()> {
     let mount = SmallDisk::mount(&dir.path().join("disk"))?;
     let ballast = mount.path.join("ballast");
     fs::write(&ballast, vec![1; 200 << 20])?;
-    let launch = || Launch::dev(&mount.path.join("data")).log(&dir.path().join("log"));
+    let launch = || {
+        Launch::dev(&mount.path.join("data"))
+            .log(&dir.path().join("log"))
+            .full_size()
+    };
     let broker = launch().start()?;
     create_topic(&broker).await?;
     let mut client = log(&broker).await?;

@@ -421,7 +421,7 @@ fn services(
                     first_bucket: config.first_bucket.clone(),
                     bucket_key: config.bucket_key.clone(),
                     memory_bytes: config.memory_bytes,
-                    volumes: Volumes::new(config.data_dirs()),
+                    volumes: Volumes::new(config.data_dirs(), config.measure_space),
                 },
                 (
                     environment.replicator.clone(),
@@ -443,7 +443,7 @@ fn services(
             metrics,
             topics: TopicSampler::new(environment.replicator.agenda()),
             statistics: Statistics::new(
-                Volumes::new(config.directories()),
+                Volumes::new(config.directories(), config.measure_space),
                 config.events.clone(),
                 config.commit,
                 node().now(),
@@ -452,7 +452,7 @@ fn services(
         observer: Arc::new(Observer::new(
             node(),
             environment.stores.clone(),
-            Volumes::new(config.data_dirs()),
+            Volumes::new(config.data_dirs(), config.measure_space),
         )),
         default_partitions: config.default_partitions,
         schemas,

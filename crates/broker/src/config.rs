@@ -7,6 +7,7 @@ use quipu_bucket::SecretsKey;
 use quipu_health::EventLog;
 use quipu_metadata::{FEATURE_LEVEL, NodeAddress};
 use quipu_model::{NodeId, acl::Principal};
+use quipu_node::{MeasureSpace, Space};
 use quipu_storage::StoreConfig;
 use quipu_transport::{ListenerProtocol, tls::TlsConfig};
 
@@ -90,6 +91,8 @@ pub struct BrokerConfig {
     pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
+    /// Measures the volumes, for the health, the balance and the eviction.
+    pub measure_space: MeasureSpace,
     /// The bucket that the node gives its cluster if the cluster has none.
     pub first_bucket: Option<String>,
     /// Encrypts the credentials in restore points. Without it, restore points have none.
@@ -136,12 +139,21 @@ impl BrokerConfig {
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             store: StoreConfig::default(),
+            measure_space: Space::of,
             first_bucket: None,
             bucket_key: None,
             events: EventLog::default(),
             commit: None,
             security: None,
         }
+    }
+
+    /// Makes the node quick to start, small on disk, and independent of how full that disk is.
+    pub fn fit_to_tests(&mut self) {
+        // A node fills each file of its write-ahead log with zeros before it uses the file.
+        self.store.wal_file_bytes = 4 << 20;
+        self.store.checkpoint_bytes = 4 * self.store.wal_file_bytes;
+        self.measure_space = Space::for_tests;
     }
 
     /// Returns the addresses at which the node looks for its cluster.

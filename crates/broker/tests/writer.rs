@@ -24,7 +24,6 @@ use quipu_model::{
 };
 use quipu_node::{Awaited, Lanes, LeaderCall, PeerChannel, PeerReply, Stored, WriteSource, Writer};
 use quipu_queues::Queues;
-use quipu_storage::StoreConfig;
 use tempfile::TempDir;
 use tokio::time::{self, Instant};
 
@@ -95,13 +94,8 @@ impl WriteSource for Probe {
 impl Probe {
     async fn start() -> (Arc<Self>, Broker, TempDir) {
         let (directory, any) = (tempfile::tempdir().unwrap(), "127.0.0.1:0".parse().unwrap());
-        let config = BrokerConfig {
-            store: StoreConfig {
-                wal_file_bytes: 4 << 20,
-                ..StoreConfig::default()
-            },
-            ..BrokerConfig::new(NodeId::new(1), directory.path().join("data"), any, any)
-        };
+        let mut config = BrokerConfig::new(NodeId::new(1), directory.path().join("data"), any, any);
+        config.fit_to_tests();
         let starting = Broker::start(config, |api, _| api.stopping().boxed());
         let broker = starting.await.unwrap();
         let queues = Arc::clone(broker.queues());

@@ -259,6 +259,11 @@ fn broker_config(
     if let Some(rate) = compaction_rate {
         config.store.compaction_bytes_per_second = rate as u64;
     }
+    // This is no setting, because such a node does not warn before its disk is full.
+    if std::env::var_os("QUIPU_TEST_NODE").is_some_and(|it| it == "1") {
+        tracing::info!("QUIPU_TEST_NODE is set: this node does not report the use of its disks");
+        config.fit_to_tests();
+    }
     Ok(config)
 }
 

@@ -29,6 +29,8 @@ pub struct Launch {
     /// Shell commands that run in the broker's process before the broker, for example to set
     /// limits.
     prelude: String,
+    /// Whether the node has small logs, and ignores how full the disk is.
+    is_test_node: bool,
     ca: Option<PathBuf>,
     log: PathBuf,
 }
@@ -42,6 +44,7 @@ impl Launch {
             grpc: None,
             arguments: Vec::new(),
             prelude: String::new(),
+            is_test_node: true,
             ca: None,
             log: data.with_extension("log"),
         }
@@ -67,6 +70,12 @@ impl Launch {
     /// Runs shell commands first, in the broker's process.
     pub fn prelude(mut self, shell: &str) -> Self {
         self.prelude = shell.to_owned();
+        self
+    }
+
+    /// Gives the node the write-ahead log of production, and the real space of its disk.
+    pub fn full_size(mut self) -> Self {
+        self.is_test_node = false;
         self
     }
 
@@ -121,6 +130,7 @@ impl Launch {
             .arg(&self.data)
             .args(listeners.flatten())
             .args(&self.arguments)
+            .env("QUIPU_TEST_NODE", u8::from(self.is_test_node).to_string())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)

@@ -30,7 +30,11 @@ fn lagging_replica_makes_cluster_unhealthy() -> Result<()> {
     cluster.spawn(2)?;
     // The limit is in blocks of 512 bytes. A file of the write-ahead log fits within it, and a
     // segment can grow only slightly larger than such a file.
-    let mut stuck = cluster.launch(3)?.prelude("ulimit -f 140000").spawn()?;
+    let mut stuck = cluster
+        .launch(3)?
+        .full_size()
+        .prelude("ulimit -f 140000")
+        .spawn()?;
     stuck.wait_ready()?;
     cluster.client_ok(&["topic", "create", "orders"], b"")?;
     let partition = ["orders", "--partition", "0"];

@@ -66,7 +66,7 @@ fn dead_node_is_not_in_sync_gets_no_replicas_and_is_ready_only_when_caught_up() 
     let line = "0123456789abcdef".repeat(4096) + "\n";
     cluster.client_ok(&["produce", "t"], line.repeat(1250).as_bytes())?;
     // The limit on the size of files keeps the replica from ever catching up.
-    cluster.spawn_with(3, |launch| launch.prelude("ulimit -f 140000"))?;
+    cluster.spawn_with(3, |launch| launch.full_size().prelude("ulimit -f 140000"))?;
     cluster.node(3)?.wait_unready("catching up")?;
     cluster.take(3)?.kill()?;
     cluster.start_node(3)?;

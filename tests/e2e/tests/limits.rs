@@ -141,7 +141,10 @@ async fn file_size_limit_is_reported_and_loses_nothing() -> Result<()> {
     let data = dir.path().join("data");
     // The limit is in blocks of 512 bytes. It allows the files of the write-ahead log but not a
     // whole segment.
-    let broker = Launch::dev(&data).prelude("ulimit -f 200000").start()?;
+    let broker = Launch::dev(&data)
+        .full_size()
+        .prelude("ulimit -f 200000")
+        .start()?;
     create_topic(&broker).await?;
     let mut client = log(&broker).await?;
     let (acknowledged, refusal) = append_until_refused(&mut client, 400).await?;
@@ -161,6 +164,7 @@ async fn file_size_limit_is_reported_and_loses_nothing() -> Result<()> {
 async fn too_small_file_size_limit_is_reported() -> Result<()> {
     let dir = scratch()?;
     let mut broker = Launch::dev(&dir.path().join("data"))
+        .full_size()
         .prelude("ulimit -f 2048")
         .spawn()?;
     let status = broker.wait()?;

@@ -15,8 +15,6 @@ use tempfile::TempDir;
 
 use crate::settings::NodeSettings;
 
-/// A node fills each file of its write-ahead log with zeros before it uses the file.
-const WAL_FILE_BYTES: u64 = 4 << 20;
 /// The test has ended, so it needs no answers to its last requests.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
@@ -70,8 +68,7 @@ impl Ephemeral {
 
     /// Makes the node quick to start and to stop, and small on disk.
     pub(super) fn shrink(config: &mut BrokerConfig) {
-        config.store.wal_file_bytes = WAL_FILE_BYTES;
-        config.store.checkpoint_bytes = 4 * WAL_FILE_BYTES;
+        config.fit_to_tests();
         config.shutdown_grace = SHUTDOWN_GRACE;
     }
 

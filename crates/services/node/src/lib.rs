@@ -64,5 +64,5 @@ pub use schema_gate::{KnownSchemas, SchemaGate};
 pub use state_follower::LeadershipFollower;
 pub use traffic::{ClientName, ClientTraffic, OTHER, TrafficCounters, Transferred};
 pub use transactions::{TransactionalProducer, Transactions, TransactionsService};
-pub use volumes::{Space, Volumes};
+pub use volumes::{MeasureSpace, Space, Volumes};
 pub use writer::{Awaited, Lanes, Records, Sequenced, Stored, WriteSource, Writer};

@@ -23,9 +23,12 @@ pub struct Space {
     pub free_bytes: u64,
 }
 
+/// Returns the space on the volume of a directory. It may block.
+pub type MeasureSpace = fn(&Path) -> Option<Space>;
+
 impl Space {
-    /// Blocks.
-    fn of(dir: &Path) -> Option<Self> {
+    /// Asks the file system. Blocks.
+    pub fn of(dir: &Path) -> Option<Self> {
         let disk = statvfs(dir).ok()?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         Some(Self {
@@ -33,6 +36,16 @@ impl Space {
             size_bytes: bytes(disk.f_blocks),
             used_bytes: bytes(disk.f_blocks.saturating_sub(disk.f_bfree)),
             free_bytes: bytes(disk.f_bavail),
+        })
+    }
+
+    /// Returns the same figures on each machine, so that no test depends on what else is stored.
+    pub fn for_tests(dir: &Path) -> Option<Self> {
+        Some(Self {
+            size_bytes: 100 << 30,
+            used_bytes: 10 << 30,
+            free_bytes: 90 << 30,
+            ..Self::of(dir)?
         })
     }
 }
@@ -47,35 +60,38 @@ struct Volume {
 
 /// The last known space of some directories.
 #[derive(Debug)]
-pub struct Volumes(Vec<Arc<Volume>>);
+pub struct Volumes {
+    volumes: Vec<Arc<Volume>>,
+    measure: MeasureSpace,
+}
 
 impl Volumes {
     /// Blocks, so a node calls it before it serves. A directory that reports no space is left out.
-    pub fn new<'a>(directories: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+    pub fn new<'a>(
+        directories: impl IntoIterator<Item = &'a PathBuf>,
+        measure: MeasureSpace,
+    ) -> Self {
         let volumes = directories.into_iter().filter_map(|dir| {
             Some(Arc::new(Volume {
-                space: Mutex::new(Space::of(dir)?),
+                space: Mutex::new(measure(dir)?),
                 dir: dir.clone(),
                 asking: Arc::default(),
             }))
         });
-        Self(volumes.collect())
+        let volumes = volumes.collect();
+        Self { volumes, measure }
     }
 
     pub fn spaces(&self) -> impl Iterator<Item = (&PathBuf, Space)> {
-        self.0.iter().map(|it| (&it.dir, *it.space.lock()))
+        self.volumes.iter().map(|it| (&it.dir, *it.space.lock()))
     }
 
     pub async fn refresh(&self) {
-        self.refresh_with(Space::of).await;
-    }
-
-    async fn refresh_with(&self, measure: fn(&Path) -> Option<Space>) {
-        for volume in &self.0 {
+        for volume in &self.volumes {
             let Ok(asking) = Arc::clone(&volume.asking).try_lock_owned() else {
                 continue;
             };
-            let volume = Arc::clone(volume);
+            let (volume, measure) = (Arc::clone(volume), self.measure);
             let measuring = spawn_blocking(move || {
                 let _asking = asking;
                 if let Some(space) = measure(&volume.dir) {
@@ -95,18 +111,18 @@ mod tests {
     async fn a_hanging_volume_keeps_its_last_space_and_holds_up_no_other() {
         static HANG: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let hang = HANG.lock().await;
-        let volumes = Volumes::new(&[PathBuf::from("."), PathBuf::from("..")]);
+        let mut volumes = Volumes::new(&[PathBuf::from("."), PathBuf::from("..")], Space::of);
+        volumes.measure = |dir| {
+            let _hanging = (dir == Path::new(".")).then(|| HANG.blocking_lock());
+            Space::of(dir).map(|it| Space {
+                size_bytes: 7,
+                ..it
+            })
+        };
         let size = |index| volumes.spaces().nth(index).unwrap().1.size_bytes;
         let before = size(0);
         while size(1) != 7 {
-            let refreshing = volumes.refresh_with(|dir| {
-                let _hanging = (dir == Path::new(".")).then(|| HANG.blocking_lock());
-                Space::of(dir).map(|it| Space {
-                    size_bytes: 7,
-                    ..it
-                })
-            });
-            refreshing.await;
+            volumes.refresh().await;
         }
         assert_eq!(size(0), before);
         drop(hang);

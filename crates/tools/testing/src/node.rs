@@ -9,8 +9,6 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::running::Running;
 
-/// A node fills each file of its write-ahead log with zeros before it uses the file.
-const WAL_FILE_BYTES: u64 = 4 << 20;
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// Each node keeps dozens of files open, and tests run in parallel. The usual limits are 1,024 on
 /// Linux and 256 on macOS, which grants this many to every process.
@@ -114,8 +112,7 @@ impl Node for TestNode {
         }
         // The nodes of a cluster are only killed, and then have no requests to wait for.
         config.shutdown_grace = Duration::ZERO;
-        config.store.wal_file_bytes = WAL_FILE_BYTES;
-        config.store.checkpoint_bytes = 4 * WAL_FILE_BYTES;
+        config.fit_to_tests();
         Self {
             config,
             running: None,

@@ -350,7 +350,7 @@ mod tests {
             now: TimestampMs::new(1),
             started_at: TimestampMs::new(1),
             commit: None,
-            machine: MachineUsage::read(&Volumes::new([])),
+            machine: MachineUsage::read(&Volumes::new([], |_| None)),
             transferred: Transferred::default(),
             produce_latencies: latencies.counts(),
             sync_latencies: latencies.counts(),
