@@ -10,7 +10,7 @@ use quipu_metadata::{FEATURE_LEVEL, MetadataImage};
 /// The hold is no option and no key of the configuration file. An older release would refuse to
 /// start with those, but it ignores a variable.
 const VARIABLE: &str = "QUIPU_HOLD_FEATURE_LEVEL";
-/// The level of bbb5521.
+/// The level of release 0.2.
 const MIN_HELD_LEVEL: u32 = 3;
 
 /// Returns the level that this process registers.
@@ -33,7 +33,7 @@ fn parse(text: &OsStr) -> Result<u32, String> {
     let level = text.to_str().and_then(|it| it.trim().parse().ok());
     level.filter(|it| *it >= MIN_HELD_LEVEL).ok_or_else(|| {
         format!(
-            "{VARIABLE} is {text:?}: use the feature level of the previous release, which is 8 for f3b5dd26 and 3 for bbb5521"
+            "{VARIABLE} is {text:?}: use the feature level of the previous release, which is 10 for 0.4, 8 for 0.3 and 3 for 0.2"
         )
     })
 }

@@ -185,7 +185,7 @@ pub use dead_letters::{
 };
 pub use decode_error::DecodeError;
 pub use dedup::DedupHandler;
-#[allow(deprecated, reason = "programs for release 40231c5 use these names")]
+#[allow(deprecated, reason = "programs for release 0.1 use these names")]
 pub use deprecated::{
     BreakerConfig, DeadLetters, DelayRelay, Delayed, Delivery, End, Letters, NumberedProducer,
     OffsetAt, Once, Order, OutOfRange, Reason, RecordChunk, Redriven, Start, Trail,

@@ -9,7 +9,7 @@ use crate::{
     Result, Scheduler, TimestampMs, Worker, borrow_headers, producer::now,
 };
 
-/// Clients of release 40231c5 keep delayed records in the topics `TOPIC.delay.STEP`.
+/// Clients of release 0.1 keep delayed records in the topics `TOPIC.delay.STEP`.
 const STEPS: [&str; 7] = ["1s", "10s", "1m", "10m", "1h", "6h", "24h"];
 /// The consumer group of their relays.
 const RELAY_GROUP: &str = "quipu-delay";
@@ -55,7 +55,7 @@ impl Delayed {
     }
 }
 
-/// Turns the records that wait in the delay topics of release 40231c5 into schedules.
+/// Turns the records that wait in the delay topics of release 0.1 into schedules.
 #[deprecated(note = "remove it when the topics `TOPIC.delay.*` are drained")]
 #[derive(Clone, Copy, Debug)]
 pub struct DelayRelay;

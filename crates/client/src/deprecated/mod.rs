@@ -1,4 +1,4 @@
-//! The names of release 40231c5 that have a successor. `docs/rust-client-upgrade.md` lists them.
+//! The names of release 0.1 that have a successor. `docs/rust-client-upgrade.md` lists them.
 //!
 //! Rust allows fields and trait methods only in the definition of their type. So the deprecated
 //! ones are declared there, and `fields` gives them their effect.

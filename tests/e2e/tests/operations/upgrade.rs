@@ -21,7 +21,7 @@ fn a_hold_keeps_newer_records_out_until_the_upgrade_is_finalized() {
     let of_level_9 = words("cluster config --set leader.replication.throttled.rate=1000000");
 
     for wrong in ["f3b5dd26", "2"] {
-        assert!(refusal(wrong).contains("8 for f3b5dd26"));
+        assert!(refusal(wrong).contains("8 for 0.3"));
     }
 
     let held = start("8").unwrap();
