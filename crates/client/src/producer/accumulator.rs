@@ -338,7 +338,7 @@ impl Partition {
         let limit = config.batch_bytes.min(self.max_batch_bytes());
         let fits = |open: &PendingBatch| open.builder.len_bytes() + bytes <= limit;
         if pending.open.as_ref().is_some_and(|open| !fits(open)) {
-            self.seal(&mut pending);
+            self.close_batch(&mut pending);
         }
         let opened = pending.open.is_none();
         // Without a margin, a few more bytes than last time would copy the whole batch.
@@ -358,7 +358,7 @@ impl Partition {
         // delay.
         let full = open.builder.len_bytes() + bytes > limit;
         if full {
-            self.seal(&mut pending);
+            self.close_batch(&mut pending);
         }
         // Notify the background task of a new batch, whose linger time starts, and of a full batch.
         let notify_sender =
@@ -370,7 +370,7 @@ impl Partition {
         })
     }
 
-    fn seal(&self, pending: &mut Pending) {
+    fn close_batch(&self, pending: &mut Pending) {
         if let Some(open) = pending.open.take() {
             pending.expected_bytes = open.builder.len_bytes();
             pending.full.push_back(open);
@@ -380,7 +380,7 @@ impl Partition {
 
     /// Makes the open batch ready to be sent, even if it is not full.
     pub(crate) fn flush(&self) {
-        self.seal(&mut self.pending.lock());
+        self.close_batch(&mut self.pending.lock());
     }
 
     /// Takes the next batch to send: a full one, or the open one if it has waited for `linger`. The
@@ -394,7 +394,7 @@ impl Partition {
                 .as_ref()
                 .is_some_and(|open| now >= open.opened_at + linger)
         {
-            self.seal(&mut pending);
+            self.close_batch(&mut pending);
         }
         pending.full.pop_front()
     }

@@ -120,7 +120,7 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
     link.is_lost
         .store(!is_forced && !matches!(end, End::Closed), Relaxed);
     if let End::Failed(error) = &end {
-        link.outbox.seal(Reply::CLOSE, |it| it.error(error));
+        link.outbox.end_with(Reply::CLOSE, |it| it.error(error));
     }
     let mut ending = pin!(reader.end_channels());
     let limit = if is_forced {
@@ -136,7 +136,7 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
     };
     let socket = timeout(limit, ending_while_writing).await;
     delete_exclusive_queues(&link).await;
-    link.outbox.seal(Reply::CLOSE_OK, |it| it);
+    link.outbox.end_with(Reply::CLOSE_OK, |it| it);
     let lingering = async {
         if !futures::future::FusedFuture::is_terminated(&*writing) {
             writing.await.ok()?;

@@ -29,7 +29,7 @@ struct Waiting {
     reply_bytes: usize,
     memory: Vec<MemoryPermit>,
     /// Whether the last frame of the connection was added.
-    is_sealed: bool,
+    has_ended: bool,
 }
 
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Outbox {
     /// Adds frames. They are deliveries if they come with their memory.
     pub(crate) fn add(&self, memory: Option<MemoryPermit>, frames: impl FnOnce(&mut BytesMut)) {
         let mut waiting = self.waiting.lock();
-        if waiting.is_sealed {
+        if waiting.has_ended {
             return;
         }
         let before = waiting.bytes.len();
@@ -67,20 +67,20 @@ impl Outbox {
     }
 
     /// Adds the last frame, after which [`Outbox::write`] ends.
-    pub(crate) fn seal(
+    pub(crate) fn end_with(
         &self,
         reply: Reply,
         arguments: impl FnOnce(Arguments<'_>) -> Arguments<'_>,
     ) {
         let mut waiting = self.waiting.lock();
-        if !std::mem::replace(&mut waiting.is_sealed, true) {
+        if !std::mem::replace(&mut waiting.has_ended, true) {
             reply.put(&mut waiting.bytes, 0, arguments);
             self.added.notify_one();
         }
     }
 
-    pub(crate) fn is_sealed(&self) -> bool {
-        self.waiting.lock().is_sealed
+    pub(crate) fn has_ended(&self) -> bool {
+        self.waiting.lock().has_ended
     }
 
     async fn wait_until(&self, condition: impl Fn(&Waiting) -> bool) {
@@ -110,11 +110,11 @@ impl Outbox {
     ) -> io::Result<()> {
         let mut bytes = BytesMut::new();
         loop {
-            let (memory, is_sealed) = {
+            let (memory, has_ended) = {
                 let mut waiting = self.waiting.lock();
                 std::mem::swap(&mut waiting.bytes, &mut bytes);
                 waiting.reply_bytes = 0;
-                (std::mem::take(&mut waiting.memory), waiting.is_sealed)
+                (std::mem::take(&mut waiting.memory), waiting.has_ended)
             };
             self.taken.notify_waiters();
             socket.write_all(&bytes).await?;
@@ -125,7 +125,7 @@ impl Outbox {
                 false => bytes.clear(),
             }
             match heartbeat {
-                _ if is_sealed => return Ok(()),
+                _ if has_ended => return Ok(()),
                 None => self.added.notified().await,
                 Some(interval) => {
                     if timeout(interval / 2, self.added.notified()).await.is_err() {

@@ -224,13 +224,13 @@ impl Channel {
         let (link, now) = (&*self.link, Instant::now());
         // Each message gets a tag even if the connection takes no more frames. Only messages with a
         // tag return to their queue.
-        let is_sealed = link.outbox.is_sealed();
+        let has_ended = link.outbox.has_ended();
         let tags: Vec<_> = taken
             .messages
             .iter()
             .map(|it| {
                 self.deliveries
-                    .add(holder, it.receipt, no_ack && !is_sealed, now)
+                    .add(holder, it.receipt, no_ack && !has_ended, now)
             })
             .collect();
         link.outbox

@@ -46,13 +46,13 @@ pub(crate) fn read_request(topic: &str, partition: u32) -> v1::ReadRequest {
 }
 
 /// Encodes a token as a broker does.
-pub(crate) fn seal(kind: Kind) -> Bytes {
+pub(crate) fn encode_token(kind: Kind) -> Bytes {
     let mut bytes = Token { kind: Some(kind) }.encode_to_vec();
     bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
     bytes.into()
 }
 
-pub(crate) fn unseal(token: &[u8]) -> Kind {
+pub(crate) fn decode_token(token: &[u8]) -> Kind {
     let token = Token::decode(&token[..token.len() - 4]).unwrap();
     token.kind.unwrap()
 }

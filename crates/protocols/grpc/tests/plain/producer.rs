@@ -10,7 +10,7 @@ use quipu_proto::{
 };
 
 use super::client::{
-    Client, add_partitions, alter, create, delete_before, plain, reason, seal, unseal,
+    Client, add_partitions, alter, create, decode_token, delete_before, encode_token, plain, reason,
 };
 use crate::{queues::client::Queue, support::Node};
 
@@ -31,11 +31,11 @@ fn places(response: &v1::AppendResponse) -> Vec<(u32, u64, bool)> {
 }
 
 fn changed(token: &Bytes, change: impl FnOnce(&mut ProducerToken)) -> Bytes {
-    let Kind::Producer(mut token) = unseal(token) else {
+    let Kind::Producer(mut token) = decode_token(token) else {
         panic!("the token belongs to a consumer");
     };
     change(&mut token);
-    seal(Kind::Producer(token))
+    encode_token(Kind::Producer(token))
 }
 
 #[tokio::test]

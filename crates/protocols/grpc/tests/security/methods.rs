@@ -14,7 +14,7 @@ use super::fixture::{
     GROUP, Right, TOPIC, TRANSACTIONAL_ID, cluster, group, subject, topic, transactional_id,
 };
 use crate::{
-    plain::client::{read_request, seal},
+    plain::client::{encode_token, read_request},
     support::{batch, batch_request, fetch, records_request},
 };
 
@@ -104,13 +104,13 @@ fn log_methods() -> Vec<Method> {
 /// A client can make up a token, so the tokens here come from no broker.
 fn records_methods() -> Vec<Method> {
     let topic_id = Bytes::from_static(&[7; 16]);
-    let producer = seal(Kind::Producer(ProducerToken {
+    let producer = encode_token(Kind::Producer(ProducerToken {
         topic: TOPIC.into(),
         topic_id: topic_id.clone(),
         partitions: 1,
         ..Default::default()
     }));
-    let consumer = seal(Kind::Consumer(ConsumerToken {
+    let consumer = encode_token(Kind::Consumer(ConsumerToken {
         member: Some(PollingMember {
             group: GROUP.into(),
             id: "member".into(),
