@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) use self::queue::Need;
 use self::{
     permits::WakePermits,
-    queue::{Next, Turn, WakeQueue},
+    queue::{Next, Ticket, WakeQueue},
 };
 use crate::{lifecycle::Caller, node_replicas::NodeReplicas, quiescence::Quiescence};
 
@@ -84,8 +84,8 @@ impl Wakes {
     pub(crate) fn schedule(self: &Arc<Self>, quiescence: &Arc<Quiescence>, rank: u32) {
         if quiescence.lifecycle().is_asleep() {
             quiescence.become_dormant();
-            let turn = Turn::new(Need::Comparison, 0, rank);
-            return self.push(quiescence, turn, Cause::Restart);
+            let ticket = Ticket::new(Need::Comparison, 0, rank);
+            return self.push(quiescence, ticket, Cause::Restart);
         }
         let candidate = Candidate {
             replica: Arc::downgrade(quiescence),
@@ -94,10 +94,10 @@ impl Wakes {
         let wait = || {
             quiescence.become_dormant();
         };
-        let turn = Turn::new(Need::Background, 0, rank);
-        let place = (quiescence.key(), turn);
+        let ticket = Ticket::new(Need::Background, 0, rank);
+        let place = (quiescence.key(), ticket);
         if let Some(candidate) = self.queue.begin_or_wait(place, candidate, wait) {
-            self.spawn_turns(Some((turn, candidate)));
+            self.spawn_turns(Some((ticket, candidate)));
         }
     }
 
@@ -105,7 +105,7 @@ impl Wakes {
     /// because this replica has entries that a candidate lacks.
     pub(crate) fn advance_turn(self: &Arc<Self>, replica: &Arc<Quiescence>) {
         if replica.is_dormant() {
-            self.push(replica, Turn::new(Need::Requested, 0, 0), Cause::Restart);
+            self.push(replica, Ticket::new(Need::Requested, 0, 0), Cause::Restart);
         }
     }
 
@@ -117,8 +117,8 @@ impl Wakes {
         need: Need,
     ) {
         let rank = replica.lifecycle().election_rank(leader);
-        let turn = Turn::new(need, 0, rank.unwrap_or(u32::MAX));
-        self.push(replica, turn, Cause::LostLeader(leader));
+        let ticket = Ticket::new(need, 0, rank.unwrap_or(u32::MAX));
+        self.push(replica, ticket, Cause::LostLeader(leader));
     }
 
     /// Gives a quiesced leader a turn to send its entries to `follower`.
@@ -128,12 +128,12 @@ impl Wakes {
         follower: NodeId,
         need: Need,
     ) {
-        let turn = Turn::new(need, 0, 0);
-        self.push(replica, turn, Cause::LaggingFollower(follower));
+        let ticket = Ticket::new(need, 0, 0);
+        self.push(replica, ticket, Cause::LaggingFollower(follower));
     }
 
     pub(crate) fn wake_for_upkeep(self: &Arc<Self>, replica: &Arc<Quiescence>) {
-        self.push(replica, Turn::new(Need::Background, 0, 0), Cause::Upkeep);
+        self.push(replica, Ticket::new(Need::Background, 0, 0), Cause::Upkeep);
     }
 
     /// Holds back the wakes that no client waits for. The comparisons of a node that has returned
@@ -148,41 +148,41 @@ impl Wakes {
         next.is_some_and(|it| it.need == Need::Comparison && it.attempt == 0)
     }
 
-    fn push(self: &Arc<Self>, replica: &Arc<Quiescence>, turn: Turn, cause: Cause) {
+    fn push(self: &Arc<Self>, replica: &Arc<Quiescence>, ticket: Ticket, cause: Cause) {
         let candidate = Candidate {
             replica: Arc::downgrade(replica),
             cause,
         };
-        if self.queue.push(replica.key(), turn, candidate) {
+        if self.queue.push(replica.key(), ticket, candidate) {
             self.spawn_turns(None);
         }
     }
 
-    fn spawn_turns(self: &Arc<Self>, begun: Option<(Turn, Candidate)>) {
+    fn spawn_turns(self: &Arc<Self>, begun: Option<(Ticket, Candidate)>) {
         let turns = Arc::clone(self).execute_turns(begun);
         self.node_replicas.tasks.spawn("wakes", Box::pin(turns));
     }
 
     /// Waits for the election that has begun, and then runs those of the queued replicas until the
     /// queue is empty.
-    async fn execute_turns(self: Arc<Self>, begun: Option<(Turn, Candidate)>) {
-        if let Some((turn, candidate)) = begun {
-            self.wait_for_leader(turn, &candidate).await;
+    async fn execute_turns(self: Arc<Self>, begun: Option<(Ticket, Candidate)>) {
+        if let Some((ticket, candidate)) = begun {
+            self.wait_for_leader(ticket, &candidate).await;
         }
-        while let Some((turn, candidate)) = self.next_turn().await {
-            if self.begin(turn, &candidate).await {
-                self.wait_for_leader(turn, &candidate).await;
+        while let Some((ticket, candidate)) = self.next_turn().await {
+            if self.begin(ticket, &candidate).await {
+                self.wait_for_leader(ticket, &candidate).await;
             }
             // Thousands of turns in a row can have nothing to wait for.
             tokio::task::coop::consume_budget().await;
         }
     }
 
-    async fn next_turn(&self) -> Option<(Turn, Candidate)> {
+    async fn next_turn(&self) -> Option<(Ticket, Candidate)> {
         let permits = &self.permits;
         loop {
             match self.queue.next(|need| permits.has_free(need)) {
-                Next::Turn(turn, candidate) => return Some((turn, candidate)),
+                Next::Turn(ticket, candidate) => return Some((ticket, candidate)),
                 Next::Later => permits.pace.wait().await,
                 Next::End => return None,
             }
@@ -190,38 +190,38 @@ impl Wakes {
     }
 
     /// Wakes a replica, unless its cause has ended. Returns whether it looks for a leader.
-    async fn begin(self: &Arc<Self>, turn: Turn, candidate: &Candidate) -> bool {
+    async fn begin(self: &Arc<Self>, ticket: Ticket, candidate: &Candidate) -> bool {
         let Some(replica) = candidate.replica.upgrade() else {
             return false;
         };
         let is_due = match candidate.cause {
-            Cause::Restart if turn.need == Need::Comparison => {
-                self.compare(turn, &replica).await;
+            Cause::Restart if ticket.need == Need::Comparison => {
+                self.compare(ticket, &replica).await;
                 false
             }
-            Cause::Restart => return self.seek_leader(turn, &replica, None).await,
-            Cause::LostLeader(node) => return self.seek_leader(turn, &replica, Some(node)).await,
+            Cause::Restart => return self.seek_leader(ticket, &replica, None).await,
+            Cause::LostLeader(node) => return self.seek_leader(ticket, &replica, Some(node)).await,
             Cause::LaggingFollower(node) => {
                 replica.is_quiesced_without(node) && !self.node_replicas.status().is_lost(node)
             }
             Cause::Upkeep => true,
         };
         if is_due {
-            self.permits.wake(&replica, turn.need);
+            self.permits.wake(&replica, ticket.need);
         }
         false
     }
 
     /// Compares a dormant replica with its group. If it stays dormant, it gets another turn.
-    async fn compare(self: &Arc<Self>, turn: Turn, replica: &Arc<Quiescence>) {
+    async fn compare(self: &Arc<Self>, ticket: Ticket, replica: &Arc<Quiescence>) {
         if replica.is_dormant() {
-            Box::pin(replica.compare(turn.attempt == 0)).await;
+            Box::pin(replica.compare(ticket.attempt == 0)).await;
         }
-        let backoff = COMPARISON_BACKOFF_MS.get(turn.attempt as usize);
+        let backoff = COMPARISON_BACKOFF_MS.get(ticket.attempt as usize);
         let next = match backoff.filter(|_| replica.lifecycle().is_asleep()) {
-            Some(backoff) => Turn::new(Need::Comparison, turn.attempt + 1, turn.rank)
+            Some(backoff) => Ticket::new(Need::Comparison, ticket.attempt + 1, ticket.rank)
                 .after(Duration::from_millis(*backoff)),
-            None => Turn::new(Need::Background, 0, turn.rank),
+            None => Ticket::new(Need::Background, 0, ticket.rank),
         };
         if replica.is_dormant() {
             self.push(replica, next, Cause::Restart);
@@ -231,7 +231,7 @@ impl Wakes {
     /// Wakes a replica, unless it has a leader by now. Returns whether an election can follow.
     async fn seek_leader(
         &self,
-        turn: Turn,
+        ticket: Ticket,
         replica: &Arc<Quiescence>,
         lost_leader: Option<NodeId>,
     ) -> bool {
@@ -243,9 +243,9 @@ impl Wakes {
         if !is_orphaned && (!replica.is_dormant() || replica.rejoin_asleep().await) {
             return false;
         }
-        self.permits.wake(replica, turn.need);
+        self.permits.wake(replica, ticket.need);
         // The other followers wait for their election timeout, so that no vote is split.
-        if let Some(leader) = lost_leader.filter(|_| turn.rank == 0)
+        if let Some(leader) = lost_leader.filter(|_| ticket.rank == 0)
             && !self.node_replicas.status().is_draining()
         {
             drop(replica.lifecycle().instance(Caller::Replica).await);
@@ -256,7 +256,7 @@ impl Wakes {
 
     /// Waits until a replica has a leader. If this takes long and others are waiting, a restarted
     /// replica becomes dormant again. Any other one goes on with its timer.
-    async fn wait_for_leader(self: &Arc<Self>, turn: Turn, candidate: &Candidate) {
+    async fn wait_for_leader(self: &Arc<Self>, ticket: Ticket, candidate: &Candidate) {
         let began = Instant::now();
         loop {
             sleep(POLL_INTERVAL).await;
@@ -274,7 +274,11 @@ impl Wakes {
             } else if !replica.lacks_leader() {
                 return;
             } else if is_late && !self.queue.is_empty() && replica.become_dormant() {
-                let next = Turn::new(Need::Background, turn.attempt.saturating_add(1), turn.rank);
+                let next = Ticket::new(
+                    Need::Background,
+                    ticket.attempt.saturating_add(1),
+                    ticket.rank,
+                );
                 return self.push(&replica, next, Cause::Restart);
             }
         }

@@ -22,7 +22,7 @@ pub(crate) enum Need {
 /// A replica's position in the queue. After a failed election, a replica waits behind all replicas
 /// with fewer attempts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Turn {
+pub(crate) struct Ticket {
     pub(crate) need: Need,
     pub(crate) attempt: u32,
     /// The number of the group's replicas that should campaign before this one.
@@ -31,7 +31,7 @@ pub(crate) struct Turn {
     not_before: Option<Instant>,
 }
 
-impl Turn {
+impl Ticket {
     pub(crate) fn new(need: Need, attempt: u32, rank: u32) -> Self {
         Self {
             need,
@@ -52,7 +52,7 @@ impl Turn {
 /// The result of [`WakeQueue::next`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next<T> {
-    Turn(Turn, T),
+    Turn(Ticket, T),
     /// Only less urgent replicas wait.
     Later,
     /// No replica waits, and the calling task must end.
@@ -68,24 +68,28 @@ pub(crate) struct WakeQueue<T> {
 
 #[derive(Debug)]
 struct QueueState<T> {
-    order: BTreeMap<Turn, PartitionKey>,
-    waiting: BTreeMap<PartitionKey, (Turn, T)>,
+    order: BTreeMap<Ticket, PartitionKey>,
+    waiting: BTreeMap<PartitionKey, (Ticket, T)>,
     added: u64,
     /// The number of tasks that run elections from this queue.
     running: usize,
 }
 
 impl<T> QueueState<T> {
-    /// Adds a replica behind those with the same turn. It keeps a place that is at least as urgent.
-    fn push(&mut self, key: PartitionKey, mut turn: Turn, replica: T) {
+    /// Adds a replica behind those with the same ticket, unless its place is at least as urgent.
+    fn push(&mut self, key: PartitionKey, mut ticket: Ticket, replica: T) {
         self.added += 1;
-        turn.number = self.added;
+        ticket.number = self.added;
         if let Some((known, _)) = self.waiting.remove(&key) {
             self.order.remove(&known);
-            turn = if known.need <= turn.need { known } else { turn };
+            ticket = if known.need <= ticket.need {
+                known
+            } else {
+                ticket
+            };
         }
-        self.order.insert(turn, key);
-        self.waiting.insert(key, (turn, replica));
+        self.order.insert(ticket, key);
+        self.waiting.insert(key, (ticket, replica));
     }
 
     fn add_task(&mut self, max_concurrent: usize) -> bool {
@@ -114,7 +118,7 @@ impl<T> WakeQueue<T> {
     /// elections. Otherwise, calls `wait` and adds the replica.
     pub(crate) fn begin_or_wait(
         &self,
-        (key, turn): (PartitionKey, Turn),
+        (key, ticket): (PartitionKey, Ticket),
         replica: T,
         wait: impl FnOnce(),
     ) -> Option<T> {
@@ -123,7 +127,7 @@ impl<T> WakeQueue<T> {
             return Some(replica);
         }
         wait();
-        state.push(key, turn, replica);
+        state.push(key, ticket, replica);
         None
     }
 
@@ -132,19 +136,19 @@ impl<T> WakeQueue<T> {
     ///
     /// Requested groups wait for no permit, so only `max_concurrent` of them count as such.
     #[must_use]
-    pub(crate) fn push(&self, key: PartitionKey, mut turn: Turn, replica: T) -> bool {
+    pub(crate) fn push(&self, key: PartitionKey, mut ticket: Ticket, replica: T) -> bool {
         let mut state = self.state.lock();
-        if turn.need == Need::Requested
+        if ticket.need == Need::Requested
             && let Some(last) = state.order.keys().nth(self.max_concurrent - 1)
             && last.need == Need::Requested
         {
-            turn.need = Need::Expected;
+            ticket.need = Need::Expected;
         }
-        state.push(key, turn, replica);
+        state.push(key, ticket, replica);
         state.add_task(self.max_concurrent)
     }
 
-    pub(crate) fn first(&self) -> Option<Turn> {
+    pub(crate) fn first(&self) -> Option<Ticket> {
         self.state.lock().order.keys().next().copied()
     }
 
@@ -159,7 +163,7 @@ impl<T> WakeQueue<T> {
             return Next::Later;
         }
         let next = state.waiting.remove(&first.remove());
-        next.map_or(Next::Later, |(turn, replica)| Next::Turn(turn, replica))
+        next.map_or(Next::Later, |(ticket, replica)| Next::Turn(ticket, replica))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -192,13 +196,13 @@ mod tests {
     fn turns_begin_with_preferred_leaders_and_end_with_failed_attempts() {
         let queue = WakeQueue::new(1);
         let begin =
-            |rank, it| queue.begin_or_wait((key(it), Turn::new(Background, 0, rank)), it, || ());
+            |rank, it| queue.begin_or_wait((key(it), Ticket::new(Background, 0, rank)), it, || ());
         assert_eq!(begin(2, 'f'), Some('f'));
         for (rank, replica) in [(1, 'b'), (0, 'a'), (1, 'c'), (2, 'd')] {
             assert_eq!(begin(rank, replica), None);
         }
-        assert!(!queue.push(key('f'), Turn::new(Background, 1, 0), 'f'));
-        assert!(!queue.push(key('d'), Turn::new(Requested, 0, 0), 'd'));
+        assert!(!queue.push(key('f'), Ticket::new(Background, 1, 0), 'f'));
+        assert!(!queue.push(key('d'), Ticket::new(Requested, 0, 0), 'd'));
         assert_eq!(take_all(&queue, Background), "dabcf");
         assert_eq!(begin(0, 'n'), Some('n'));
     }
@@ -206,7 +210,7 @@ mod tests {
     #[test]
     fn a_replica_has_one_place_and_few_count_as_requested() {
         let queue = WakeQueue::new(2);
-        let push = |need, it| queue.push(key(it), Turn::new(need, 0, 0), it);
+        let push = |need, it| queue.push(key(it), Ticket::new(need, 0, 0), it);
         let tasks = "abcde".chars().filter(|it| push(Background, *it)).count();
         assert_eq!(tasks, 2);
         for need in [Requested, Requested, Background] {
