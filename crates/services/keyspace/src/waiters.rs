@@ -11,7 +11,7 @@ use quipu_coordinator::{Now, RequestId};
 use crate::store::{Key, Kind, Object, Store};
 
 /// The longest time for which an element is left to a woken waiter, whose client may be gone.
-const CLAIM_TIMEOUT: Duration = Duration::from_millis(100);
+const OFFER_TIMEOUT: Duration = Duration::from_millis(100);
 
 type Replies = Vec<(RequestId, ())>;
 
@@ -31,8 +31,8 @@ pub(crate) struct Waiters {
     deadlines: BTreeSet<(Duration, u64)>,
     last_turn: u64,
     /// The number of woken waiters that have not popped yet.
-    claims: BTreeMap<Key, usize>,
-    claims_end: Option<Duration>,
+    offers: BTreeMap<Key, usize>,
+    offers_end: Option<Duration>,
 }
 
 impl Waiters {
@@ -72,36 +72,36 @@ impl Waiters {
         }
     }
 
-    /// Ends one claim, because an element has left.
+    /// Ends one offer, because an element has left.
     pub(crate) fn settle(&mut self, key: &Key) {
-        if let Some(claims) = self.claims.get_mut(key) {
-            *claims = claims.saturating_sub(1);
+        if let Some(offers) = self.offers.get_mut(key) {
+            *offers = offers.saturating_sub(1);
         }
     }
 
     pub(crate) fn settle_all(&mut self, key: &Key) {
-        self.claims.remove(key);
+        self.offers.remove(key);
     }
 
-    /// Wakes one waiter for each element without a claim.
+    /// Wakes one waiter for each element without an offer.
     pub(crate) fn wake(&mut self, key: &Key, store: &Store, now: Now, replies: &mut Replies) {
         let Some(queue) = store.get(key, now).and_then(Object::collection) else {
             return;
         };
         let free = queue
             .len()
-            .saturating_sub(self.claims.get(key).copied().unwrap_or(0));
+            .saturating_sub(self.offers.get(key).copied().unwrap_or(0));
         for id in Vec::from_iter(self.line(key, queue.kind).take(free)) {
             self.remove(id);
             replies.push((id, ()));
-            *self.claims.entry(key.clone()).or_default() += 1;
-            self.claims_end.get_or_insert(now.elapsed + CLAIM_TIMEOUT);
+            *self.offers.entry(key.clone()).or_default() += 1;
+            self.offers_end.get_or_insert(now.elapsed + OFFER_TIMEOUT);
         }
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let first = self.deadlines.first().map(|it| it.0);
-        first.into_iter().chain(self.claims_end).min()
+        first.into_iter().chain(self.offers_end).min()
     }
 
     pub(crate) fn tick(&mut self, store: &Store, now: Now, replies: &mut Replies) {
@@ -109,8 +109,8 @@ impl Waiters {
             self.remove(RequestId(id));
             replies.push((RequestId(id), ()));
         }
-        if self.claims_end.take_if(|it| *it <= now.elapsed).is_some() {
-            for key in mem::take(&mut self.claims).keys() {
+        if self.offers_end.take_if(|it| *it <= now.elapsed).is_some() {
+            for key in mem::take(&mut self.offers).keys() {
                 self.wake(key, store, now, replies);
             }
         }

@@ -14,7 +14,7 @@ pub enum NodeState {
     Maintenance,
     /// The replicas of the node move to other nodes.
     Draining,
-    /// A node with another data directory has claimed its place. While the node is silent, its
+    /// A node with another data directory has asked for its place. While the node is silent, its
     /// replicas are rebuilt.
     Replaced,
     /// A forced recovery has given up its data, and partitions still list it.
@@ -33,7 +33,7 @@ pub(crate) enum NodeEvent {
     Remove,
     DeclareLost,
     /// A node with an empty data directory names this one as its predecessor.
-    Claim,
+    Replace,
     /// The node answers with its own data directory.
     Answer,
 }
@@ -53,8 +53,8 @@ pub(crate) enum Transition {
 impl NodeState {
     pub(crate) fn on(self, event: NodeEvent) -> Transition {
         use NodeEvent::{
-            Answer, BeginMaintenance, CancelDrain, Claim, DeclareLost, Drain, EndMaintenance,
-            Remove,
+            Answer, BeginMaintenance, CancelDrain, DeclareLost, Drain, EndMaintenance, Remove,
+            Replace,
         };
         use NodeState::{Active, Draining, Joining, Lost, Maintenance, Removed, Replaced};
         use Transition::{Applies, Holds, Refused};
@@ -63,7 +63,7 @@ impl NodeState {
             (Lost | Removed, BeginMaintenance | EndMaintenance | CancelDrain) => {
                 Refused("`quipu cluster nodes` shows the new id of a machine that has rejoined")
             }
-            (Lost | Removed, Drain | Remove | DeclareLost | Claim | Answer) => Holds,
+            (Lost | Removed, Drain | Remove | DeclareLost | Replace | Answer) => Holds,
             (Replaced, CancelDrain) => Refused("start it with its own disk"),
             (Joining | Active | Maintenance, Remove) => {
                 Refused("move its replicas with `quipu cluster decommission`")
@@ -76,7 +76,10 @@ impl NodeState {
             | (Maintenance | Draining | Replaced, EndMaintenance)
             | (Draining, CancelDrain)
             | (Draining | Replaced, Remove)
-            | (Joining | Active | Maintenance | Draining | Replaced, Drain | DeclareLost | Claim)
+            | (
+                Joining | Active | Maintenance | Draining | Replaced,
+                Drain | DeclareLost | Replace,
+            )
             | (Replaced, Answer) => Applies,
         }
     }

@@ -37,10 +37,10 @@ pub(crate) fn register_node(
         check_return(image, node)?;
     }
     let replaces = match image.nodes.get(&id) {
-        // A claim counts once. The controller may have dismissed it since.
+        // A replacement counts once. The controller may have dismissed it since.
         Some(known) => known.replaces,
         None if returns => stopped_stand_in(image, node, down),
-        None => claimed_node(image, node, down),
+        None => replaced_node(image, node, down),
     };
     if node.feature_level < image.used_feature_level {
         return Err(BrokerError::new(
@@ -87,7 +87,7 @@ pub(crate) fn register_node(
     Ok(records)
 }
 
-fn claimed_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
+fn replaced_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
     let mut named = NodeId::new(node.replaces);
     // The id of a machine can be mistaken or new. Its address then shows its place.
     if !down.contains(&named) && (node.replaces > 0 || image.supports(LIFECYCLE_LEVEL)) {
@@ -104,7 +104,7 @@ fn claimed_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> 
             .filter(|it| image.stays(*it));
         named = vacant.max().unwrap_or(named);
     }
-    let applies = image.node_state(named)?.on(NodeEvent::Claim) == Transition::Applies;
+    let applies = image.node_state(named)?.on(NodeEvent::Replace) == Transition::Applies;
     applies.then(|| image.heir(named))
 }
 

@@ -210,7 +210,7 @@ fn lacks(
     node: NodeId,
 ) -> Option<String> {
     if let Some(new) = image.successor(node) {
-        return Some(format!("node {new} has claimed the place of node {node}"));
+        return Some(format!("node {new} has taken the place of node {node}"));
     }
     let known = &image.nodes[&node];
     // The controller removes a replaced node as soon as no group needs it.

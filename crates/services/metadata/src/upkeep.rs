@@ -5,10 +5,10 @@
 //! [`heal`] missing replicas, or [`spread`] and [`balance`] leaders and replicas.
 
 mod balance;
-mod claims;
 mod heal;
 mod layout;
 mod recover;
+mod replacements;
 mod spread;
 #[cfg(test)]
 mod tests;
@@ -142,7 +142,7 @@ pub fn plan_upkeep(image: &MetadataImage, seen: &Observations) -> UpkeepPlan {
         return plan;
     }
     let mut layout = Layout::new(image, seen);
-    let replaced = claims::plan(image, seen, &mut plan);
+    let replaced = replacements::plan(image, seen, &mut plan);
     let is_whole = heal::plan(&mut layout, replaced, &mut plan);
     if is_whole && image.cluster_config.balances {
         spread::plan(&mut layout, &mut plan);

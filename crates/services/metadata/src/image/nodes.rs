@@ -86,13 +86,13 @@ impl MetadataImage {
         registered.or_else(|| self.returnable_nodes.get(&id).copied())
     }
 
-    /// Returns the node that has claimed the place of a node.
+    /// Returns the node that has asked for the place of a node.
     pub(crate) fn successor(&self, id: NodeId) -> Option<NodeId> {
-        let claimants = self.nodes.iter().filter(|it| it.1.replaces == Some(id));
-        claimants.map(|it| *it.0).max()
+        let successors = self.nodes.iter().filter(|it| it.1.replaces == Some(id));
+        successors.map(|it| *it.0).max()
     }
 
-    /// Returns the node that has the place of a node after all claims, which can be that node.
+    /// Returns the node that has the place of a node after all replacements, which can be that node.
     pub(crate) fn heir(&self, id: NodeId) -> NodeId {
         let line = successors(Some(id), |it| self.successor(*it));
         line.take(self.nodes.len() + 1).last().unwrap_or(id)

@@ -94,7 +94,7 @@ fn cancelled_drain_keeps_the_replicas() {
 }
 
 #[test]
-fn claim_to_a_running_node_is_dismissed_for_good() {
+fn replacement_of_a_running_node_is_dismissed_for_good() {
     let mut world = world_with(Replaced);
     world.settle();
     world.register(1002, 2).unwrap();

@@ -1,6 +1,6 @@
-//! Settles the claims of nodes that have started with an empty data directory.
+//! Settles the replacements by nodes that have started with an empty data directory.
 //!
-//! A claim proves nothing: the disk may only be unmounted, or two machines may have the same
+//! Such a start proves nothing: the disk may only be unmounted, or two machines may have the same
 //! settings. The place therefore belongs to the node that answers.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,7 @@ pub(super) fn plan(
             .is_some_and(|it| it.on(NodeEvent::Answer) == Transition::Applies)
     };
     let mut returned = seen.reports.keys().filter(has_returned);
-    if let Some(records) = returned.find_map(|node| dismiss_claim(image, seen, *node)) {
+    if let Some(records) = returned.find_map(|node| dismiss_replacement(image, seen, *node)) {
         plan.records.extend(records);
         return BTreeSet::new();
     }
@@ -53,17 +53,21 @@ pub(super) fn plan(
     replaced
 }
 
-/// Ends the claim to a node that answers. If the claimant is silent, the two change roles.
-fn dismiss_claim(image: &MetadataImage, seen: &Observations, node: NodeId) -> Option<[Record; 2]> {
-    let (claimant, heir) = (image.successor(node)?, image.heir(node));
+/// Ends the replacement of a node that answers. If the successor is silent, the two change roles.
+fn dismiss_replacement(
+    image: &MetadataImage,
+    seen: &Observations,
+    node: NodeId,
+) -> Option<[Record; 2]> {
+    let (successor, heir) = (image.successor(node)?, image.heir(node));
     let is_silent = seen.silent.contains_key(&heir);
-    // Observations without the claimant can be older than the loss of the disk.
+    // Observations without the successor can be older than the loss of the disk.
     if !is_silent && !seen.reports.contains_key(&heir) {
         return None;
     }
     let register = |id, replaces| Record::Node(image.nodes[&id].to_record(id, replaces));
     Some([
-        register(claimant, image.nodes[&node].replaces),
+        register(successor, image.nodes[&node].replaces),
         register(node, is_silent.then_some(heir)),
     ])
 }
