@@ -1,0 +1,93 @@
+"""Writes the resources of each node to samples.csv."""
+
+import contextlib
+import csv
+import os
+import pathlib
+import subprocess
+import time
+
+INTERVAL = 30
+PROCESS_COLUMNS = ["pid", "cpu_seconds", "memory_kib", "descriptors", "threads", "maps"]
+# `disk_kib` is the data directory without the write-ahead log and the internal topics.
+DISK_COLUMNS = ["disk_kib", "files", "wal_kib", "internal_kib", "largest_internal_kib"]
+
+
+def sizes(directory):
+    """Returns the allocated KiB of each file. A node deletes files meanwhile."""
+    found = {}
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                found[parent, name] = os.stat(os.path.join(parent, name)).st_blocks // 2
+    return found
+
+
+def process_figures(pid):
+    proc = pathlib.Path(f"/proc/{pid}")
+    status = dict(
+        line.split(":", 1) for line in (proc / "status").read_text().splitlines()
+    )
+    ticks = (proc / "stat").read_text().rpartition(")")[2].split()[11:13]
+    return {
+        "pid": pid,
+        "cpu_seconds": sum(map(int, ticks)) / os.sysconf("SC_CLK_TCK"),
+        "memory_kib": status["RssAnon"].split()[0],
+        "descriptors": len(os.listdir(proc / "fd")),
+        "threads": int(status["Threads"]),
+        "maps": (proc / "maps").read_text().count("\n"),
+    }
+
+
+def disk_figures(data, internal_ids):
+    files, wal, other, partitions = sizes(data), 0, 0, {}
+    for (parent, _), kib in files.items():
+        parts = pathlib.Path(parent).relative_to(data).parts
+        if parts[:1] == ("wal",):
+            wal += kib
+        elif internal_ids.intersection(parts):
+            partitions[parent] = partitions.get(parent, 0) + kib
+        else:
+            other += kib
+    figures = [
+        other,
+        len(files),
+        wal,
+        sum(partitions.values()),
+        max(partitions.values(), default=0),
+    ]
+    return dict(zip(DISK_COLUMNS, figures, strict=True))
+
+
+def run(stage, ended):
+    internal_ids = set()
+    with open(stage.directory / "samples.csv", "w", buffering=1) as file:
+        table = csv.DictWriter(file, ["time", "node", *PROCESS_COLUMNS, *DISK_COLUMNS])
+        table.writeheader()
+        while True:
+            now = round(time.time())
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                topics = (
+                    stage.query_json("topic", "list", "--internal", "--timeout=5") or []
+                )
+                internal_ids |= {
+                    it["id"] for it in topics if it["name"].startswith("__")
+                }
+            for name, node in stage.all.items():
+                # A node that is down has no sample.
+                with contextlib.suppress(OSError, KeyError):
+                    figures = process_figures(node.process.pid) | disk_figures(
+                        node.data / "data", internal_ids
+                    )
+                    table.writerow({"time": now, "node": name, **figures})
+            objects = sizes(stage.directory / "bucket")
+            table.writerow(
+                {
+                    "time": now,
+                    "node": "bucket",
+                    "disk_kib": sum(objects.values()),
+                    "files": len(objects),
+                }
+            )
+            if ended.wait(max(1, now + INTERVAL - time.time())):
+                return
