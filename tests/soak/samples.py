@@ -4,8 +4,8 @@ import contextlib
 import csv
 import os
 import pathlib
-import subprocess
 import time
+import uuid
 
 INTERVAL = 30
 PROCESS_COLUMNS = ["pid", "cpu_seconds", "memory_kib", "descriptors", "threads", "maps"]
@@ -39,13 +39,18 @@ def process_figures(pid):
     }
 
 
-def disk_figures(data, internal_ids):
+def is_internal(topic_id):
+    """No list has the metadata and the state of queues. Only the ids of other topics are random."""
+    return uuid.UUID(topic_id).version != 4
+
+
+def disk_figures(data):
     files, wal, other, partitions = sizes(data), 0, 0, {}
     for (parent, _), kib in files.items():
         parts = pathlib.Path(parent).relative_to(data).parts
         if parts[:1] == ("wal",):
             wal += kib
-        elif internal_ids.intersection(parts):
+        elif len(parts) > 2 and parts[0] == "topics" and is_internal(parts[1]):
             partitions[parent] = partitions.get(parent, 0) + kib
         else:
             other += kib
@@ -60,24 +65,16 @@ def disk_figures(data, internal_ids):
 
 
 def run(stage, ended):
-    internal_ids = set()
     with open(stage.directory / "samples.csv", "w", buffering=1) as file:
         table = csv.DictWriter(file, ["time", "node", *PROCESS_COLUMNS, *DISK_COLUMNS])
         table.writeheader()
         while True:
             now = round(time.time())
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                topics = (
-                    stage.query_json("topic", "list", "--internal", "--timeout=5") or []
-                )
-                internal_ids |= {
-                    it["id"] for it in topics if it["name"].startswith("__")
-                }
             for name, node in stage.all.items():
                 # A node that is down has no sample.
                 with contextlib.suppress(OSError, KeyError):
                     figures = process_figures(node.process.pid) | disk_figures(
-                        node.data / "data", internal_ids
+                        node.data / "data"
                     )
                     table.writerow({"time": now, "node": name, **figures})
             objects = sizes(stage.directory / "bucket")
