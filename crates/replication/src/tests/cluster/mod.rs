@@ -358,6 +358,8 @@ impl Cluster {
                 Ok(appended) => return appended.base_offset,
                 Err(error) => assert!(error.is_retryable(), "{error}"),
             }
+            // The clock stands still while a task can run.
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
