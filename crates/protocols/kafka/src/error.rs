@@ -64,6 +64,7 @@ pub(crate) enum ErrorCode {
     TopicDeletionDisabled = 73,
     FencedLeaderEpoch = 74,
     UnknownLeaderEpoch = 75,
+    OffsetNotAvailable = 78,
     MemberIdRequired = 79,
     PreferredLeaderNotAvailable = 80,
     GroupMaxSizeReached = 81,

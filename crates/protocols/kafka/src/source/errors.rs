@@ -13,7 +13,7 @@ use crate::error::ErrorCode;
 
 pub(super) type Result<T> = std::result::Result<T, SourceError>;
 
-const CAUSES: [(ErrorCode, &str); 12] = [
+const CAUSES: [(ErrorCode, &str); 13] = [
     (ErrorCode::CorruptMessage, "its log is corrupt"),
     (
         ErrorCode::UnknownTopicOrPartition,
@@ -24,6 +24,10 @@ const CAUSES: [(ErrorCode, &str); 12] = [
     (ErrorCode::NotLeaderOrFollower, "the leader has changed"),
     (ErrorCode::FencedLeaderEpoch, "the leader has changed"),
     (ErrorCode::UnknownLeaderEpoch, "the leader has changed"),
+    (
+        ErrorCode::OffsetNotAvailable,
+        "its new leader waits for its replicas, so try again",
+    ),
     (ErrorCode::KafkaStorageError, "a disk has failed"),
     (
         ErrorCode::CoordinatorLoadInProgress,
