@@ -10,7 +10,15 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parent.parent / "interop"))
 from nodes import free_port
 
-PATIENCE = 120
+PATIENCE = 300
+
+
+def binaries():
+    """Returns the absolute paths of the release's binary and of the current one."""
+    if "OLD" not in os.environ:
+        sys.exit("set OLD to the binary of a release")
+    current = os.environ.get("QUIPU", Path(__file__).parents[2] / "target/debug/quipu")
+    return os.path.abspath(os.environ["OLD"]), os.path.abspath(current)
 
 
 def free_address():
@@ -46,7 +54,7 @@ class Node:
         self.data = data
         self.log = data.with_suffix(".log")
         self.grpc, self.kafka, self.http, self.sqs = (free_address() for _ in range(4))
-        self.amqp, self.redis = free_address(), free_address()
+        self.amqp, self.redis, self.schemas = (free_address() for _ in range(3))
         self.process = None
 
     def start(self, binary, command, *arguments, directory=None):
@@ -55,6 +63,7 @@ class Node:
         # A release without an endpoint ignores its variable, but would refuse its option.
         environment = {**os.environ, "QUIPU_SQS_LISTEN": self.sqs}
         environment |= {"QUIPU_AMQP_LISTEN": self.amqp, "QUIPU_REDIS_LISTEN": self.redis}
+        environment["QUIPU_SCHEMA_LISTEN"] = self.schemas
         with self.log.open("a") as log:
             self.process = subprocess.Popen(
                 [binary, command, *options, *arguments],

@@ -1,0 +1,1 @@
+"""The fronts of the test same-answers, and the comparison of their answers."""

@@ -1,0 +1,1 @@
+"""Light clients of each protocol, which run while rolling-upgrade restarts the nodes."""
