@@ -215,11 +215,18 @@ impl<'a> TopicCalls<'a> {
         image.owner_of(topic).into_owned()
     }
 
-    /// Returns whether a queue owns a topic, or whether a queue or a share group has read it.
-    pub fn has_queues(self, topic: &Topic) -> bool {
+    /// Returns whether a queue owns a topic, or whether a queue or a share group has read it, as
+    /// the value of [`quipu_mirror::source::HAS_QUEUES_SETTING`].
+    pub fn queues_for_mirrors(self, topic: &Topic) -> &'static str {
         let image = self.session.unrestricted().node.metadata.image();
         let state = quipu_metadata::queue_state_key(topic.key(Default::default()));
-        image.owner_of(topic).role.is_queue() || image.assignment(state).is_some()
+        let copies_amqp = topic.mirrored().is_some_and(|it| it.has_amqp_owner);
+        match image.owner_of(topic).role {
+            Role::AmqpQueue => quipu_mirror::source::AMQP_OWNER,
+            Role::Mirror if copies_amqp => quipu_mirror::source::AMQP_OWNER,
+            role if role.is_queue() || image.assignment(state).is_some() => "true",
+            _ => "false",
+        }
     }
 
     /// Returns whether a new queue or stream with this role would take over a topic.

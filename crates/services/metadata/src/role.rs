@@ -276,6 +276,12 @@ impl Ownership {
         }
     }
 
+    /// Keeps what the previous owner knew about the records of the topic.
+    pub(crate) fn succeed(&mut self, before: &Self) {
+        self.starts.clone_from(&before.starts);
+        self.mirrored.clone_from(&before.mirrored);
+    }
+
     pub(crate) fn in_phase(&self, phase: Phase) -> Self {
         Self {
             phase,
@@ -297,8 +303,9 @@ impl Ownership {
     /// Returns the rules that apply at present.
     pub fn rules(&self) -> Rules {
         let rules = self.role.rules();
+        let has_own_retention = self.mirrored.as_ref().is_some_and(|it| it.own_retention);
         match self.phase {
-            Phase::Live if self.mirrored.as_ref().is_some_and(|it| it.own_retention) => Rules {
+            Phase::Live if self.role == Role::Mirror && has_own_retention => Rules {
                 retention: Retention::AsSet,
                 ..rules
             },

@@ -2,7 +2,9 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_metadata::{BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes};
+use quipu_metadata::{
+    BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes, resembles_amqp,
+};
 use quipu_model::{IgnoredSetting, Offset, RemoteConfig, SchemaRules, TopicConfig, TopicName};
 use quipu_proto::{
     peer::v1::{FollowTopics, FollowedTopic, alter_mirror::Step},
@@ -12,7 +14,10 @@ use regex::Regex;
 
 use crate::{
     host::{Host, Known, id_bytes, invalid},
-    source::{Catalog, HAS_QUEUES_SETTING, QUIPU_SETTING, Setting, Source, SourceTopic, bounds},
+    source::{
+        AMQP_OWNER, Catalog, HAS_QUEUES_SETTING, QUIPU_SETTING, Setting, Source, SourceTopic,
+        bounds,
+    },
 };
 
 const MAX_PATTERN_BYTES: usize = 64 << 10;
@@ -139,12 +144,15 @@ pub(crate) async fn translate(
         };
         let own: Vec<_> = bounds.by_ref().take(count).collect();
         let own: Vec<(Offset, Offset)> = own.into_iter().collect::<Result<_, _>>()?;
-        let (settings, omitted) = translate_settings(settings?, spec.own_retention, is_usable);
+        let settings = settings?;
+        let has_amqp_owner = has_amqp_owner(&settings);
+        let (settings, omitted) = translate_settings(settings, spec.own_retention, is_usable);
         let topic = FollowedTopic {
             name: listed.name.to_string(),
             source_topic_id: source_id(image, spec, listed)?,
             partitions: listed.leaders.len() as u32,
             settings,
+            has_amqp_owner,
             starts: own.iter().map(|it| it.0.get()).collect(),
         };
         let records = own
@@ -180,6 +188,24 @@ fn source_id(
         Some(_) => Err(invalid(format!(
             "it already exists in this cluster: leave it out of the mirror, or run `quipu topic delete {name}` if nobody needs its records"
         ))),
+    }
+}
+
+/// Release 0.4.0 does not name the owner of a topic, so its settings must tell.
+fn has_amqp_owner(settings: &[Setting]) -> bool {
+    let all = settings
+        .iter()
+        .map(|it| (it.name.clone(), it.value.clone()));
+    let all: HashMap<_, _> = all.collect();
+    match all.get(HAS_QUEUES_SETTING) {
+        Some(value) => value == AMQP_OWNER,
+        None => {
+            // The topic of an AMQP stream has no such setting.
+            let is_queue = settings
+                .iter()
+                .any(|it| it.is_own && it.name == "segment.ms");
+            is_queue && all.contains_key(QUIPU_SETTING) && resembles_amqp(&all)
+        }
     }
 }
 
@@ -279,6 +305,26 @@ mod tests {
             [true, true, false, false]
         );
         assert!(pattern("topics", "a)|(b").is_err());
+    }
+
+    #[test]
+    fn an_amqp_queue_is_recognized_in_each_release() {
+        let of = |more: &[(&str, &str)]| {
+            let common = [
+                ("message.timestamp.type", "LogAppendTime"),
+                ("max.message.bytes", "17825792"),
+            ];
+            let settings = common.iter().chain(more).map(|it| Setting {
+                name: it.0.to_owned(),
+                value: it.1.to_owned(),
+                is_own: true,
+            });
+            has_amqp_owner(&Vec::from_iter(settings))
+        };
+        let (quipu, of_queue) = ((QUIPU_SETTING, "-1"), ("segment.ms", "5"));
+        assert!(of(&[quipu, (HAS_QUEUES_SETTING, AMQP_OWNER)]) && of(&[quipu, of_queue]));
+        assert!(!of(&[quipu, of_queue, (HAS_QUEUES_SETTING, "true")]));
+        assert!(!of(&[quipu]) && !of(&[of_queue]));
     }
 
     #[test]

@@ -16,9 +16,11 @@ pub const MAX_BATCH_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize
 
 /// A setting that only the topics of Quipu have.
 pub const QUIPU_SETTING: &str = "retention.records";
-/// Whether the retention of a topic can spare the messages of queues. Quipu describes this setting
-/// only to a client that names it.
+/// Whether the retention of a topic can spare the messages of queues: `true`, `false` or
+/// [`AMQP_OWNER`]. Quipu describes this setting only to a client that names it.
 pub const HAS_QUEUES_SETTING: &str = "quipu.has.queues";
+/// The value of [`HAS_QUEUES_SETTING`] for the topic of an AMQP queue.
+pub const AMQP_OWNER: &str = "amqp";
 
 /// The result of a call to the source.
 pub type Answer<'a, T> = BoxFuture<'a, Result<T, SourceError>>;

@@ -233,6 +233,9 @@ pub struct MirroredTopic {
     /// milliseconds since the Unix epoch.
     #[prost(int64, tag = "7")]
     pub synced_ms: i64,
+    /// Whether an AMQP queue owns the topic in the source.
+    #[prost(bool, tag = "8")]
+    pub has_amqp_owner: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirroredPartition {

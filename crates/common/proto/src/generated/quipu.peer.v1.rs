@@ -135,6 +135,9 @@ pub struct FollowedTopic {
     /// The first offset of each partition in the source. Empty if the topic exists here.
     #[prost(uint64, repeated, tag = "5")]
     pub starts: ::prost::alloc::vec::Vec<u64>,
+    /// Whether an AMQP queue owns the topic in the source.
+    #[prost(bool, tag = "6")]
+    pub has_amqp_owner: bool,
 }
 /// Each state takes effect only if it is the next one of a promotion.
 #[derive(Clone, PartialEq, ::prost::Message)]

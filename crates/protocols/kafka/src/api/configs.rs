@@ -146,10 +146,14 @@ fn has_queues(client: &Client, resource: &DescribeConfigsResource) -> Option<Set
     let topic = topic(client, Operation::DescribeConfigs, &resource.resource_name).ok()?;
     Some(Setting {
         name: HAS_QUEUES_SETTING,
-        value: client.session.topics().has_queues(&topic).to_string(),
+        value: client
+            .session
+            .topics()
+            .queues_for_mirrors(&topic)
+            .to_owned(),
         source: ConfigSource::Default,
         read_only: true,
-        kind: ConfigType::Boolean,
+        kind: ConfigType::String,
     })
 }
 

@@ -70,7 +70,7 @@ pub(super) fn role_by_settings(
         _ => return None,
     };
     if let Some(stored) = known.and_then(|it| it.stored_owner()) {
-        owner.starts.clone_from(&stored.starts);
+        owner.succeed(stored);
     }
     Some(role_record(id, Some(owner)))
 }

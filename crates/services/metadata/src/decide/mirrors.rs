@@ -20,7 +20,7 @@ use super::{
     Decided, check_factor, check_partitions, id_of, new_topic, place, refused, settings_record,
 };
 use crate::{
-    BrokerError, MetadataImage, Ownership, Reason, Role, Topic, access, decode_acl,
+    BrokerError, MetadataImage, Ownership, Phase, Reason, Role, Topic, access, decode_acl,
     image::role_record, placement::Placement,
 };
 
@@ -54,11 +54,23 @@ fn mirror_record(name: &str, mirror: Option<Mirror>) -> Record {
     Record::MirrorChanged(MirrorChanged { name, mirror })
 }
 
-fn topic_record(id: TopicId, mirrored: MirroredTopic) -> Record {
-    let mut owner = match mirrored.state() {
-        MirrorState::Promoted => Ownership::LOG,
-        _ => Ownership::new(Role::Mirror, mirrored.mirror.as_str()),
+fn topic_record(topic: &Topic, mirrored: MirroredTopic) -> Record {
+    let owner = match (mirrored.state(), topic.stored_owner()) {
+        (MirrorState::Promoted, Some(owner)) if owner.role != Role::Mirror => owner.clone(),
+        // The limits of an AMQP queue would delete its waiting messages from a log. A vacant topic
+        // keeps them until the queue is declared again, and then belongs to it.
+        (MirrorState::Promoted, _) if mirrored.has_amqp_owner => {
+            Ownership::new(Role::AmqpQueue, topic.name.as_str()).in_phase(Phase::Vacant)
+        }
+        (MirrorState::Promoted, _) => Ownership::LOG,
+        _ => return mirrored_record(topic.id, mirrored),
     };
+    let mirrored = Some(Arc::new(mirrored));
+    role_record(topic.id, Some(Ownership { mirrored, ..owner }))
+}
+
+fn mirrored_record(id: TopicId, mirrored: MirroredTopic) -> Record {
+    let mut owner = Ownership::new(Role::Mirror, mirrored.mirror.as_str());
     owner.mirrored = Some(Arc::new(mirrored));
     role_record(id, Some(owner))
 }
@@ -134,6 +146,7 @@ fn add(
     down: &[NodeId],
 ) -> Decided {
     mirrored.source_topic_id = topic.source_topic_id;
+    mirrored.has_amqp_owner = topic.has_amqp_owner;
     for (number, floor) in (0..).zip(topic.starts).filter(|it| it.1 > 0) {
         let partition = MirroredPartition {
             floor,
@@ -149,12 +162,23 @@ fn add(
     };
     let id = TopicId::new(Uuid::new_v4());
     let created = Record::TopicCreated(new_topic(image, new, id, down)?);
-    Ok(vec![created, topic_record(id, mirrored)])
+    Ok(vec![created, mirrored_record(id, mirrored)])
 }
 
 fn adapt(image: &MetadataImage, topic: &Topic, wanted: &FollowedTopic, down: &[NodeId]) -> Decided {
     let settings = topic.settings_after(&wanted.settings);
     let mut records = Vec::from_iter(settings_record(image, topic, settings)?);
+    let has_amqp_owner = wanted.has_amqp_owner;
+    if let Some(before) = topic
+        .mirrored()
+        .filter(|it| it.has_amqp_owner != has_amqp_owner)
+    {
+        let after = MirroredTopic {
+            has_amqp_owner,
+            ..before.clone()
+        };
+        records.push(topic_record(topic, after));
+    }
     let more = check_partitions(wanted.partitions)?.saturating_sub(topic.assignments.len() as u32);
     if more > 0 {
         let mut placement = Placement::new(image, down);

@@ -114,7 +114,7 @@ fn take_over(
     set: HashMap<String, String>,
 ) -> Decided {
     let (before, mut settings) = (image.owner_of(topic), HashMap::clone(&topic.settings));
-    owner.starts.clone_from(&before.starts);
+    owner.succeed(&before);
     if before.rules().ends_with_owner {
         settings.retain(|name, _| !name.starts_with("retention."));
     }

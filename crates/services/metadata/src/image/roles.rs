@@ -30,7 +30,7 @@ pub(crate) fn enables_stream(settings: &Settings) -> bool {
 }
 
 /// Returns whether the settings have the two that AMQP gives each of its topics.
-pub(crate) fn resembles_amqp(settings: &Settings) -> bool {
+pub fn resembles_amqp(settings: &Settings) -> bool {
     has(settings, "message.timestamp.type", "LogAppendTime")
         && has(settings, "max.message.bytes", "17825792")
 }

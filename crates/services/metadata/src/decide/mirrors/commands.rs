@@ -44,7 +44,7 @@ pub(super) fn decide(
     let mut records = Vec::new();
     for (topic, before) in topics.into_iter().filter(|it| it.0.follows_source()) {
         let after = in_state(topic, before, wanted)?;
-        records.extend((after != *before).then(|| topic_record(topic.id, after)));
+        records.extend((after != *before).then(|| topic_record(topic, after)));
     }
     let mut after = mirror.clone();
     if is_whole && !has_ended {

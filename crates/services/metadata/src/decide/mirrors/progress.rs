@@ -46,7 +46,7 @@ pub(super) fn decide(
         if (before.state(), after.state()) == (Stopping, Promoted) {
             next.released.push(topic.name.to_string());
         }
-        records.extend((after != *before).then(|| topic_record(topic.id, after)));
+        records.extend((after != *before).then(|| topic_record(topic, after)));
     }
     records.extend((next != *mirror).then(|| mirror_record(name, Some(next))));
     records

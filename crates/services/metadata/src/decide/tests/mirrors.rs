@@ -5,8 +5,9 @@ use quipu_model::{NodeId, TopicName};
 use quipu_proto::{
     internal::v1::{Mirror, MirrorFailure, mirror_failure::Cause},
     peer::v1::{
-        AddPartitions, AlterGroup, AlterMirror, AlterTopic, DeleteTopic, FollowTopics,
-        FollowedTopic, MirrorProgress, TopicProgress, alter_mirror::Step, change_request::Change,
+        AddPartitions, AlterGroup, AlterMirror, AlterTopic, CreateTopic, DeleteTopic, FollowTopics,
+        FollowedTopic, MirrorProgress, ProvideTopic, TopicProgress, alter_mirror::Step,
+        change_request::Change,
     },
     v1::{
         ChangeMirrorRequest, MirrorSpec, MirrorState, MirroredPartitionStatus,
@@ -16,7 +17,8 @@ use quipu_proto::{
 
 use super::{apply_change, cluster, refusal};
 use crate::{
-    MIRROR_LEVEL, MetadataImage, Reason, Role, Topic, check_reader, decide::id_of, queue_setting,
+    MIRROR_LEVEL, MetadataImage, Ownership, Reason, Retention, Role, Topic, check_reader,
+    decide::id_of, queue_setting,
 };
 
 fn step(step: Step) -> Change {
@@ -37,10 +39,15 @@ fn create() -> Change {
 }
 
 fn follow() -> Change {
+    follow_topic(false)
+}
+
+fn follow_topic(has_amqp_owner: bool) -> Change {
     let topics = vec![FollowedTopic {
         name: "copy".to_owned(),
         partitions: 1,
         starts: vec![5],
+        has_amqp_owner,
         settings: [("retention.ms".to_owned(), "9".to_owned())].into(),
         ..FollowedTopic::default()
     }];
@@ -168,4 +175,58 @@ fn a_resume_forgets_no_other_history() {
         let partition = &topic(&image).mirrored().unwrap().partitions[&0];
         assert_eq!(partition.failure.is_some(), stays);
     }
+}
+
+#[test]
+fn the_promoted_topic_of_an_amqp_queue_spares_its_messages() {
+    let mut image = at_level(MIRROR_LEVEL);
+    let spec = MirrorSpec {
+        own_retention: true,
+        ..MirrorSpec::default()
+    };
+    let mirror = Mirror {
+        id: 7,
+        spec: Some(spec),
+        state: MirrorState::Mirroring.into(),
+        ..Mirror::default()
+    };
+    for change in [
+        step(Step::Create(mirror)),
+        follow(),
+        follow_topic(true),
+        command(Action::Failover),
+    ] {
+        apply_change(&mut image, change);
+    }
+    report(&mut image, MirrorState::Promoted, None);
+    let retention = |image: &MetadataImage| image.owner_of(topic(image)).rules().retention;
+    assert_eq!(retention(&image), Retention::Finished);
+
+    let declaration = ProvideTopic {
+        topic: Some(CreateTopic {
+            name: "copy".to_owned(),
+            ..CreateTopic::default()
+        }),
+        topic_id: id_of(topic(&image)),
+        role: Some(Ownership::new(Role::AmqpQueue, "copy").into()),
+        ..ProvideTopic::default()
+    };
+    apply_change(&mut image, Change::ProvideTopic(declaration));
+    let late = TopicProgress {
+        topic_id: id_of(topic(&image)),
+        last: vec![MirroredPartitionStatus {
+            late_records: 3,
+            ..MirroredPartitionStatus::default()
+        }],
+        ..TopicProgress::default()
+    };
+    let topics = vec![late];
+    apply_change(
+        &mut image,
+        step(Step::Progress(MirrorProgress { topics, state: 0 })),
+    );
+    let last = &topic(&image).mirrored().unwrap().partitions[&0].last;
+    assert_eq!(last.as_ref().unwrap().late_records, 3);
+    assert!(image.owner_of(topic(&image)).is(Role::AmqpQueue));
+    assert_eq!(retention(&image), Retention::Finished);
 }
