@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{RemoteConfig, TopicName};
 
-use crate::{BucketConfig, MetadataImage, Topic};
+use crate::{BucketConfig, MetadataImage, Retention, Topic};
 
 type Settings = HashMap<String, String>;
 
@@ -21,7 +21,29 @@ pub fn topic_warnings(image: &MetadataImage, name: &TopicName, set: Settings) ->
         .unwrap_or_default();
     settings.extend(set);
     let losses = topic.into_iter().flat_map(|it| losses(image, it));
-    losses.chain(idle_tiering(image, name, &settings)).collect()
+    let limits = topic.and_then(|it| size_limit(image, it, &settings));
+    let tiering = idle_tiering(image, name, &settings);
+    losses.chain(limits).chain(tiering).collect()
+}
+
+/// The status leaves this warning out, because such a limit can be intended.
+fn size_limit(image: &MetadataImage, topic: &Topic, settings: &Settings) -> Option<String> {
+    let limits = [
+        ("retention.bytes", topic.config.retention_bytes),
+        ("retention.records", topic.config.retention_records),
+    ];
+    let (limit, _) = limits.into_iter().find(|(name, present)| {
+        let given = settings.get(*name);
+        given.map_or(present.is_some(), |it| it.trim() != "-1")
+    })?;
+    let is_harmful = image.owner_of(topic).rules().retention == Retention::AsSet
+        && image.group_configs.forbids_compaction(topic.id);
+    is_harmful.then(|| {
+        format!(
+            "the {limit} of topic {} also deletes the waiting messages of its queues: set it to -1 and use retention.ms, which spares them",
+            topic.name
+        )
+    })
 }
 
 /// Returns the first warnings of all topics, for the status of the cluster.
