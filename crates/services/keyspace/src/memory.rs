@@ -42,16 +42,68 @@ impl Share {
         }
     }
 
-    pub(crate) fn check(self, used_bytes: usize, max_bytes: usize) -> Result<(), Error> {
+    /// Returns whether a step fits the memory that was in use when the limit changed. A worker that
+    /// cannot note the job that it has taken loses it, so the stages go on within a further 1 %.
+    pub(crate) fn fits_inherited(self, used_bytes: usize, inherited_bytes: usize) -> bool {
+        let per_mille = self as usize - Self::Push as usize;
+        self != Self::Push && used_bytes <= inherited_bytes + inherited_bytes / 1000 * per_mille
+    }
+
+    pub(crate) fn fits(self, used_bytes: usize, max_bytes: usize) -> bool {
+        used_bytes <= max_bytes - max_bytes / 100 * (100 - self as usize)
+    }
+
+    pub(crate) fn refusal(self, max_bytes: usize) -> Error {
         let percent = self as usize;
-        if used_bytes <= max_bytes - max_bytes / 100 * (100 - percent) {
-            return Ok(());
-        }
-        Err(Error(format!(
+        Error(format!(
             "OOM the keyspace is full, and evicts nothing: this write may fill {percent} % of its \
              {} MiB. Run more workers, delete keys, use shorter expiries, or raise \
              quipu.keyspace.max.bytes",
             max_bytes >> 20
-        )))
+        ))
+    }
+}
+
+/// Celery copies each task that it pops into a hash, and loses the task if that fails. The copy is
+/// larger, so many running or delayed tasks can fill any reserve. A pop from a nearly full keyspace
+/// therefore earns room for such a note. Once the notes exceed the limit, the pops fail instead.
+#[derive(Debug, Default)]
+pub(crate) struct Credit {
+    bytes: usize,
+    is_overdrawn: bool,
+}
+
+impl Credit {
+    /// What a note needs beside the element.
+    const NOTE_BYTES: usize = 2 << 10;
+    const MAX_BYTES: usize = 4 << 20;
+
+    /// Counts a pop that has lowered the used memory.
+    pub(crate) fn earn(&mut self, (before, after): (usize, usize), max_bytes: usize) {
+        let earned = before.saturating_sub(after) + Self::NOTE_BYTES;
+        self.bytes = match Share::Push.fits(before, max_bytes) {
+            true => 0,
+            false => Self::MAX_BYTES.min(self.bytes + earned),
+        };
+    }
+
+    /// Returns whether a note may take this much memory beyond its stage.
+    pub(crate) fn spend(&mut self, bytes: usize) -> bool {
+        let rest = self.bytes.checked_sub(bytes);
+        self.bytes = rest.unwrap_or(self.bytes);
+        self.is_overdrawn |= rest.is_some();
+        rest.is_some()
+    }
+
+    pub(crate) fn check_pop(&mut self, exceeds_limit: bool) -> Result<(), Error> {
+        self.is_overdrawn &= exceeds_limit;
+        match self.is_overdrawn {
+            false => Ok(()),
+            true => Err(Error(
+                "OOM the keyspace is full of jobs that workers have taken, and could not store \
+                 another one: let them finish, or raise quipu.keyspace.max.bytes"
+                    .to_owned(),
+            )),
+        }
     }
 }

@@ -136,9 +136,8 @@ impl Keyspace {
     fn run_atomically(&mut self, step: &Step, context: Context<'_>) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
-        let grows = self.store.bytes() > bytes;
         let admit = |reply| {
-            self.admit(step, &progress, grows, context.request)
+            self.admit(step, &progress, bytes, context.request)
                 .map(|()| reply)
         };
         match result.and_then(admit) {
@@ -184,12 +183,13 @@ impl Keyspace {
         )
     }
 
-    /// Checks the changes of a step against the feature level and the memory.
+    /// Checks the changes of a step against the feature level and the memory. The store had `before`
+    /// bytes without them.
     fn admit(
         &mut self,
         step: &Step,
         progress: &Progress,
-        grows: bool,
+        before: usize,
         request: &Request,
     ) -> Result<(), Error> {
         if matches!(request.origin, Origin::Token(_))
@@ -200,21 +200,34 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        if !grows || step.commands().iter().all(|it| it.gives_back) {
+        let (after, used) = (self.store.bytes(), self.used_bytes());
+        if progress.has_taken && matches!(step, Step::Command(it) if it.spec().pops()) {
+            let used_before = used - after + before;
+            let fits = self.fits(Share::All, used_before);
+            self.credit
+                .check_pop(!fits)
+                .inspect_err(|_| self.refusals += 1)?;
+            self.credit.earn((used_before, used), self.max_bytes);
+        }
+        if after <= before || step.commands().iter().all(|it| it.gives_back) {
             return Ok(());
         }
-        // Workers that move their jobs must also drain a keyspace whose limit was lowered.
-        if progress.has_taken && self.used_bytes() <= self.inherited_bytes / 100 * 101 {
-            return Ok(());
-        }
+        let kind = Share::of(&progress.entries);
         let share = match request.is_worker {
             _ if progress.has_taken || !self.store.has_queues() => Share::All,
             true => Share::Worker,
-            false => Share::of(&progress.entries),
+            false => kind,
         };
-        share
-            .check(self.used_bytes(), self.max_bytes)
-            .inspect_err(|_| self.refusals += 1)
+        if self.fits(share, used) || kind == Share::Note && self.credit.spend(after - before) {
+            return Ok(());
+        }
+        self.refusals += 1;
+        Err(share.refusal(self.max_bytes))
+    }
+
+    fn fits(&self, share: Share, used_bytes: usize) -> bool {
+        share.fits(used_bytes, self.max_bytes)
+            || share.fits_inherited(used_bytes, self.inherited_bytes)
     }
 
     /// Logs the changes of a step, and tells watchers, waiters and subscribers.

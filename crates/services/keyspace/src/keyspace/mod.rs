@@ -12,6 +12,7 @@ pub use self::statistics::{ListStatistics, Statistics};
 use crate::{
     command::Command,
     commands::members::kind_of,
+    memory::Credit,
     messages::{Message, Messages},
     outcomes::Outcomes,
     record::{Entry, Record},
@@ -45,8 +46,9 @@ pub struct Keyspace {
     watches: Watches,
     waiters: Waiters,
     max_bytes: usize,
-    /// The used memory at the load, or at the last change of the limit. It can exceed the limit.
+    /// The used memory at the last change of the limit, or at a load that exceeds the limit.
     inherited_bytes: usize,
+    credit: Credit,
     peak_bytes: usize,
     refusals: u64,
     /// The weight of the records since the start of the last rewrite.
@@ -192,7 +194,10 @@ impl StateMachine for Keyspace {
     }
 
     fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
-        self.inherited_bytes = self.used_bytes();
+        // Otherwise, each failover would let a full keyspace grow.
+        if self.used_bytes() > self.max_bytes {
+            self.inherited_bytes = self.used_bytes();
+        }
         self.outcomes.renew(now.elapsed);
         self.messages.renew(now.elapsed);
         self.sweep(now, false, effects);

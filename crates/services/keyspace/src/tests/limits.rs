@@ -39,6 +39,25 @@ fn full_keyspace_refuses_new_jobs_and_lets_workers_drain_it() {
 }
 
 #[test]
+fn pop_fails_instead_of_the_note_of_its_job() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(500_000);
+    let jobs = fill(&mut leader, "lpush q <1000>");
+    let mut taken = 0;
+    while !leader.run("brpop q 0").starts_with("-OOM") {
+        let note = format!("zadd index 1 {taken}; hset unacked {taken} <1100>");
+        assert_eq!(leader.run(&note), ":1 :1", "{taken}");
+        taken += 1;
+    }
+    assert_eq!(leader.run("llen q"), format!(":{}", jobs - taken));
+    assert!((490_000..502_000).contains(&leader.keyspace.store.bytes()));
+    for job in 0..3 {
+        leader.run(&format!("zrem index {job}; hdel unacked {job}"));
+    }
+    assert!(leader.run("brpop q 0").starts_with("q x"));
+}
+
+#[test]
 fn worker_can_move_a_due_job_but_not_exceed_the_limit() {
     let mut leader = Leader::new();
     leader.keyspace.set_max_bytes(100_000);
@@ -59,6 +78,29 @@ fn worker_can_move_jobs_after_the_limit_was_lowered() {
     leader.keyspace.set_max_bytes(100_000);
     assert_eq!(leader.run("rpoplpush q active"), "0");
     assert!(fill(&mut leader, "rpoplpush q own#") < jobs / 10);
+}
+
+#[test]
+fn worker_can_push_the_job_that_it_has_taken_after_the_limit_was_lowered() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(200_000);
+    let jobs = fill(&mut leader, "zadd schedule 1 #");
+    leader.keyspace.set_max_bytes(100_000);
+    assert!(leader.run("lpush q new").starts_with("-OOM"));
+    // Celery notes a task on another connection than the one that has taken it.
+    assert_eq!(
+        leader.run("zadd index 1 task; hset unacked task 1"),
+        ":1 :1"
+    );
+    leader.is_worker = true;
+    for job in 0..10 {
+        assert_eq!(leader.run(&format!("zrem schedule {job}")), ":1");
+        assert_eq!(
+            leader.run(&format!("lpush q {job}")),
+            format!(":{}", job + 1)
+        );
+    }
+    assert!(fill(&mut leader, "lpush q #") < jobs / 10);
 }
 
 #[test]
