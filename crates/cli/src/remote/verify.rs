@@ -84,6 +84,11 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
         are_points_whole,
         "the partitions have their objects, but restore points need objects that are missing or corrupt: put them back, or run `quipu remote save` and let these points expire"
     );
+    if args.all_bytes && args.topic.is_none() {
+        eprintln!(
+            "note: the objects that only restore points need exist, but were not read: restore a test cluster to check them"
+        );
+    }
     let checked = if args.all_bytes {
         "are intact"
     } else {
