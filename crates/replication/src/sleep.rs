@@ -126,9 +126,10 @@ impl Drowsiness {
     fn note_sleep(&mut self, duration: Duration) {
         // The first sleep ends with the first use, which says nothing about the next one.
         let is_short = self.slept.is_some() && duration < self.idle_timeout;
+        let doubled = self.patience.saturating_add(duration).saturating_mul(2);
         *self = Self {
             patience: match is_short {
-                true => (self.patience + duration).saturating_mul(2),
+                true => doubled.min(self.idle_timeout),
                 false => Duration::ZERO,
             },
             slept: Some(duration),
@@ -228,6 +229,13 @@ mod tests {
         for instances in [Level::Crowded, Level::Full] {
             assert_eq!(drowsiness.timeout(instances, false), MIN_IDLE_TIME);
         }
+    }
+
+    #[test]
+    fn many_short_sleeps_keep_an_instance_for_the_usual_time() {
+        let mut drowsiness = Drowsiness::new(USUAL);
+        (0..200).for_each(|_| drowsiness.note_sleep(Duration::from_secs(5)));
+        assert_eq!(drowsiness.timeout(Level::Crowded, false), USUAL);
     }
 
     #[test]
