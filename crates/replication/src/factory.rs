@@ -47,8 +47,6 @@ pub(crate) struct StartedRaft {
 #[derive(Debug)]
 pub(crate) struct ReplicaFactory {
     pub(crate) network: Arc<Network>,
-    /// The initial voters with which to form the group. Empty if this replica does not form it.
-    pub(crate) initial_voters: Box<[NodeId]>,
     /// The initial voters that should form the group rather than this one.
     pub(crate) preferred: Box<[NodeId]>,
     pub(crate) node_status: Arc<NodeStatus>,
@@ -88,15 +86,21 @@ impl ReplicaFactory {
         replica: &'a Arc<Replica>,
     ) -> BoxFuture<'a, Result<StartedRaft, String>> {
         Box::pin(async move {
-            replica.store_first_entry(&self.initial_voters).await?;
+            replica
+                .store_first_entry(&self.network.initial_voters)
+                .await?;
             let membership = prepare(replica).await?;
             let own = replica.node.get();
             let is_bootstrapped = membership.voter_ids().next().is_some();
-            let must_bootstrap = !is_bootstrapped && !self.initial_voters.is_empty();
+            let must_bootstrap = !is_bootstrapped && !self.network.initial_voters.is_empty();
             let voters: Vec<u64> = if is_bootstrapped {
                 membership.voter_ids().collect()
             } else {
-                self.initial_voters.iter().map(|it| it.get()).collect()
+                self.network
+                    .initial_voters
+                    .iter()
+                    .map(|it| it.get())
+                    .collect()
             };
             let alone = voters == [own];
             let may_vote = replica.log.may_vote();
@@ -108,7 +112,7 @@ impl ReplicaFactory {
                 electing.map_err(|e| e.to_string())?;
             }
             if must_bootstrap {
-                let (raft, initial_voters) = (Raft::clone(raft), self.initial_voters.clone());
+                let (raft, network) = (Raft::clone(raft), Arc::clone(&self.network));
                 let view = raft_handle.view.clone();
                 let (preferred, status) = (self.preferred.clone(), Arc::clone(&self.node_status));
                 let mut forming = Box::pin(async move {
@@ -123,7 +127,15 @@ impl ReplicaFactory {
                     if !preferred.is_empty() {
                         sleep(BOOTSTRAP_INTERVAL * preferred.len() as u32).await;
                     }
-                    bootstrap(&raft, &initial_voters).await;
+                    // A preferred leader that is late can have formed the group long ago.
+                    let must_ask = !preferred.is_empty() || network.first_election.is_copy();
+                    while must_ask
+                        && matches!(raft.is_initialized().await, Ok(false))
+                        && !network.is_unformed(NodeId::new(own)).await
+                    {
+                        sleep(BOOTSTRAP_INTERVAL).await;
+                    }
+                    bootstrap(&raft, &network.initial_voters).await;
                 });
                 // The preferred leader asks before any other request can. It does not wait for the
                 // sync, because a node may have thousands of replicas to start.

@@ -60,6 +60,24 @@ impl FirstElection {
         self.is_over.load(Relaxed)
     }
 
+    pub(crate) fn is_copy(&self) -> bool {
+        self.node_status.is_copy.load(Relaxed)
+    }
+
+    /// Returns whether these answers of the other initial voters allow a first election.
+    ///
+    /// A copy can be older than a partition whose records it has acknowledged. With a voter that
+    /// never had them, it would form the group a second time.
+    pub(crate) fn allows_formation(
+        &self,
+        answers: &[Result<VoteResponse, TransportError>],
+    ) -> bool {
+        answers.iter().all(|answer| match answer {
+            Ok(answer) => answer.last.is_none_or(|it| it.index.get() == 0),
+            Err(error) => !self.is_copy() || self.node_status.is_lost(error.node),
+        })
+    }
+
     /// Returns whether a granted pre-vote may count. `remaining` are the voters besides the
     /// candidate and its supporter, one of which is this replica.
     pub(crate) async fn upholds<F: Future<Output = Result<VoteResponse, TransportError>>>(
@@ -73,7 +91,7 @@ impl FirstElection {
         };
         let is_question = request.candidate.term == Term::default();
         let is_overdue = || self.first_asked_at.get_or_init(Instant::now).elapsed() > YIELD_TIMEOUT;
-        if is_question || is_overdue() && !self.node_status.is_copy.load(Relaxed) {
+        if is_question || is_overdue() && !self.is_copy() {
             return true;
         }
         let question = VoteRequest::question(request.candidate.node, request.last);

@@ -12,7 +12,7 @@ use std::{
 
 use futures::{
     FutureExt, Stream, StreamExt,
-    future::OptionFuture,
+    future::{OptionFuture, join_all},
     stream::{self, BoxStream},
 };
 use openraft::{
@@ -65,6 +65,8 @@ pub(crate) struct Network {
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: AtomicBool,
     pub(crate) first_election: FirstElection,
+    /// The voters with which to form the group. Empty if this replica does not form it.
+    pub(crate) initial_voters: Box<[NodeId]>,
     pub(crate) timing: Arc<Timing>,
     /// Only `Quiescence` changes it.
     pub(crate) phase: watch::Sender<Phase>,
@@ -112,6 +114,15 @@ impl Network {
         remaining.retain(|it| ![voter, request.candidate.node].contains(it));
         let ask = |voter, question| self.call(voter, Request::PreVote(question), ANSWER_TIMEOUT);
         self.first_election.upholds(request, remaining, ask).await
+    }
+
+    /// Asks the other initial voters whether the group is still new. See `first_election`.
+    pub(crate) async fn is_unformed(&self, own: NodeId) -> bool {
+        let question = VoteRequest::question(own, None);
+        let others = self.initial_voters.iter().filter(|it| **it != own);
+        let asking = others.map(|it| self.call(*it, Request::PreVote(question), ANSWER_TIMEOUT));
+        self.first_election
+            .allows_formation(&join_all(asking).await)
     }
 
     /// Wakes another replica with a pre-vote request whose response is ignored.

@@ -160,7 +160,12 @@ impl Partition {
                 self.inner().quiescence.wake();
             }
             let raft_handle = self.instance_for(Caller::Replica).await?;
-            if !self.log().may_vote() {
+            let network = &self.inner().network;
+            let must_ask = network.first_election.is_copy()
+                && self.log().state().last.is_none()
+                && request.last.is_none_or(|it| it.index.get() == 0);
+            if !self.log().may_vote() || must_ask && !network.is_unformed(raft_handle.node()).await
+            {
                 return Ok(raft_handle.vote_rejection());
             }
             let request = request.into_raft(self.log().vote());

@@ -360,6 +360,7 @@ impl Replicator {
                 transferred_term: watch::Sender::default(),
                 phase: watch::Sender::new(Phase::Starting),
                 first_election,
+                initial_voters: initial_voters.into(),
                 timing: Arc::clone(self.timing()),
                 announces_commits: self.announces_commits.into(),
                 log: Arc::clone(&log),
@@ -367,7 +368,6 @@ impl Replicator {
             }),
             completions: Arc::clone(&self.completions),
             metrics: Arc::clone(&self.metrics),
-            initial_voters: initial_voters.into(),
             preferred,
             node_status: Arc::clone(self.node_replicas.status()),
         };

@@ -173,7 +173,7 @@ async fn event_loop(
         let vote = from_raft_vote(&raft_handle.vote());
         let lacks_entry = inner
             .replica
-            .lacks_first_entry(&factory.initial_voters, vote);
+            .lacks_first_entry(&inner.network.initial_voters, vote);
         let patience = || Instant::now() + inner.network.timing.for_election(FIRST_ENTRY_TIMEOUT);
         first_entry_due = lacks_entry.then(|| first_entry_due.unwrap_or_else(patience));
         let stretch = inner.network.timing.stretch(|| raft_handle.members());

@@ -113,3 +113,38 @@ async fn old_copy_supports_only_the_longest_log() {
     cluster.assert_replicas_equal(&[1, 2, 3], 0, 40).await;
     cluster.stop().await;
 }
+
+/// The copy is older than the partition, and the third voter has not started its replica before.
+#[tokio::test(start_paused = true)]
+async fn two_empty_replicas_do_not_form_a_group_again() {
+    let voters = [1, 2, 3].map(super::node);
+    let [complete, copy, laggard] = voters;
+    let mode = crate::StartMode::Bootstrap(&voters);
+    for is_known_copy in [false, true] {
+        let mut cluster = Cluster::with_voters(&[]).await;
+        cluster.add(complete, mode).await;
+        cluster.add(copy, mode).await;
+        cluster.fill(0, 10).await;
+        let replaced = cluster.members.remove(&copy).unwrap();
+        replaced.partition.shutdown().await;
+        replaced.store.close().unwrap();
+        cluster.crash(complete).await;
+        cluster.members[&complete].replicator.drain();
+
+        cluster.add(copy, mode).await;
+        cluster.add(laggard, mode).await;
+        if is_known_copy {
+            cluster.members[&copy].replicator.started_on_copy();
+            cluster.cut_off(complete);
+        }
+        tokio::time::sleep(std::time::Duration::from_secs(30)).await;
+        for empty in [copy, laggard] {
+            assert!(!cluster.partition(empty).is_leader(), "{is_known_copy}");
+        }
+
+        cluster.crash(complete).await;
+        cluster.fill(10, 12).await;
+        cluster.assert_replicas_equal(&[1, 2, 3], 0, 12).await;
+        cluster.stop().await;
+    }
+}
