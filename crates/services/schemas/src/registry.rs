@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use quipu_proto::{
     internal::v1::{
         SchemaIds, StoredSchema, StoredSchemaSettings, StoredVersion, schema_entry::Kind,
@@ -66,7 +67,11 @@ impl Registry {
         }
     }
 
-    fn set_schema(&mut self, schema: StoredSchema) {
+    fn set_schema(&mut self, mut schema: StoredSchema) {
+        // The bytes are part of a received message, which the schema would keep for good.
+        for bytes in [&mut schema.guid, &mut schema.fingerprint, &mut schema.text] {
+            *bytes = Bytes::copy_from_slice(bytes);
+        }
         let id = schema.id;
         if let Some(before) = self.schemas.remove(&id) {
             self.bytes -= weight(&*before);
@@ -237,5 +242,23 @@ impl Registry {
             .take(count)
             .cloned()
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schema_does_not_keep_the_message_that_brought_it() {
+        let (mut registry, message) = (Registry::default(), Bytes::from(vec![7; 8192]));
+        registry.set(put(Kind::Schema(StoredSchema {
+            guid: message.slice(..16),
+            fingerprint: message.slice(16..48),
+            text: message.slice(48..99),
+            ..StoredSchema::default()
+        })));
+        assert_eq!(registry.schemas[&0].text, message[48..99]);
+        assert!(message.is_unique());
     }
 }
