@@ -183,8 +183,8 @@ impl Keyspace {
         )
     }
 
-    /// Checks the changes of a step against the feature level and the memory. The store had `before`
-    /// bytes without them.
+    /// Checks the changes of a step against the feature level and the memory. The store had
+    /// `before` bytes without them.
     fn admit(
         &mut self,
         step: &Step,

@@ -92,7 +92,7 @@ impl MetadataImage {
         successors.map(|it| *it.0).max()
     }
 
-    /// Returns the node that has the place of a node after all replacements, which can be that node.
+    /// Returns the node that has the place of a node after all replacements. It can be that node.
     pub(crate) fn heir(&self, id: NodeId) -> NodeId {
         let line = successors(Some(id), |it| self.successor(*it));
         line.take(self.nodes.len() + 1).last().unwrap_or(id)
