@@ -64,35 +64,52 @@ impl Share {
     }
 }
 
-/// Celery copies each task that it pops into a hash, and loses the task if that fails. The copy is
-/// larger, so many running or delayed tasks can fill any reserve. A pop from a nearly full keyspace
-/// therefore earns room for such a note. Once the notes exceed the limit, the pops fail instead.
+/// A worker loses a job that it has taken and cannot store again: Celery copies each task into a
+/// hash, and Sidekiq pushes a scheduled job to its list. The copy is larger, and other clients can
+/// take the freed memory. So an element that leaves a nearly full keyspace earns room for its
+/// return. Once the returns exceed the limit, the pops fail instead.
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
-    bytes: usize,
+    /// For connections that take elements.
+    of_workers: usize,
+    /// For the hashes and sets of the other connections.
+    of_notes: usize,
     is_overdrawn: bool,
 }
 
 impl Credit {
-    /// What a note needs beside the element.
-    const NOTE_BYTES: usize = 2 << 10;
-    const MAX_BYTES: usize = 4 << 20;
+    /// What a return needs beside the element.
+    const EXTRA_BYTES: usize = 2 << 10;
+    /// What several workers can earn at once, unless 1 % of the limit is more.
+    const SAVED_BYTES: usize = 64 << 10;
 
-    /// Counts a pop that has lowered the used memory.
-    pub(crate) fn earn(&mut self, (before, after): (usize, usize), max_bytes: usize) {
-        let earned = before.saturating_sub(after) + Self::NOTE_BYTES;
-        self.bytes = match Share::Push.fits(before, max_bytes) {
-            true => 0,
-            false => Self::MAX_BYTES.min(self.bytes + earned),
-        };
+    /// Counts a step that has taken an element, with the used memory before and after it.
+    pub(crate) fn earn(&mut self, (before, after): (usize, usize), is_pop: bool, max_bytes: usize) {
+        if Share::Push.fits(before, max_bytes) {
+            (self.of_workers, self.of_notes) = (0, 0);
+            return;
+        }
+        let earned = before.saturating_sub(after) + Self::EXTRA_BYTES;
+        let max_saved = Self::SAVED_BYTES.max(max_bytes / 100);
+        self.of_workers = self.of_workers.min(max_saved) + earned;
+        if is_pop {
+            self.of_notes = self.of_notes.min(max_saved) + earned;
+        }
     }
 
-    /// Returns whether a note may take this much memory beyond its stage.
-    pub(crate) fn spend(&mut self, bytes: usize) -> bool {
-        let rest = self.bytes.checked_sub(bytes);
-        self.bytes = rest.unwrap_or(self.bytes);
-        self.is_overdrawn |= rest.is_some();
-        rest.is_some()
+    /// Counts a step that needs more memory. Returns whether it fits its stage or the credit.
+    pub(crate) fn spend(&mut self, share: Share, bytes: usize, fits: bool) -> bool {
+        let credit = match share {
+            Share::Worker => &mut self.of_workers,
+            Share::Note => &mut self.of_notes,
+            _ => return fits,
+        };
+        if !fits && bytes > *credit {
+            return false;
+        }
+        *credit = credit.saturating_sub(bytes);
+        self.is_overdrawn |= !fits;
+        true
     }
 
     pub(crate) fn check_pop(&mut self, exceeds_limit: bool) -> Result<(), Error> {

@@ -201,24 +201,26 @@ impl Keyspace {
             }));
         }
         let (after, used) = (self.store.bytes(), self.used_bytes());
-        if progress.has_taken && matches!(step, Step::Command(it) if it.spec().pops()) {
+        if progress.has_taken {
             let used_before = used - after + before;
-            let fits = self.fits(Share::All, used_before);
+            let is_pop = matches!(step, Step::Command(it) if it.spec().pops());
+            if is_pop {
+                let checked = self.credit.check_pop(!self.fits(Share::All, used_before));
+                checked.inspect_err(|_| self.refusals += 1)?;
+            }
             self.credit
-                .check_pop(!fits)
-                .inspect_err(|_| self.refusals += 1)?;
-            self.credit.earn((used_before, used), self.max_bytes);
+                .earn((used_before, used), is_pop, self.max_bytes);
         }
         if after <= before || step.commands().iter().all(|it| it.gives_back) {
             return Ok(());
         }
-        let kind = Share::of(&progress.entries);
         let share = match request.is_worker {
             _ if progress.has_taken || !self.store.has_queues() => Share::All,
             true => Share::Worker,
-            false => kind,
+            false => Share::of(&progress.entries),
         };
-        if self.fits(share, used) || kind == Share::Note && self.credit.spend(after - before) {
+        let fits = self.fits(share, used);
+        if self.credit.spend(share, after - before, fits) {
             return Ok(());
         }
         self.refusals += 1;

@@ -58,6 +58,22 @@ fn pop_fails_instead_of_the_note_of_its_job() {
 }
 
 #[test]
+fn due_job_reaches_its_list_although_another_client_takes_its_memory() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(500_000);
+    leader.run("zadd schedule 1 <30000> 2 later");
+    fill(&mut leader, "hset other # <100>");
+    assert_eq!(
+        leader.run("eval return~redis.call('zrem','schedule',ARGV[1]) 0 <30000>"),
+        ":1"
+    );
+    assert!(fill(&mut leader, "hset more # <100>") > 0);
+    leader.is_worker = true;
+    assert_eq!(leader.run("sadd queues q; lpush q <30050>"), ":1 :1");
+    assert!(leader.run("lpush q <30050>").starts_with("-OOM"));
+}
+
+#[test]
 fn worker_can_move_a_due_job_but_not_exceed_the_limit() {
     let mut leader = Leader::new();
     leader.keyspace.set_max_bytes(100_000);
@@ -84,7 +100,8 @@ fn worker_can_move_jobs_after_the_limit_was_lowered() {
 fn worker_can_push_the_job_that_it_has_taken_after_the_limit_was_lowered() {
     let mut leader = Leader::new();
     leader.keyspace.set_max_bytes(200_000);
-    let jobs = fill(&mut leader, "zadd schedule 1 #");
+    fill(&mut leader, "zadd schedule 1 #");
+    let inherited = leader.keyspace.store.bytes();
     leader.keyspace.set_max_bytes(100_000);
     assert!(leader.run("lpush q new").starts_with("-OOM"));
     // Celery notes a task on another connection than the one that has taken it.
@@ -100,7 +117,9 @@ fn worker_can_push_the_job_that_it_has_taken_after_the_limit_was_lowered() {
             format!(":{}", job + 1)
         );
     }
-    assert!(fill(&mut leader, "lpush q #") < jobs / 10);
+    // Each taken job has earned 2 KiB.
+    fill(&mut leader, "lpush q #");
+    assert!(leader.keyspace.store.bytes() < inherited + 10 * 2048 + 2000);
 }
 
 #[test]
