@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, TopicId, TopicName};
 use quipu_proto::{
-    peer::v1::{AlterGroup, AlterTopic, FinishReassignment, ProvideTopic, change_request::Change},
+    peer::v1::{AlterTopic, FinishReassignment, ProvideTopic, change_request::Change},
     v1::{AlterClusterConfigRequest, SetReplicationFactorRequest},
 };
 
@@ -200,16 +200,8 @@ fn a_size_limit_gets_a_warning_if_a_queue_can_lose_messages_to_it() {
     let (mut image, name) = (with_topics(1, 1), TopicName::new("a").unwrap());
     let warnings = |image: &_, set| topic_warnings(image, &name, settings(set)).concat();
     assert_eq!(warnings(&image, "retention.bytes=9"), "");
-    let queue = AlterGroup {
-        group: "g".to_owned(),
-        set: [(
-            queue_setting(image.topic(&name).unwrap().id),
-            "a".to_owned(),
-        )]
-        .into(),
-        reset: Vec::new(),
-    };
-    apply_change(&mut image, Change::AlterGroup(queue));
+    let creation = queue(&image, "a", "");
+    apply_change(&mut image, creation);
     assert_eq!(warnings(&image, "retention.ms=9 retention.bytes=-1"), "");
     for set in ["retention.bytes=9", "retention.records=9"] {
         assert!(warnings(&image, set).contains("waiting messages"), "{set}");
