@@ -86,9 +86,7 @@ impl ReplicaFactory {
         replica: &'a Arc<Replica>,
     ) -> BoxFuture<'a, Result<StartedRaft, String>> {
         Box::pin(async move {
-            replica
-                .store_first_entry(&self.network.initial_voters)
-                .await?;
+            replica.store_first_entry(&self.network).await?;
             let membership = prepare(replica).await?;
             let own = replica.node.get();
             let is_bootstrapped = membership.voter_ids().next().is_some();

@@ -12,6 +12,7 @@ use quipu_storage::{ControlKind, LogEntry};
 use tokio::sync::oneshot;
 
 use crate::{
+    network::Network,
     replica::Replica,
     type_config::{Membership, control, encode_membership},
 };
@@ -28,10 +29,12 @@ impl Replica {
             && self.log.may_vote()
     }
 
-    /// Stores the first entry if the replica lacks it. The replica must have no instance.
-    pub(crate) async fn store_first_entry(&self, initial_voters: &[NodeId]) -> Result<(), String> {
-        let vote = self.log.vote();
-        if !vote.is_some_and(|it| self.lacks_first_entry(initial_voters, it)) {
+    /// Stores the first entry if the replica lacks it, unless a voter reports later entries. The
+    /// replica must have no instance.
+    pub(crate) async fn store_first_entry(&self, network: &Network) -> Result<(), String> {
+        let (vote, initial_voters) = (self.log.vote(), &network.initial_voters);
+        let lacks_it = vote.is_some_and(|it| self.lacks_first_entry(initial_voters, it));
+        if !lacks_it || !network.is_unformed(self.node).await {
             return Ok(());
         }
         let voters = initial_voters.iter().map(|it| it.get()).collect();
