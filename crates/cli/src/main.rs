@@ -46,7 +46,7 @@ mod txn;
 mod user;
 mod values;
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -59,6 +59,11 @@ use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files};
 /// processor time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Tokio gives blocking work to the thread that has waited longest. With the default of 10 s,
+/// a few calls per second keep every thread of the largest burst alive. The allocator keeps pages
+/// for each thread until it ends, and they fill for hours.
+const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_millis(100);
 
 /// Empty if the build does not know its commit.
 const COMMIT: &str = env!("BUILT_COMMIT");
@@ -228,6 +233,7 @@ fn start(cli: Cli) -> Result<()> {
     open_files::raise_limit();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
+        .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .build()?;
     let result = runtime.block_on(cli.command.run());
     // Does not wait for a thread that reads standard input, or for a shutdown that a second signal
