@@ -9,7 +9,7 @@ import uuid
 
 INTERVAL = 30
 PROCESS_COLUMNS = ["pid", "cpu_seconds", "memory_kib", "descriptors", "threads", "maps"]
-# `disk_kib` is the data directory without the write-ahead log and the internal topics.
+# `disk_kib` is the directory without the write-ahead log and the internal topics.
 DISK_COLUMNS = ["disk_kib", "files", "wal_kib", "internal_kib", "largest_internal_kib"]
 
 
@@ -45,12 +45,13 @@ def is_internal(topic_id):
 
 
 def disk_figures(data):
+    """A data directory has partitions in `topics/ID/N`, and a bucket in `CLUSTER/ID/N`."""
     files, wal, other, partitions = sizes(data), 0, 0, {}
     for (parent, _), kib in files.items():
         parts = pathlib.Path(parent).relative_to(data).parts
         if parts[:1] == ("wal",):
             wal += kib
-        elif len(parts) > 2 and parts[0] == "topics" and is_internal(parts[1]):
+        elif len(parts) > 2 and is_internal(parts[1]):
             partitions[parent] = partitions.get(parent, 0) + kib
         else:
             other += kib
@@ -77,14 +78,7 @@ def run(stage, ended):
                         node.data / "data"
                     )
                     table.writerow({"time": now, "node": name, **figures})
-            objects = sizes(stage.directory / "bucket")
-            table.writerow(
-                {
-                    "time": now,
-                    "node": "bucket",
-                    "disk_kib": sum(objects.values()),
-                    "files": len(objects),
-                }
-            )
+            objects = disk_figures(stage.directory / "bucket")
+            table.writerow({"time": now, "node": "bucket", **objects})
             if ended.wait(max(1, now + INTERVAL - time.time())):
                 return
