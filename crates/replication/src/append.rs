@@ -48,6 +48,15 @@ pub(crate) enum ProposeOutcome {
     InLog { base: Offset, term: Term },
 }
 
+/// What the batch of a state machine requires of the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Precondition {
+    /// This replica has led since this epoch.
+    epoch: LeaderEpoch,
+    /// The log ends at this offset.
+    base: Option<Offset>,
+}
+
 impl Partition {
     /// Appends a validated batch.
     ///
@@ -77,14 +86,28 @@ impl Partition {
         batch: RecordBatch,
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
-        let epoch = Some(epoch);
-        self.append_with_timeout(epoch, batch, Acks::All, timeout)
+        let precondition = Some(Precondition { epoch, base: None });
+        self.append_with_timeout(precondition, batch, Acks::All, timeout)
+            .await
+    }
+
+    /// Like [`Partition::append_in_epoch`], but also fails unless the batch gets the offset `base`.
+    /// The only writer of a partition can thus send a batch that depends on one in flight.
+    pub async fn append_at(
+        &self,
+        (epoch, base): (LeaderEpoch, Offset),
+        batch: RecordBatch,
+        timeout: Duration,
+    ) -> Result<Appended, AppendError> {
+        let base = Some(base);
+        let precondition = Some(Precondition { epoch, base });
+        self.append_with_timeout(precondition, batch, Acks::All, timeout)
             .await
     }
 
     async fn append_with_timeout(
         &self,
-        epoch: Option<LeaderEpoch>,
+        precondition: Option<Precondition>,
         batch: RecordBatch,
         acks: Acks,
         timeout: Duration,
@@ -93,7 +116,7 @@ impl Partition {
         let partition = self.clone();
         let proposing = async move {
             partition
-                .propose_batch(epoch, None, batch, acks, deadline)
+                .propose_batch(precondition, None, batch, acks, deadline)
                 .await
         };
         let timed_out = |_| AppendError::TimedOut(timeout);
@@ -181,13 +204,14 @@ impl Partition {
     /// lock.
     pub(crate) async fn propose_batch(
         &self,
-        epoch: Option<LeaderEpoch>,
+        precondition: Option<Precondition>,
         registered: Option<TransactionNumber>,
         batch: RecordBatch,
         acks: Acks,
         deadline: Instant,
     ) -> Result<ProposeOutcome, AppendError> {
         let batch_sequence = BatchSequence::of(&batch, registered)?;
+        let epoch = precondition.map(|it| it.epoch);
         let failures = &self.inner().failed_confirmations;
         let failures_before = failures.load(Ordering::Relaxed);
         let mut appends = self.inner().append_lock.lock().await;
@@ -242,7 +266,8 @@ impl Partition {
             }
         };
         let (batch, append_time) = self.with_ordered_time(batch);
-        let pending_append = PendingAppend::new();
+        let base = precondition.and_then(|it| it.base);
+        let pending_append = base.map_or_else(PendingAppend::new, PendingAppend::at);
         if let Some(batch_sequence) = batch_sequence {
             self.begin(batch_sequence, &pending_append)?;
         }

@@ -27,7 +27,7 @@ pub(crate) type ProposalResult = Result<Offset, ProposalFailure>;
 #[derive(Debug)]
 pub(crate) struct PendingAppend {
     state: Mutex<State>,
-    /// The only offset at which a mirrored batch may enter the log.
+    /// The only offset at which the batch may enter the log.
     required_base: Option<Offset>,
 }
 

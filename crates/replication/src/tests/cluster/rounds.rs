@@ -84,6 +84,24 @@ async fn held_batches_share_their_messages() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn dependent_append_fails_unless_the_earlier_one_enters_the_log() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 2).await;
+    let (_, leader) = cluster.leader().await;
+    let epoch = leader.leader().1;
+    let dependent = || leader.append_at((epoch, Offset::new(5)), plain_batch(1), TEST_TIMEOUT);
+    let refused = dependent().await.unwrap_err();
+    assert!(refused.is_definite(), "{refused}");
+    assert_eq!(leader.end_offset(), Offset::new(2));
+
+    let earlier = leader.append_in_epoch(epoch, plain_batch(3), TEST_TIMEOUT);
+    let (earlier, later) = futures::join!(earlier, dependent());
+    let bases = [earlier, later].map(|it| it.unwrap().base_offset);
+    assert_eq!(bases, [at(2), at(5)]);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn append_of_a_coordinator_needs_no_turn_and_overtakes_nothing() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 2).await;
