@@ -67,6 +67,7 @@ pub struct Runtime<S: StateMachine> {
     handle: Arc<CoordinatorHandle<S>>,
     topics: Option<Watched<Arc<TopicsView>>>,
     has_large_state: bool,
+    max_writes_in_flight: usize,
     /// The moment from which [`Now::elapsed`] counts.
     started: Instant,
 }
@@ -105,6 +106,7 @@ impl<S: StateMachine> Runtime<S> {
             handle: Arc::clone(handle),
             topics: None,
             has_large_state: false,
+            max_writes_in_flight: 1,
             started: Instant::now(),
         }
     }
@@ -121,6 +123,16 @@ impl<S: StateMachine> Runtime<S> {
     pub fn with_large_state(self) -> Self {
         Self {
             has_large_state: true,
+            ..self
+        }
+    }
+
+    /// Lets a write begin while the previous one waits for its commit. This shortens the wait of a
+    /// few callers, but many callers then share smaller batches.
+    #[must_use]
+    pub fn with_overlapping_writes(self) -> Self {
+        Self {
+            max_writes_in_flight: 2,
             ..self
         }
     }
@@ -186,7 +198,8 @@ impl<S: StateMachine> Runtime<S> {
             partition: partition.clone(),
             epoch,
         }));
-        let (mut writer, mut topics) = (Writer::new(partition.clone(), epoch), self.topics.clone());
+        let mut writer = Writer::new(partition.clone(), epoch, self.max_writes_in_flight);
+        let mut topics = self.topics.clone();
         let first = newest_view(&mut topics);
         self.apply(&mut writer, |now, effects| {
             state_machine.on_loaded(now, first, effects);

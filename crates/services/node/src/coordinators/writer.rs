@@ -1,12 +1,15 @@
 //! Writes the records of a coordinator in order, and sends the replies when the records are stored.
 
-use std::{fmt, mem, time::Duration};
+use std::{collections::VecDeque, fmt, mem, pin::Pin, task::Poll, time::Duration};
 
-use futures::{FutureExt, future::BoxFuture};
+use futures::{
+    FutureExt,
+    future::{BoxFuture, MaybeDone, maybe_done, poll_fn},
+};
 use quipu_coordinator::StoredRecord;
 use quipu_metadata::BrokerError;
 use quipu_model::{
-    LeaderEpoch, TimestampMs,
+    LeaderEpoch, Offset, TimestampMs,
     batch::{BatchBuilder, Compression},
 };
 use quipu_replication::{AppendError, Partition};
@@ -15,7 +18,13 @@ use tokio::time::Instant;
 /// Called when all earlier records are stored, or with an error when a write has failed.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), BrokerError>) + Send>;
 
-type Write = BoxFuture<'static, Result<(), AppendError>>;
+/// A batch that is on its way into the log.
+struct Write {
+    append: MaybeDone<BoxFuture<'static, Result<(), AppendError>>>,
+    /// The end of the log if the write succeeds.
+    end: Offset,
+    completions: Vec<Completion>,
+}
 
 /// Writes only in the leader epoch in which the coordinator loaded its state. In any other epoch,
 /// writes fail.
@@ -27,9 +36,10 @@ pub(super) struct Writer {
     batch_completions: Vec<Completion>,
     /// The time until which the open batch waits for more records, because no caller waits for it.
     held_until: Option<Instant>,
-    /// The write in flight and its completions. There is only one, because a later write could
-    /// succeed after an earlier one has failed, which would leave a gap in the state.
-    in_flight: Option<(Write, Vec<Completion>)>,
+    /// The oldest write comes first. Each later one names its offset. Otherwise, it could succeed
+    /// after an earlier one has failed, which would leave a gap in the state.
+    in_flight: VecDeque<Write>,
+    max_in_flight: usize,
 }
 
 impl fmt::Debug for Writer {
@@ -46,14 +56,15 @@ impl Writer {
     const MAX_HOLD: Duration = Duration::from_millis(1);
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-    pub(super) fn new(partition: Partition, epoch: LeaderEpoch) -> Self {
+    pub(super) fn new(partition: Partition, epoch: LeaderEpoch, max_in_flight: usize) -> Self {
         Self {
             partition,
             epoch,
             batch_builder: BatchBuilder::new(Compression::None),
             batch_completions: Vec::new(),
             held_until: None,
-            in_flight: None,
+            in_flight: VecDeque::with_capacity(max_in_flight),
+            max_in_flight,
         }
     }
 
@@ -64,7 +75,7 @@ impl Writer {
 
     /// Returns whether all records are stored.
     pub(super) fn is_idle(&self) -> bool {
-        self.batch_builder.is_empty() && self.in_flight.is_none()
+        self.batch_builder.is_empty() && self.in_flight.is_empty()
     }
 
     /// Adds the records of an event.
@@ -96,20 +107,20 @@ impl Writer {
     pub(super) fn when_stored(&mut self, completion: Completion) {
         if !self.batch_builder.is_empty() {
             self.batch_completions.push(completion);
-        } else if let Some((_, last)) = &mut self.in_flight {
-            last.push(completion);
+        } else if let Some(last) = self.in_flight.back_mut() {
+            last.completions.push(completion);
         } else {
             completion(Ok(()));
         }
     }
 
-    /// Starts to write the open batch, unless it is empty or held, or a write is in flight.
+    /// Starts to write the open batch, unless it is empty or held, or too many are in flight.
     ///
     /// # Errors
     /// Returns an error if the batch cannot be built.
     pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
         let is_held = self.held_until.is_some() && self.has_capacity();
-        if self.batch_builder.is_empty() || is_held || self.in_flight.is_some() {
+        if self.batch_builder.is_empty() || is_held || self.in_flight.len() >= self.max_in_flight {
             return Ok(());
         }
         let batch_builder = mem::replace(
@@ -117,15 +128,24 @@ impl Writer {
             BatchBuilder::new(Compression::None),
         );
         self.release();
+        let records = u64::from(batch_builder.len_records());
         let batch = batch_builder.build()?;
+        let earlier_end = self.in_flight.back().map(|it| it.end);
+        let base = earlier_end.unwrap_or_else(|| self.partition.end_offset());
         let (partition, epoch) = (self.partition.clone(), self.epoch);
-        let write = async move {
-            partition
-                .append_in_epoch(epoch, batch, Self::WRITE_TIMEOUT)
-                .await
-                .map(drop)
+        let append = async move {
+            let timeout = Self::WRITE_TIMEOUT;
+            let appended = match earlier_end {
+                Some(_) => partition.append_at((epoch, base), batch, timeout).await,
+                None => partition.append_in_epoch(epoch, batch, timeout).await,
+            };
+            appended.map(drop)
         };
-        self.in_flight = Some((write.boxed(), mem::take(&mut self.batch_completions)));
+        self.in_flight.push_back(Write {
+            append: maybe_done(append.boxed()),
+            end: base.plus(records),
+            completions: mem::take(&mut self.batch_completions),
+        });
         Ok(())
     }
 
@@ -136,14 +156,20 @@ impl Writer {
     /// Returns an error if the write failed or its outcome is unknown. Later records are then not
     /// stored either.
     pub(super) async fn complete_next(&mut self) -> Result<(), AppendError> {
-        let Some((write, completions)) = &mut self.in_flight else {
-            return std::future::pending().await;
-        };
-        write.await?;
-        for completion in completions.drain(..) {
+        let oldest = poll_fn(|context| {
+            // The first poll gives an append its place in the log.
+            for write in &mut self.in_flight {
+                let _ = write.append.poll_unpin(context);
+            }
+            let oldest = self.in_flight.front_mut();
+            let result = oldest.and_then(|it| Pin::new(&mut it.append).take_output());
+            result.map_or(Poll::Pending, Poll::Ready)
+        });
+        oldest.await?;
+        let stored = self.in_flight.pop_front();
+        for completion in stored.into_iter().flat_map(|it| it.completions) {
             completion(Ok(()));
         }
-        self.in_flight = None;
         Ok(())
     }
 
@@ -151,9 +177,8 @@ impl Writer {
     pub(super) fn fail(&mut self, error: &BrokerError) {
         for completion in self
             .in_flight
-            .take()
-            .into_iter()
-            .flat_map(|(_, completions)| completions)
+            .drain(..)
+            .flat_map(|it| it.completions)
             .chain(self.batch_completions.drain(..))
         {
             completion(Err(error.clone()));

@@ -61,7 +61,7 @@ impl Streams {
         let create = move || Keyspace::new(max_bytes, rand::random());
         let topic = MetadataImage::KEYS_TOPIC;
         let runtime = Runtime::new(self.node.id_and_clock(), topic, running, &handle, create);
-        runtime.with_large_state().spawn();
+        runtime.with_large_state().with_overlapping_writes().spawn();
         let replica = Arc::new(KeysReplica {
             machine: Machine {
                 handle,
