@@ -16,11 +16,11 @@ use crate::{
 pub(crate) enum Share {
     /// Pushes to a list: a new job.
     Push = 90,
-    /// Adds to a sorted set: a scheduled job, or a retry.
+    /// Adds only to a sorted set: a scheduled job, or a retry.
     Schedule = 93,
     /// Sets a string: a result.
     Result = 96,
-    /// Adds to a hash or a set: a heartbeat, or Celery's copy of a running task.
+    /// Adds to a hash or a set: a heartbeat, the start of a worker, or the copy of a running task.
     Note = 98,
     /// Comes from a connection that has taken elements.
     Worker = 99,
@@ -36,7 +36,7 @@ impl Share {
         };
         match Kind::ALL.map(puts) {
             [true, _, _, _] => Self::Push,
-            [_, false, _, true] => Self::Schedule,
+            [_, false, false, true] => Self::Schedule,
             [_, false, false, _] => Self::Result,
             _ => Self::Note,
         }

@@ -17,7 +17,7 @@ use crate::{
     outcomes::Outcomes,
     record::{Entry, Record},
     scripts::Scripts,
-    store::{Change, Journal, Key, Object, Store},
+    store::{Change, Journal, Key, Kind, Object, Store},
     waiters::Waiters,
     watches::Watches,
 };
@@ -82,6 +82,22 @@ impl Keyspace {
     fn log(&mut self, entry: Entry, effects: &mut Effects) {
         self.logged_bytes += entry.weight();
         effects.records.push(Record(entry));
+    }
+
+    /// A job that was taken from the previous leader can return to this one, so it earns its
+    /// credit again.
+    fn replay_change(&mut self, key: &Key, change: Change) {
+        let before = self.used_bytes();
+        let source = match change {
+            Change::Cut(..) | Change::Delete => self.store.stored(key).and_then(Object::collection),
+            _ => None,
+        };
+        let source = source.map(|it| it.kind).filter(|it| it.is_queue());
+        self.store.apply(key, change, Journal(None));
+        if let Some(kind) = source {
+            let used = (before, self.used_bytes());
+            self.credit.earn(used, kind == Kind::List, self.max_bytes);
+        }
     }
 
     /// Replies to `id` when a blocking command can find an element, or after `timeout`. Each
@@ -173,7 +189,7 @@ impl StateMachine for Keyspace {
     fn replay(&mut self, Record(entry): Record) {
         self.logged_bytes += entry.weight();
         match entry {
-            Entry::Key(key, change) => self.store.apply(&key, change, Journal(None)),
+            Entry::Key(key, change) => self.replay_change(&key, change),
             Entry::Flush(database) => drop(self.store.flush(database)),
             Entry::Script(source) => self.scripts.sources.add(source),
             Entry::FlushScripts => self.scripts = Scripts::default(),

@@ -74,6 +74,32 @@ fn due_job_reaches_its_list_although_another_client_takes_its_memory() {
 }
 
 #[test]
+fn taken_job_has_room_at_the_next_leader() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    leader.run("lpush q <30000> later; zadd schedule 1 <30000> 2 later");
+    fill(&mut leader, "hset other # <100>");
+    assert_eq!(leader.run("zrem schedule <30000>"), ":1");
+    fill(&mut leader, "hset more # <100>");
+    assert!(leader.run("brpop q 0").starts_with("q x"));
+    leader.fail_over();
+    assert_eq!(leader.run("hset unacked tag <31000>"), ":1");
+    leader.is_worker = true;
+    assert_eq!(leader.run("lpush q <30050>"), ":2");
+}
+
+#[test]
+fn worker_can_start_in_a_keyspace_that_results_have_filled() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(500_000);
+    fill(&mut leader, "lpush q <1000>");
+    fill(&mut leader, "setex result# 100 <100>");
+    let binding = "sadd bindings worker; zadd deadlines 1 exchange";
+    assert_eq!(leader.run(binding), ":1 :1");
+    assert!(leader.run("zadd schedule 1 job").starts_with("-OOM"));
+}
+
+#[test]
 fn worker_can_move_a_due_job_but_not_exceed_the_limit() {
     let mut leader = Leader::new();
     leader.keyspace.set_max_bytes(100_000);

@@ -79,6 +79,8 @@ struct Leader {
     now: Now,
     number: u64,
     is_worker: bool,
+    /// The limit with which the next leader starts.
+    max_bytes: usize,
 }
 
 impl Leader {
@@ -93,7 +95,13 @@ impl Leader {
             },
             number: 0,
             is_worker: false,
+            max_bytes: usize::MAX,
         }
+    }
+
+    fn limit_to(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+        self.keyspace.set_max_bytes(max_bytes);
     }
 
     fn send(&mut self, origin: Origin, steps: Vec<Step>) -> Outcome {
@@ -146,7 +154,7 @@ impl Leader {
     }
 
     fn replayed(&self) -> Keyspace {
-        let mut keyspace = Keyspace::new(usize::MAX, self.number << 32);
+        let mut keyspace = Keyspace::new(self.max_bytes, self.number << 32);
         for record in &self.effects.records {
             let (key, value) = record.encode();
             assert!(key.len() + value.as_ref().map_or(0, Vec::len) < record.0.size());

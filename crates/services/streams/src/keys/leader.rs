@@ -55,10 +55,13 @@ impl Host for Surroundings<'_> {
 
 impl Streams {
     pub(crate) fn start_keyspace(self: &Arc<Self>, running: &RunningReplica) {
-        let (leadership, max_bytes) = (Arc::<Leadership>::default(), self.max_keyspace_bytes());
+        let (leadership, streams) = (Arc::<Leadership>::default(), Arc::downgrade(self));
         let handle = CoordinatorHandle::<Keyspace>::new(Arc::clone(&leadership) as _);
         let handle = Arc::new(handle.reading_with_full_disk());
-        let create = move || Keyspace::new(max_bytes, rand::random());
+        let create = move || {
+            let max_bytes = streams.upgrade().map(|it| it.max_keyspace_bytes());
+            Keyspace::new(max_bytes.unwrap_or_default(), rand::random())
+        };
         let topic = MetadataImage::KEYS_TOPIC;
         let runtime = Runtime::new(self.node.id_and_clock(), topic, running, &handle, create);
         runtime.with_large_state().with_overlapping_writes().spawn();
