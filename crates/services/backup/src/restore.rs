@@ -244,6 +244,10 @@ impl Tiering {
         for topic in &point.topics {
             let name = TopicName::new(&topic.name)?;
             has_deliveries |= name.is_schedule_topic();
+            if topic.name == MetadataImage::KEYS_TOPIC {
+                let note = "the point also has the Redis keyspace: jobs that were taken after it run again";
+                plan.response.notes.push(note.to_owned());
+            }
             let has_id = name.is_schedule_topic() || name.is_internal();
             plan.add(
                 topic,
