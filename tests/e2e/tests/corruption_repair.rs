@@ -112,15 +112,19 @@ impl DamagedFile {
     }
 }
 
-fn leader(cluster: &Cluster) -> Result<u64> {
+/// Waits until node 1 leads. Another leader would give way to it, and might serve no read before.
+fn preferred_leader(cluster: &Cluster) -> Result<u64> {
     let deadline = Instant::now() + REPAIR_TIMEOUT;
     loop {
         let described = cluster.client_ok(&["topic", "describe", "orders", "--json"], b"")?;
         let topic: Value = serde_json::from_str(&described)?;
-        if let Some(id) = topic["partition_states"][0]["leader"]["id"].as_u64() {
-            return Ok(id);
+        if topic["partition_states"][0]["leader"]["id"] == 1 {
+            return Ok(1);
         }
-        ensure!(Instant::now() < deadline, "there is no leader: {described}");
+        ensure!(
+            Instant::now() < deadline,
+            "node 1 does not lead: {described}"
+        );
         thread::sleep(Duration::from_millis(50));
     }
 }
@@ -170,11 +174,13 @@ fn corruption_is_repaired_under_load() -> Result<()> {
     let mut cluster = Cluster::start(dir.path().to_owned())?;
     let config = ["--partitions", "1", "--config", "segment.bytes=16384"];
     cluster.client_ok(&[&["topic", "create", "orders"], &config[..]].concat(), b"")?;
+    let pin = ["orders", "--partition", "0", "--replicas", "1,2,3"];
+    cluster.client_ok(&[&["cluster", "reassign"], &pin[..]].concat(), b"")?;
     produce(&cluster, 0..20)?;
     with_stopped_cluster(&mut cluster, |_| Ok(()))?;
 
     // Corrupt the oldest segment of the running leader. A consumer finds the corruption.
-    let first = leader(&cluster)?;
+    let first = preferred_leader(&cluster)?;
     let segments = files(&cluster.data(first), "log")?;
     ensure!(segments.len() > 3, "too few segments: {segments:?}");
     let damaged = flip_bit(&segments[0], 1000)?;
@@ -202,7 +208,7 @@ fn corruption_is_repaired_under_load() -> Result<()> {
     }
     // Corrupt the active segment of the running leader. It has no records in memory yet.
     wait_healthy(&cluster)?;
-    let segments = files(&cluster.data(leader(&cluster)?), "log")?;
+    let segments = files(&cluster.data(preferred_leader(&cluster)?), "log")?;
     let damaged = flip_bit(segments.last().context("there is no segment")?, 200)?;
     check_records(&cluster, 22)?;
     damaged.wait_repaired()?;
