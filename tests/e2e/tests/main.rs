@@ -39,5 +39,8 @@ mod recreated_topic;
 mod roles;
 mod schemas;
 mod security;
+mod sqs;
+mod testing;
 mod version;
 mod worker;
+mod writer;

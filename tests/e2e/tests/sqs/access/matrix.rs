@@ -41,7 +41,7 @@ fn documented_rights() -> BTreeMap<&'static str, Vec<(ResourceType, Operation)>>
 
 #[test]
 fn table_has_every_action() {
-    let dispatch = include_str!("../../src/actions.rs")
+    let dispatch = include_str!("../../../../../crates/protocols/sqs/src/actions.rs")
         .split_once("fn perform")
         .unwrap()
         .1;

@@ -1,5 +1,4 @@
 //! Sends requests that no SDK would send, and requests that the node must refuse.
-#![cfg(test)]
 
 mod access;
 

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use self::node::with_node;
-use crate::{TIMEOUT, assert_code};
+use super::{TIMEOUT, assert_code};
 
 const SENDER: &[(ResourceType, Operation)] = &[(Topic, Write)];
 const MOVER: &[(ResourceType, Operation)] = &[(Topic, Read), (Group, Read), (Group, AlterConfigs)];

@@ -7,7 +7,7 @@ use quipu_testing_light::TestCluster;
 use quipu_tests::quipu;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{kill_each_node, kill_the_only_node};
+use super::cluster::{kill_each_node, kill_the_only_node};
 
 #[tokio::test]
 async fn records_survive_the_death_of_each_process() -> Result<()> {
@@ -36,7 +36,7 @@ async fn failed_start_names_its_cause() {
 /// This test runs itself as the user's test, with a variable that must not reach the node.
 #[tokio::test]
 async fn node_ignores_the_users_settings_and_ends_with_the_test() -> Result<()> {
-    const NAME: &str = "installed::node_ignores_the_users_settings_and_ends_with_the_test";
+    const NAME: &str = "testing::installed::node_ignores_the_users_settings_and_ends_with_the_test";
     if let Some(file) = env::var_os("ADDRESS_FILE") {
         drop(TestCluster::start(1).await?);
         assert_eq!(env::temp_dir().read_dir()?.count(), 0);

@@ -4,7 +4,7 @@ mod shop;
 
 #[test]
 fn guide_shows_the_tested_code() {
-    let page = include_str!("../../../../../docs/rust-client.md");
+    let page = include_str!("../../../../docs/rust-client.md");
     let blocks = page.split("```rust\n").skip(1);
     let blocks: Vec<_> = blocks.filter_map(|it| it.split("```").next()).collect();
     let (shown, tested) = (blocks.join("\n"), include_str!("guide/shop.rs"));

@@ -1,8 +1,4 @@
 //! A secure node. It also accepts plaintext, so that the tests need no TLS client.
-#![expect(
-    clippy::disallowed_methods,
-    reason = "certificates need real files and the real time"
-)]
 
 use std::{
     fs,
@@ -26,7 +22,7 @@ use quipu_testing::TestNode;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::{Endpoint, target};
+use crate::sqs::{Endpoint, target};
 
 /// The secret access key of the users `admin`, `ada` and `bob`.
 const SECRET: &str = "a secret access key";

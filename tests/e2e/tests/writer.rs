@@ -1,7 +1,6 @@
 //! Tests the writer of a running node, with a front whose appends can fail.
 //!
 //! As unit tests, they would make the compiler generate the code of the whole broker twice.
-#![allow(clippy::unwrap_used, reason = "tests")]
 
 use std::{
     collections::HashMap,
