@@ -6,10 +6,36 @@
 //! takes always runs.
 
 use crate::{
+    command::Command,
+    commands::lists::grows_at_front,
     record::Entry,
     reply::Error,
-    store::{Change, Kind},
+    request::Step,
+    store::{Change, Key, Kind, Store},
 };
+
+/// Returns the memory for the jobs that several workers have taken at once.
+fn room_for_returns(max_bytes: usize) -> usize {
+    (max_bytes / 100).max(64 << 10)
+}
+
+/// A Sidekiq worker that stops returns its running jobs with `RPUSH`, on any connection. The same
+/// command is a producer's if it has built a backlog.
+fn returns_jobs(command: &Command, store: &Store, max_bytes: usize) -> bool {
+    command.spec().name == "rpush" && {
+        let key = Key::new(command.database(), &command.words()[1]);
+        store.stored(&key).is_some_and(|list| {
+            list.size(&key) <= room_for_returns(max_bytes)
+                || list.collection().is_some_and(grows_at_front)
+        })
+    }
+}
+
+/// A Celery worker ends if it cannot store a lock.
+fn takes_lock(command: &Command) -> bool {
+    let mut options = command.words().iter().skip(3);
+    command.spec().name == "set" && options.any(|it| it.eq_ignore_ascii_case(b"nx"))
+}
 
 /// The percentage of the limit that a step may fill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,16 +46,24 @@ pub(crate) enum Share {
     Schedule = 93,
     /// Sets a string: a result.
     Result = 96,
-    /// Adds to a hash or a set: a heartbeat, the start of a worker, or the copy of a running task.
+    /// Adds to a hash or a set, or takes a lock: a heartbeat, or Celery's copy of a running task.
     Note = 98,
-    /// Comes from a connection that has taken elements.
+    /// Comes from a connection that has taken elements, or returns jobs to their list.
     Worker = 99,
     /// Takes an element itself, or leaves nothing that workers could drain.
     All = 100,
 }
 
 impl Share {
-    pub(crate) fn of(entries: &[Entry]) -> Self {
+    /// Classifies a step that has changed the store with these entries.
+    pub(crate) fn of(step: &Step, entries: &[Entry], store: &Store, max_bytes: usize) -> Self {
+        let commands = step.commands();
+        if commands.iter().all(|it| returns_jobs(it, store, max_bytes)) {
+            return Self::Worker;
+        }
+        if commands.iter().all(takes_lock) {
+            return Self::Note;
+        }
         let puts = |kind| {
             let mut entries = entries.iter();
             entries.any(|it| matches!(it, Entry::Key(_, Change::Put(it, ..)) if *it == kind))
@@ -80,8 +114,6 @@ pub(crate) struct Credit {
 impl Credit {
     /// What a return needs beside the element.
     const EXTRA_BYTES: usize = 2 << 10;
-    /// What several workers can earn at once, unless 1 % of the limit is more.
-    const SAVED_BYTES: usize = 64 << 10;
 
     /// Counts a step that has taken an element, with the used memory before and after it.
     pub(crate) fn earn(&mut self, (before, after): (usize, usize), is_pop: bool, max_bytes: usize) {
@@ -90,7 +122,7 @@ impl Credit {
             return;
         }
         let earned = before.saturating_sub(after) + Self::EXTRA_BYTES;
-        let max_saved = Self::SAVED_BYTES.max(max_bytes / 100);
+        let max_saved = room_for_returns(max_bytes);
         self.of_workers = self.of_workers.min(max_saved) + earned;
         if is_pop {
             self.of_notes = self.of_notes.min(max_saved) + earned;

@@ -217,7 +217,7 @@ impl Keyspace {
         let share = match request.is_worker {
             _ if progress.has_taken || !self.store.has_queues() => Share::All,
             true => Share::Worker,
-            false => Share::of(&progress.entries),
+            false => Share::of(step, &progress.entries, &self.store, self.max_bytes),
         };
         let fits = self.fits(share, used);
         if self.credit.spend(share, after - before, fits) {

@@ -96,7 +96,29 @@ fn worker_can_start_in_a_keyspace_that_results_have_filled() {
     fill(&mut leader, "setex result# 100 <100>");
     let binding = "sadd bindings worker; zadd deadlines 1 exchange";
     assert_eq!(leader.run(binding), ":1 :1");
+    assert!(!leader.run("set lock <200> nx px 300").starts_with('-'));
     assert!(leader.run("zadd schedule 1 job").starts_with("-OOM"));
+}
+
+#[test]
+fn stopping_worker_returns_its_jobs_on_a_new_connection() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(2_000_000);
+    fill(&mut leader, "sadd queues q; lpush q <5000>");
+    fill(&mut leader, "hset other # <1000>");
+    for line in ["rpush q <5000> <5000>", "rpush emptied <1000>"] {
+        assert!(leader.run(line).starts_with(':'), "{line}");
+    }
+    assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
+}
+
+#[test]
+fn producer_with_rpush_leaves_the_reserve_to_workers() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_max_bytes(2_000_000);
+    leader.run("lpush q first second");
+    fill(&mut leader, "rpush q <5000>");
+    assert!(leader.keyspace.store.bytes() <= 1_800_000);
 }
 
 #[test]
