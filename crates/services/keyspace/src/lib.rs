@@ -23,6 +23,7 @@ mod pattern;
 mod record;
 mod reply;
 mod request;
+mod returns;
 mod scripts;
 mod store;
 mod table;

@@ -7,32 +7,13 @@
 
 use crate::{
     command::Command,
-    commands::lists::grows_at_front,
     record::Entry,
     reply::Error,
-    request::Step,
-    store::{Change, Key, Kind, Store},
+    store::{Change, Kind},
 };
 
-/// Returns the memory for the jobs that several workers have taken at once.
-fn room_for_returns(max_bytes: usize) -> usize {
-    (max_bytes / 100).max(64 << 10)
-}
-
-/// A Sidekiq worker that stops returns its running jobs with `RPUSH`, on any connection. The same
-/// command is a producer's if it has built a backlog.
-fn returns_jobs(command: &Command, store: &Store, max_bytes: usize) -> bool {
-    command.spec().name == "rpush" && {
-        let key = Key::new(command.database(), &command.words()[1]);
-        store.stored(&key).is_some_and(|list| {
-            list.size(&key) <= room_for_returns(max_bytes)
-                || list.collection().is_some_and(grows_at_front)
-        })
-    }
-}
-
 /// A Celery worker ends if it cannot store a lock.
-fn takes_lock(command: &Command) -> bool {
+pub(crate) fn takes_lock(command: &Command) -> bool {
     let mut options = command.words().iter().skip(3);
     command.spec().name == "set" && options.any(|it| it.eq_ignore_ascii_case(b"nx"))
 }
@@ -48,22 +29,16 @@ pub(crate) enum Share {
     Result = 96,
     /// Adds to a hash or a set, or takes a lock: a heartbeat, or Celery's copy of a running task.
     Note = 98,
-    /// Comes from a connection that has taken elements, or returns jobs to their list.
+    /// Comes from a connection that has taken elements.
     Worker = 99,
     /// Takes an element itself, or leaves nothing that workers could drain.
     All = 100,
+    /// Returns a job to its list. Sidekiq's heartbeat still has a copy of that job.
+    Return = 110,
 }
 
 impl Share {
-    /// Classifies a step that has changed the store with these entries.
-    pub(crate) fn of(step: &Step, entries: &[Entry], store: &Store, max_bytes: usize) -> Self {
-        let commands = step.commands();
-        if commands.iter().all(|it| returns_jobs(it, store, max_bytes)) {
-            return Self::Worker;
-        }
-        if commands.iter().all(takes_lock) {
-            return Self::Note;
-        }
+    pub(crate) fn of(entries: &[Entry]) -> Self {
         let puts = |kind| {
             let mut entries = entries.iter();
             entries.any(|it| matches!(it, Entry::Key(_, Change::Put(it, ..)) if *it == kind))
@@ -80,11 +55,16 @@ impl Share {
     /// cannot note the job that it has taken loses it, so the stages go on within a further 1 %.
     pub(crate) fn fits_inherited(self, used_bytes: usize, inherited_bytes: usize) -> bool {
         let per_mille = self as usize - Self::Push as usize;
-        self != Self::Push && used_bytes <= inherited_bytes + inherited_bytes / 1000 * per_mille
+        match self {
+            Self::Push => false,
+            Self::Return => self.fits(used_bytes, inherited_bytes),
+            _ => used_bytes <= inherited_bytes + inherited_bytes / 1000 * per_mille,
+        }
     }
 
     pub(crate) fn fits(self, used_bytes: usize, max_bytes: usize) -> bool {
-        used_bytes <= max_bytes - max_bytes / 100 * (100 - self as usize)
+        let allowed = (max_bytes / 100).saturating_mul(self as usize);
+        used_bytes <= allowed.saturating_add(max_bytes % 100)
     }
 
     pub(crate) fn refusal(self, max_bytes: usize) -> Error {
@@ -101,7 +81,7 @@ impl Share {
 /// A worker loses a job that it has taken and cannot store again: Celery copies each task into a
 /// hash, and Sidekiq pushes a scheduled job to its list. The copy is larger, and other clients can
 /// take the freed memory. So an element that leaves a nearly full keyspace earns room for its
-/// return. Once the returns exceed the limit, the pops fail instead.
+/// return. Once the copies exceed the limit, the pops fail instead.
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
     /// For connections that take elements.
@@ -109,20 +89,28 @@ pub(crate) struct Credit {
     /// For the hashes and sets of the other connections.
     of_notes: usize,
     is_overdrawn: bool,
+    /// The memory up to which pops continue above the limit, because only they free waiting jobs.
+    drain_bytes: usize,
 }
 
 impl Credit {
     /// What a return needs beside the element.
     const EXTRA_BYTES: usize = 2 << 10;
+    /// What several workers can earn at once, unless 1 % of the limit is more.
+    const SAVED_BYTES: usize = 64 << 10;
+
+    fn max_saved(max_bytes: usize) -> usize {
+        Self::SAVED_BYTES.max(max_bytes / 100)
+    }
 
     /// Counts a step that has taken an element, with the used memory before and after it.
     pub(crate) fn earn(&mut self, (before, after): (usize, usize), is_pop: bool, max_bytes: usize) {
         if Share::Push.fits(before, max_bytes) {
-            (self.of_workers, self.of_notes) = (0, 0);
+            *self = Self::default();
             return;
         }
         let earned = before.saturating_sub(after) + Self::EXTRA_BYTES;
-        let max_saved = room_for_returns(max_bytes);
+        let max_saved = Self::max_saved(max_bytes);
         self.of_workers = self.of_workers.min(max_saved) + earned;
         if is_pop {
             self.of_notes = self.of_notes.min(max_saved) + earned;
@@ -144,8 +132,13 @@ impl Credit {
         true
     }
 
-    pub(crate) fn check_pop(&mut self, exceeds_limit: bool) -> Result<(), Error> {
-        self.is_overdrawn &= exceeds_limit;
+    /// Counts a step that has added waiting jobs to the last part of the memory.
+    pub(crate) fn let_drain(&mut self, used_bytes: usize, max_bytes: usize) {
+        self.drain_bytes = used_bytes + Self::max_saved(max_bytes);
+    }
+
+    pub(crate) fn check_pop(&mut self, used_bytes: usize, fits: bool) -> Result<(), Error> {
+        self.is_overdrawn &= !fits && used_bytes > self.drain_bytes;
         match self.is_overdrawn {
             false => Ok(()),
             true => Err(Error(

@@ -10,7 +10,7 @@ use crate::{
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
     host::Host,
-    memory::Share,
+    memory::{Share, takes_lock},
     record::Entry,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
@@ -136,6 +136,9 @@ impl Keyspace {
     fn run_atomically(&mut self, step: &Step, context: Context<'_>) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
+        for command in step.commands() {
+            self.returns.observe(command);
+        }
         let admit = |reply| {
             self.admit(step, &progress, bytes, context.request)
                 .map(|()| reply)
@@ -205,7 +208,8 @@ impl Keyspace {
             let used_before = used - after + before;
             let is_pop = matches!(step, Step::Command(it) if it.spec().pops());
             if is_pop {
-                let checked = self.credit.check_pop(!self.fits(Share::All, used_before));
+                let fits = self.fits(Share::All, used_before);
+                let checked = self.credit.check_pop(used_before, fits);
                 checked.inspect_err(|_| self.refusals += 1)?;
             }
             self.credit
@@ -214,17 +218,27 @@ impl Keyspace {
         if after <= before || step.commands().iter().all(|it| it.gives_back) {
             return Ok(());
         }
+        let (commands, by_contents) = (step.commands(), Share::of(&progress.entries));
+        let is_return = |it| self.returns.is_return(it, &self.store);
         let share = match request.is_worker {
             _ if progress.has_taken || !self.store.has_queues() => Share::All,
+            _ if commands.iter().all(is_return) => Share::Return,
             true => Share::Worker,
-            false => Share::of(step, &progress.entries, &self.store, self.max_bytes),
+            false if commands.iter().all(takes_lock) => Share::Note,
+            false => by_contents,
         };
         let fits = self.fits(share, used);
-        if self.credit.spend(share, after - before, fits) {
-            return Ok(());
+        // Waiting jobs stop no pops, so the credit alone would not bound them.
+        let adds_jobs = matches!(by_contents, Share::Push | Share::Schedule);
+        let is_bounded = !adds_jobs || self.fits(Share::Return, used);
+        if !is_bounded || !self.credit.spend(share, after - before, fits) {
+            self.refusals += 1;
+            return Err(share.refusal(self.max_bytes));
         }
-        self.refusals += 1;
-        Err(share.refusal(self.max_bytes))
+        if adds_jobs && !self.fits(Share::Worker, used) {
+            self.credit.let_drain(used, self.max_bytes);
+        }
+        Ok(())
     }
 
     fn fits(&self, share: Share, used_bytes: usize) -> bool {

@@ -16,6 +16,7 @@ use crate::{
     messages::{Message, Messages},
     outcomes::Outcomes,
     record::{Entry, Record},
+    returns::Returns,
     scripts::Scripts,
     store::{Change, Journal, Key, Kind, Object, Store},
     waiters::Waiters,
@@ -49,6 +50,7 @@ pub struct Keyspace {
     /// The used memory at the last change of the limit, or at a load that exceeds the limit.
     inherited_bytes: usize,
     credit: Credit,
+    returns: Returns,
     peak_bytes: usize,
     refusals: u64,
     /// The weight of the records since the start of the last rewrite.
@@ -97,6 +99,9 @@ impl Keyspace {
         if let Some(kind) = source {
             let used = (before, self.used_bytes());
             self.credit.earn(used, kind == Kind::List, self.max_bytes);
+            if kind == Kind::List && self.store.stored(key).is_none() {
+                self.returns.replay_emptied(key);
+            }
         }
     }
 

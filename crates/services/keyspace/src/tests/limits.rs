@@ -101,24 +101,56 @@ fn worker_can_start_in_a_keyspace_that_results_have_filled() {
 }
 
 #[test]
-fn stopping_worker_returns_its_jobs_on_a_new_connection() {
-    let mut leader = Leader::new();
-    leader.keyspace.set_max_bytes(2_000_000);
-    fill(&mut leader, "sadd queues q; lpush q <5000>");
-    fill(&mut leader, "hset other # <1000>");
-    for line in ["rpush q <5000> <5000>", "rpush emptied <1000>"] {
-        assert!(leader.run(line).starts_with(':'), "{line}");
+fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
+    for fails_over in [false, true] {
+        let mut leader = Leader::new();
+        leader.limit_to(2_000_000);
+        leader.run("lpush emptied <5000>");
+        leader.run("brpop emptied 0");
+        let waiting = fill(&mut leader, "sadd queues q; lpush q <5000>");
+        fill(&mut leader, "hset heartbeat # <5000>");
+        if fails_over {
+            leader.fail_over();
+        }
+        for line in ["rpush q <5000>", "rpush emptied <5000>"].repeat(20) {
+            assert!(leader.run(line).starts_with(':'), "{line}");
+        }
+        assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
+        let returned = 40 + fill(&mut leader, "rpush q <5000>");
+        assert!(leader.keyspace.store.bytes() <= 2_200_000);
+        for job in 0..waiting + returned {
+            assert!(leader.run("brpop emptied q 0").ends_with('x'), "{job}");
+            assert_eq!(leader.run("hset running job <5100>"), ":1", "{job}");
+            leader.run("del running");
+        }
     }
-    assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
 }
 
 #[test]
 fn producer_with_rpush_leaves_the_reserve_to_workers() {
     let mut leader = Leader::new();
-    leader.keyspace.set_max_bytes(2_000_000);
-    leader.run("lpush q first second");
+    leader.limit_to(2_000_000);
+    leader.run("rpush q first");
+    leader.run("lpop q");
+    leader.fail_over();
+    leader.run("blpop q 0");
+    leader.run("lpush q urgent urgent");
     fill(&mut leader, "rpush q <5000>");
+    assert_eq!(fill(&mut leader, "rpush q# <5000>"), 0);
     assert!(leader.keyspace.store.bytes() <= 1_800_000);
+}
+
+#[test]
+fn jobs_that_add_larger_ones_never_stop_the_pops() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    leader.is_worker = true;
+    fill(&mut leader, "lpush q <1000>");
+    for job in 0..2000 {
+        assert!(leader.run("brpop q 0").starts_with("q x"), "{job}");
+        leader.run("lpush q <2000>");
+        assert!(leader.keyspace.store.bytes() <= 550_000);
+    }
 }
 
 #[test]
