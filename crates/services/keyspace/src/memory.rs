@@ -137,8 +137,12 @@ impl Credit {
         self.drain_bytes = used_bytes + Self::max_saved(max_bytes);
     }
 
+    pub(crate) fn lets_drain(&self, used_bytes: usize) -> bool {
+        used_bytes <= self.drain_bytes
+    }
+
     pub(crate) fn check_pop(&mut self, used_bytes: usize, fits: bool) -> Result<(), Error> {
-        self.is_overdrawn &= !fits && used_bytes > self.drain_bytes;
+        self.is_overdrawn &= !fits && !self.lets_drain(used_bytes);
         match self.is_overdrawn {
             false => Ok(()),
             true => Err(Error(

@@ -227,15 +227,17 @@ impl Keyspace {
             false if commands.iter().all(takes_lock) => Share::Note,
             false => by_contents,
         };
-        let fits = self.fits(share, used);
+        // Some workers take a job by moving it to another key.
+        let drains = progress.has_taken && self.credit.lets_drain(used);
+        let fits = drains || self.fits(share, used);
         // Waiting jobs stop no pops, so the credit alone would not bound them.
         let adds_jobs = matches!(by_contents, Share::Push | Share::Schedule);
-        let is_bounded = !adds_jobs || self.fits(Share::Return, used);
+        let is_bounded = !adds_jobs || drains || self.fits(Share::Return, used);
         if !is_bounded || !self.credit.spend(share, after - before, fits) {
             self.refusals += 1;
             return Err(share.refusal(self.max_bytes));
         }
-        if adds_jobs && !self.fits(Share::Worker, used) {
+        if adds_jobs && !drains && !self.fits(Share::Worker, used) {
             self.credit.let_drain(used, self.max_bytes);
         }
         Ok(())

@@ -118,7 +118,9 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
         assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
         let returned = 40 + fill(&mut leader, "rpush q <5000>");
         assert!(leader.keyspace.store.bytes() <= 2_200_000);
-        for job in 0..waiting + returned {
+        assert!(leader.run("rpoplpush q active").ends_with('x'));
+        leader.run("del active");
+        for job in 1..waiting + returned {
             assert!(leader.run("brpop emptied q 0").ends_with('x'), "{job}");
             assert_eq!(leader.run("hset running job <5100>"), ":1", "{job}");
             leader.run("del running");
