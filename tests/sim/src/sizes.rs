@@ -21,7 +21,9 @@ impl Sizes {
             wal_file_bytes: (64 << 10) / self.divisor,
             checkpoint_bytes: (160 << 10) / self.divisor,
             min_split_state_bytes: 0,
-            wal_max_bytes: 1 << 20,
+            // A follower's largest request of 1 MiB must fit beside the bytes that start no
+            // checkpoint.
+            wal_max_bytes: 3 << 19,
             // Both ways to make a batch durable are common.
             min_referenced_bytes: 1024 / self.divisor,
             // Reads from memory and from the disk are both common.
