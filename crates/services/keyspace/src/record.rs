@@ -13,6 +13,7 @@
 //! | `u` | | empty: all scripts are unloaded |
 //! | `m` | channel | number, payload |
 //! | `n` | | number of the last message |
+//! | `b` | XXH3 of a list's name, seeded with its database | whether it is popped at the back |
 //! | `a` | session | first number that is not confirmed |
 //! | `o` | session | first number that is not confirmed, number, outcome |
 //!
@@ -29,7 +30,7 @@ use crate::{
     store::{Change, DATABASES, Element, KEY_BYTES, Key, Kind, Place, Text},
 };
 
-const KINDS: &[u8] = b"ksdepcflumnao";
+const KINDS: &[u8] = b"ksdepcflumnbao";
 /// An upper bound for the bytes of a record beside its names and payloads.
 const RECORD_BYTES: usize = 64;
 /// The same for an element.
@@ -47,6 +48,11 @@ pub(crate) enum Entry {
     FlushScripts,
     Message(Message),
     LastMessage(u64),
+    /// The end of a list from which workers take its jobs.
+    PoppedEnd {
+        list: u64,
+        at_back: bool,
+    },
     Session {
         session: u64,
         confirmed_below: u64,
@@ -68,7 +74,9 @@ impl Entry {
             Self::Script(source) => source.len(),
             Self::Message(message) => message.channel.len() + message.payload.len(),
             Self::Session { outcome, .. } => outcome.as_ref().map_or(0, |it| it.1.len()),
-            Self::Flush(_) | Self::FlushScripts | Self::LastMessage(_) => 0,
+            Self::Flush(_) | Self::FlushScripts | Self::LastMessage(_) | Self::PoppedEnd { .. } => {
+                0
+            }
         };
         RECORD_BYTES + payload
     }
@@ -182,6 +190,10 @@ fn unpack_entry(kind: u8, mut key: Unpacker<'_>, mut value: Unpacker<'_>) -> Opt
             payload: value.rest(),
         }),
         b'n' => Entry::LastMessage(value.number()?),
+        b'b' => Entry::PoppedEnd {
+            list: key.number()?,
+            at_back: value.flag()?,
+        },
         b'a' | b'o' => Entry::Session {
             session: key.number()?,
             confirmed_below: value.number()?,
@@ -241,6 +253,10 @@ impl StoredRecord for Record {
             Entry::LastMessage(number) => {
                 value.number(*number);
                 key.byte(b'n')
+            }
+            Entry::PoppedEnd { list, at_back } => {
+                value.byte((*at_back).into());
+                key.byte(b'b').number(*list)
             }
             Entry::Session {
                 session,

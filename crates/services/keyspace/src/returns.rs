@@ -3,23 +3,21 @@
 //! A Sidekiq worker that stops returns its running jobs with `RPUSH`, on any connection. Other
 //! programs add new jobs with that command. Only a return goes to the end from which workers pop.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, mem};
 
 use twox_hash::XxHash3_64;
 
-use crate::{
-    command::Command,
-    commands::lists::grows_at_front,
-    store::{Key, Object, Store},
-};
+use crate::{command::Command, record::Entry};
 
-/// Clients can pop from any number of lists. Above this, all are forgotten until their next pop.
-const MAX_LISTS: usize = 4096;
+/// Clients can pop from any number of lists. At least this many of the latest ones are known.
+const MAX_RECENT_LISTS: usize = 4096;
 
-/// Remembers the lists that workers pop at the back, because an empty list has no object.
+/// The lists from whose back workers take jobs. They have records of their own, because an empty
+/// list has no object.
 #[derive(Debug, Default)]
 pub(crate) struct Returns {
-    lists: BTreeSet<u64>,
+    recent: BTreeSet<u64>,
+    older: BTreeSet<u64>,
 }
 
 fn id_of(database: u8, name: &[u8]) -> u64 {
@@ -27,36 +25,44 @@ fn id_of(database: u8, name: &[u8]) -> u64 {
 }
 
 impl Returns {
-    /// Also counts a pop that finds nothing.
-    pub(crate) fn observe(&mut self, command: &Command) {
+    /// Learns from a command that has made these entries, and adds one if its list is new.
+    pub(crate) fn observe(&mut self, command: &Command, entries: &mut Vec<Entry>) {
         let at_back = match command.spec().name {
             "rpop" | "brpop" => true,
             "lpop" | "blpop" => false,
             _ => return,
         };
-        for name in command.keys() {
-            self.set(id_of(command.database(), name), at_back);
+        let Some(Entry::Key(key, _)) = entries.first() else {
+            return;
+        };
+        let list = id_of(key.database, &key.name);
+        if self.set(list, at_back) {
+            entries.push(Entry::PoppedEnd { list, at_back });
         }
     }
 
-    /// The log does not say at which end the last element was taken. The next pop corrects this.
-    pub(crate) fn replay_emptied(&mut self, key: &Key) {
-        self.set(id_of(key.database, &key.name), true);
-    }
-
-    fn set(&mut self, list: u64, at_back: bool) {
+    /// Returns whether this has changed anything.
+    pub(crate) fn set(&mut self, list: u64, at_back: bool) -> bool {
+        let was_older = self.older.remove(&list);
         if !at_back {
-            self.lists.remove(&list);
-        } else if self.lists.insert(list) && self.lists.len() > MAX_LISTS {
-            self.lists = BTreeSet::from([list]);
+            return self.recent.remove(&list) || was_older;
         }
+        let is_new = self.recent.insert(list);
+        if self.recent.len() >= MAX_RECENT_LISTS {
+            self.older = mem::take(&mut self.recent);
+        }
+        is_new
     }
 
-    pub(crate) fn is_return(&self, command: &Command, store: &Store) -> bool {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = Entry> {
+        let (lists, at_back) = (self.older.iter().chain(&self.recent), true);
+        lists.map(move |&list| Entry::PoppedEnd { list, at_back })
+    }
+
+    pub(crate) fn is_return(&self, command: &Command) -> bool {
         command.spec().name == "rpush" && {
-            let key = Key::new(command.database(), &command.words()[1]);
-            let list = store.stored(&key).and_then(Object::collection);
-            self.lists.contains(&id_of(key.database, &key.name)) || list.is_some_and(grows_at_front)
+            let list = id_of(command.database(), &command.words()[1]);
+            self.recent.contains(&list) || self.older.contains(&list)
         }
     }
 }

@@ -13,13 +13,6 @@ const FIRST_POSITION: u64 = 1 << 63;
 /// empty has positions for 2^53 pushes at each end.
 const SPACING: u64 = 1 << 10;
 
-/// Returns whether `LPUSH` has extended a list further than `RPUSH` has.
-pub(crate) fn grows_at_front(list: &Collection) -> bool {
-    let ends = list.elements.iter().next();
-    let ends = ends.zip(list.elements.iter().next_back());
-    ends.is_some_and(|(front, back)| front.place.order.midpoint(back.place.order) < FIRST_POSITION)
-}
-
 fn put(event: &mut Event<'_>, key: &Key, position: u64, value: &[u8]) -> Result<(), Error> {
     let element = Element::new(position, &[], event.now_ms() as u64, value);
     event.put(key, Kind::List, element)

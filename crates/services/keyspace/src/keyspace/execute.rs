@@ -136,15 +136,17 @@ impl Keyspace {
     fn run_atomically(&mut self, step: &Step, context: Context<'_>) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
-        for command in step.commands() {
-            self.returns.observe(command);
-        }
         let admit = |reply| {
             self.admit(step, &progress, bytes, context.request)
                 .map(|()| reply)
         };
         match result.and_then(admit) {
-            Ok(reply) => (reply, progress),
+            Ok(reply) => {
+                if let Step::Command(command) = step {
+                    self.returns.observe(command, &mut progress.entries);
+                }
+                (reply, progress)
+            }
             Err(error) => {
                 self.store.revert(std::mem::take(&mut progress.journal));
                 self.scripts.sources = sources;
@@ -219,7 +221,7 @@ impl Keyspace {
             return Ok(());
         }
         let (commands, by_contents) = (step.commands(), Share::of(&progress.entries));
-        let is_return = |it| self.returns.is_return(it, &self.store);
+        let is_return = |it| self.returns.is_return(it);
         let share = match request.is_worker {
             _ if progress.has_taken || !self.store.has_queues() => Share::All,
             _ if commands.iter().all(is_return) => Share::Return,

@@ -99,9 +99,6 @@ impl Keyspace {
         if let Some(kind) = source {
             let used = (before, self.used_bytes());
             self.credit.earn(used, kind == Kind::List, self.max_bytes);
-            if kind == Kind::List && self.store.stored(key).is_none() {
-                self.returns.replay_emptied(key);
-            }
         }
     }
 
@@ -200,6 +197,9 @@ impl StateMachine for Keyspace {
             Entry::FlushScripts => self.scripts = Scripts::default(),
             Entry::Message(message) => self.messages.add(message, Duration::ZERO),
             Entry::LastMessage(number) => self.messages.skip_to(number),
+            Entry::PoppedEnd { list, at_back } => {
+                self.returns.set(list, at_back);
+            }
             Entry::Session {
                 session,
                 confirmed_below,

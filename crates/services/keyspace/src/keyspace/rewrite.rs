@@ -109,6 +109,7 @@ impl Keyspace {
             if self.messages.last() > 0 {
                 portion.add(Entry::LastMessage(self.messages.last()));
             }
+            self.returns.entries().for_each(|it| portion.add(it));
         }
         let next = match cursor {
             None => self.fill_from_key(&Key::default(), &Place::default(), &mut portion),

@@ -105,11 +105,14 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
     for fails_over in [false, true] {
         let mut leader = Leader::new();
         leader.limit_to(2_000_000);
-        leader.run("lpush emptied <5000>");
-        leader.run("brpop emptied 0");
+        for list in ["emptied", "q"] {
+            leader.run(&format!("lpush {list} <5000>"));
+            leader.run("brpop emptied q 0");
+        }
         let waiting = fill(&mut leader, "sadd queues q; lpush q <5000>");
         fill(&mut leader, "hset heartbeat # <5000>");
         if fails_over {
+            leader.shorten_log(|_| {});
             leader.fail_over();
         }
         for line in ["rpush q <5000>", "rpush emptied <5000>"].repeat(20) {
@@ -129,13 +132,30 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
 }
 
 #[test]
+fn pops_from_many_other_lists_keep_the_room_for_a_return() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    for number in 0..4200 {
+        let list = if number == 4000 {
+            "q".to_owned()
+        } else {
+            number.to_string()
+        };
+        leader.run(&format!("lpush {list} job"));
+        leader.run(&format!("rpop {list}"));
+    }
+    fill(&mut leader, "lpush other <5000>");
+    assert_eq!(leader.run("rpush q <9000>"), ":1");
+}
+
+#[test]
 fn producer_with_rpush_leaves_the_reserve_to_workers() {
     let mut leader = Leader::new();
     leader.limit_to(2_000_000);
-    leader.run("rpush q first");
+    leader.run("rpush q first second");
+    leader.run("rpop q");
     leader.run("lpop q");
     leader.fail_over();
-    leader.run("blpop q 0");
     leader.run("lpush q urgent urgent");
     fill(&mut leader, "rpush q <5000>");
     assert_eq!(fill(&mut leader, "rpush q# <5000>"), 0);
