@@ -67,7 +67,7 @@ pub struct Runtime<S: StateMachine> {
     handle: Arc<CoordinatorHandle<S>>,
     topics: Option<Watched<Arc<TopicsView>>>,
     has_large_state: bool,
-    max_writes_in_flight: usize,
+    has_overlapping_writes: bool,
     /// The moment from which [`Now::elapsed`] counts.
     started: Instant,
 }
@@ -106,7 +106,7 @@ impl<S: StateMachine> Runtime<S> {
             handle: Arc::clone(handle),
             topics: None,
             has_large_state: false,
-            max_writes_in_flight: 1,
+            has_overlapping_writes: false,
             started: Instant::now(),
         }
     }
@@ -127,12 +127,12 @@ impl<S: StateMachine> Runtime<S> {
         }
     }
 
-    /// Lets a write begin while the previous one waits for its commit. This shortens the wait of a
-    /// few callers, but many callers then share smaller batches.
+    /// Lets a write begin while that of a single event waits for its commit. This shortens the wait
+    /// of a few callers.
     #[must_use]
     pub fn with_overlapping_writes(self) -> Self {
         Self {
-            max_writes_in_flight: 2,
+            has_overlapping_writes: true,
             ..self
         }
     }
@@ -198,7 +198,7 @@ impl<S: StateMachine> Runtime<S> {
             partition: partition.clone(),
             epoch,
         }));
-        let mut writer = Writer::new(partition.clone(), epoch, self.max_writes_in_flight);
+        let mut writer = Writer::new(partition.clone(), epoch, self.has_overlapping_writes);
         let mut topics = self.topics.clone();
         let first = newest_view(&mut topics);
         self.apply(&mut writer, |now, effects| {

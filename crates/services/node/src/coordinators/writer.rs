@@ -23,6 +23,8 @@ struct Write {
     append: MaybeDone<BoxFuture<'static, Result<(), AppendError>>>,
     /// The end of the log if the write succeeds.
     end: Offset,
+    /// The number of events that have records in the batch.
+    events: usize,
     completions: Vec<Completion>,
 }
 
@@ -32,6 +34,7 @@ pub(super) struct Writer {
     partition: Partition,
     epoch: LeaderEpoch,
     batch_builder: BatchBuilder,
+    batch_events: usize,
     /// The completions that wait for the open batch.
     batch_completions: Vec<Completion>,
     /// The time until which the open batch waits for more records, because no caller waits for it.
@@ -39,7 +42,7 @@ pub(super) struct Writer {
     /// The oldest write comes first. Each later one names its offset. Otherwise, it could succeed
     /// after an earlier one has failed, which would leave a gap in the state.
     in_flight: VecDeque<Write>,
-    max_in_flight: usize,
+    may_overlap: bool,
 }
 
 impl fmt::Debug for Writer {
@@ -56,15 +59,16 @@ impl Writer {
     const MAX_HOLD: Duration = Duration::from_millis(1);
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
-    pub(super) fn new(partition: Partition, epoch: LeaderEpoch, max_in_flight: usize) -> Self {
+    pub(super) fn new(partition: Partition, epoch: LeaderEpoch, may_overlap: bool) -> Self {
         Self {
             partition,
             epoch,
             batch_builder: BatchBuilder::new(Compression::None),
+            batch_events: 0,
             batch_completions: Vec::new(),
             held_until: None,
-            in_flight: VecDeque::with_capacity(max_in_flight),
-            max_in_flight,
+            in_flight: VecDeque::with_capacity(1),
+            may_overlap,
         }
     }
 
@@ -80,6 +84,7 @@ impl Writer {
 
     /// Adds the records of an event.
     pub(super) fn append(&mut self, records: &[impl StoredRecord], now: TimestampMs) {
+        self.batch_events += usize::from(!records.is_empty());
         for record in records {
             let (key, value) = record.encode();
             self.batch_builder
@@ -114,13 +119,23 @@ impl Writer {
         }
     }
 
-    /// Starts to write the open batch, unless it is empty or held, or too many are in flight.
+    /// A write overlaps only that of a single event. Many callers would otherwise form three groups
+    /// that take turns, and each of them would wait for three syncs instead of two.
+    fn may_start(&self) -> bool {
+        match self.in_flight.len() {
+            0 => true,
+            1 => self.may_overlap && self.in_flight[0].events == 1,
+            _ => false,
+        }
+    }
+
+    /// Starts to write the open batch, unless it is empty, is held, or must wait for another one.
     ///
     /// # Errors
     /// Returns an error if the batch cannot be built.
     pub(super) fn flush(&mut self) -> Result<(), BrokerError> {
         let is_held = self.held_until.is_some() && self.has_capacity();
-        if self.batch_builder.is_empty() || is_held || self.in_flight.len() >= self.max_in_flight {
+        if self.batch_builder.is_empty() || is_held || !self.may_start() {
             return Ok(());
         }
         let batch_builder = mem::replace(
@@ -144,6 +159,7 @@ impl Writer {
         self.in_flight.push_back(Write {
             append: maybe_done(append.boxed()),
             end: base.plus(records),
+            events: mem::take(&mut self.batch_events),
             completions: mem::take(&mut self.batch_completions),
         });
         Ok(())
