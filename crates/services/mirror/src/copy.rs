@@ -156,7 +156,7 @@ impl PartitionCopy {
             Some(it) if !it.accepted.is_empty() => {
                 LogStep::Append(take(&mut it.accepted), take(&mut self.held))
             }
-            _ if self.state == MirrorState::Stopping => LogStep::Stop(now),
+            _ if self.state == MirrorState::Stopping => LogStep::Stop(self.trim_to, now),
             None => LogStep::Load(catch_up()),
             Some(_) => return None,
         };
@@ -192,12 +192,10 @@ impl PartitionCopy {
 
     /// Returns the start that the log should have, if it has an earlier one.
     pub(crate) fn next_trim(&mut self) -> Option<Offset> {
-        let before = self.trim_to.min(self.committed);
-        if before == self.trim_to {
-            // Each answer names it again, so that a failed trim is repeated.
+        if self.trim_to.get() > 0 && self.trim_to <= self.running.partition.start_offset() {
             self.trim_to = Offset::ZERO;
         }
-        Some(before).filter(|it| {
+        Some(self.trim_to.min(self.committed)).filter(|it| {
             it.get() > 0 && self.is_active() && *it > self.running.partition.start_offset()
         })
     }

@@ -23,7 +23,8 @@ pub(crate) type CatchUp = Shared<BoxFuture<'static, Result<(), BrokerError>>>;
 pub(crate) enum LogStep {
     Load(CatchUp),
     Append(Vec<RecordBatch>, Vec<Arc<MemoryPermit>>),
-    Stop(TimestampMs),
+    /// Has the start of the source, if the log does not have it yet.
+    Stop(Offset, TimestampMs),
 }
 
 pub(crate) enum Done {
@@ -61,8 +62,12 @@ impl LogStep {
                 partition.append_mirrored(epoch, &batches).await?;
                 Ok(Done::Appended)
             }
-            Self::Stop(now) => {
+            Self::Stop(start, now) => {
                 let end = partition.settled_end(epoch).await?;
+                // No trim follows, so the records that the source has deleted would stay readable.
+                if start > partition.start_offset() {
+                    partition.delete_before(start.min(end)).await?;
+                }
                 let markers = (0..).zip(aborts(partition, now));
                 let markers: Vec<_> = markers
                     .map(|(at, it)| it.stamped(end.plus(at), epoch))

@@ -178,6 +178,24 @@ fn a_copy_survives_a_node_and_a_failover_the_source() -> Result<()> {
 }
 
 #[test]
+fn a_failover_keeps_the_last_deletion_of_the_source() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    run(&target, &create);
+    run(
+        &source,
+        "topic delete-records orders --partition 0 --before 5",
+    );
+    // The answer with these records also names the new start.
+    run(&source, PRODUCE);
+    until_printed(&target, RECORDS, r#""offset":8"#);
+    run(&target, "mirror failover old --yes");
+    assert_eq!(run(&target, RECORDS), run(&source, RECORDS));
+    Ok(())
+}
+
+#[test]
 fn a_mirror_stops_at_deleted_records_and_at_a_recreated_topic() -> Result<()> {
     let directory = scratch()?;
     let (source, create) = source(&directory)?;
