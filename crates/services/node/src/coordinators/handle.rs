@@ -50,6 +50,8 @@ pub(super) enum State<S: StateMachine> {
     /// The local replica does not lead.
     Inactive,
     Loading,
+    /// A write has failed. The state is loaded again once the replicas have stored another one.
+    Stalled,
     Active(Active<S>),
 }
 
@@ -181,6 +183,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         match &*self.state.read() {
             State::Active(_) => Ok(action()),
             State::Loading => Err(loading_error()),
+            State::Stalled => Err(stalled_error()),
             State::Inactive => Err(not_coordinator_error()),
         }
     }
@@ -266,6 +269,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
         match &*self.state.read() {
             State::Inactive => Err(not_coordinator_error()),
             State::Loading => Err(loading_error()),
+            State::Stalled => Err(stalled_error()),
             State::Active(active) => Ok(active.clone()),
         }
     }
@@ -395,7 +399,7 @@ impl<S: StateMachine> CoordinatorHandle<S> {
 
     /// Returns whether the state is being loaded.
     pub(crate) fn is_loading(&self) -> bool {
-        matches!(*self.state.read(), State::Loading)
+        matches!(*self.state.read(), State::Loading | State::Stalled)
     }
 }
 
@@ -403,6 +407,14 @@ pub(crate) fn not_coordinator_error() -> BrokerError {
     BrokerError::new(
         Reason::NotCoordinator,
         "this node is not the coordinator: find the current coordinator, or retry shortly",
+    )
+}
+
+fn stalled_error() -> BrokerError {
+    BrokerError::new(
+        Reason::CoordinatorLoading,
+        "the coordinator waits until a majority of its replicas can store a write: retry shortly, \
+         and look for full or slow disks in `quipu cluster status`",
     )
 }
 

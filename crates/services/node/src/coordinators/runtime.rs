@@ -187,10 +187,11 @@ impl<S: StateMachine> Runtime<S> {
         epoch: LeaderEpoch,
         needs_barrier: bool,
     ) -> Result<Box<Serving<S>>, StopReason> {
-        self.handle.set(State::Loading);
         if needs_barrier {
+            self.handle.set(State::Stalled);
             self.append_barrier(epoch).await?;
         }
+        self.handle.set(State::Loading);
         let mut state_machine = self.load().await?;
         let (partition, (sender, events)) = (&self.replica.partition, mpsc::unbounded());
         self.handle.set(State::Active(Active {
