@@ -11,6 +11,7 @@
 mod call;
 mod command;
 mod commands;
+mod credit;
 mod event;
 mod executor;
 mod host;

@@ -10,7 +10,6 @@ use crate::{
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
     host::Host,
-    memory::{Share, takes_lock},
     record::Entry,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
@@ -205,49 +204,8 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        let (after, used) = (self.store.bytes(), self.used_bytes());
-        if progress.has_taken {
-            let used_before = used - after + before;
-            let is_pop = matches!(step, Step::Command(it) if it.spec().pops());
-            if is_pop {
-                let fits = self.fits(Share::All, used_before);
-                let checked = self.credit.check_pop(used_before, fits);
-                checked.inspect_err(|_| self.refusals += 1)?;
-            }
-            self.credit
-                .earn((used_before, used), is_pop, self.max_bytes);
-        }
-        if after <= before || step.commands().iter().all(|it| it.gives_back) {
-            return Ok(());
-        }
-        let (commands, by_contents) = (step.commands(), Share::of(&progress.entries));
-        let is_return = |it| self.returns.is_return(it);
-        let share = match request.is_worker {
-            _ if progress.has_taken || !self.store.has_queues() => Share::All,
-            _ if commands.iter().all(is_return) => Share::Return,
-            true => Share::Worker,
-            false if commands.iter().all(takes_lock) => Share::Note,
-            false => by_contents,
-        };
-        // Some workers take a job by moving it to another key.
-        let drains = progress.has_taken && self.credit.lets_drain(used);
-        let fits = drains || self.fits(share, used);
-        // Waiting jobs stop no pops, so the credit alone would not bound them.
-        let adds_jobs = matches!(by_contents, Share::Push | Share::Schedule);
-        let is_bounded = !adds_jobs || drains || self.fits(Share::Return, used);
-        if !is_bounded || !self.credit.spend(share, after - before, fits) {
-            self.refusals += 1;
-            return Err(share.refusal(self.max_bytes));
-        }
-        if adds_jobs && !drains && !self.fits(Share::Worker, used) {
-            self.credit.let_drain(used, self.max_bytes);
-        }
-        Ok(())
-    }
-
-    fn fits(&self, share: Share, used_bytes: usize) -> bool {
-        share.fits(used_bytes, self.max_bytes)
-            || share.fits_inherited(used_bytes, self.inherited_bytes)
+        let found = self.find_room(step, progress, before, request.is_worker);
+        found.inspect_err(|_| self.refusals += 1)
     }
 
     /// Logs the changes of a step, and tells watchers, waiters and subscribers.

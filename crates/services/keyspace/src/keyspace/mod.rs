@@ -2,6 +2,7 @@
 
 mod execute;
 mod rewrite;
+mod room;
 mod statistics;
 
 use std::{sync::Arc, time::Duration};
@@ -12,7 +13,7 @@ pub use self::statistics::{ListStatistics, Statistics};
 use crate::{
     command::Command,
     commands::members::kind_of,
-    memory::Credit,
+    credit::Credit,
     messages::{Message, Messages},
     outcomes::Outcomes,
     record::{Entry, Record},

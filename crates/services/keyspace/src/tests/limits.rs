@@ -74,6 +74,65 @@ fn due_job_reaches_its_list_although_another_client_takes_its_memory() {
 }
 
 #[test]
+fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    let jobs = fill(&mut leader, "lpush q <5000>");
+    for job in 0..jobs - 1 {
+        assert!(leader.run("brpop q 0").starts_with("q x"), "{job}");
+        fill(&mut leader, &format!("hset other {job}-# <500>"));
+        let note = "zadd index 1 tag; hset unacked tag <5100>";
+        assert_eq!(leader.run(note), ":1 :1", "{job}");
+        leader.run("zrem index tag; hdel unacked tag");
+    }
+}
+
+#[test]
+fn pop_fails_instead_of_the_retry_of_its_job() {
+    let mut leader = Leader::new();
+    leader.limit_to(2_000_000);
+    let jobs = fill(&mut leader, "lpush q <1000>");
+    leader.is_worker = true;
+    let mut failed = 0;
+    loop {
+        let running = (0..10)
+            .filter(|_| leader.run("brpop q 0").starts_with("q x"))
+            .count();
+        if running == 0 {
+            break;
+        }
+        fill(&mut leader, "lpush children <1000>");
+        for _ in 0..running {
+            let retry = format!("zadd retry 1 <{}>", 11_000 + failed);
+            assert_eq!(leader.run(&retry), ":1", "{failed}");
+            failed += 1;
+        }
+    }
+    for size in 11_000..11_000 + failed {
+        assert_eq!(leader.run(&format!("zrem retry <{size}>")), ":1");
+        assert!(leader.run(&format!("lpush q <{size}>")).starts_with(':'));
+    }
+    assert_eq!(leader.run("llen q"), format!(":{jobs}"));
+    assert!(leader.run("brpop q 0").contains("workers have failed"));
+    leader.limit_to(3_000_000);
+    assert!(leader.run("brpop q 0").starts_with("q x"));
+}
+
+#[test]
+fn worker_that_fills_a_sorted_set_can_still_pop() {
+    let mut leader = Leader::new();
+    leader.limit_to(2_000_000);
+    leader.is_worker = true;
+    fill(&mut leader, "lpush q <1000>");
+    for _ in 0..150 {
+        leader.run("rpop q");
+    }
+    fill(&mut leader, "zadd priorities 1 #");
+    assert!(leader.run("zpopmin priorities").starts_with('0'));
+    assert!(leader.run("rpop q").starts_with('x'));
+}
+
+#[test]
 fn taken_job_has_room_at_the_next_leader() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
@@ -83,7 +142,10 @@ fn taken_job_has_room_at_the_next_leader() {
     fill(&mut leader, "hset more # <100>");
     assert!(leader.run("brpop q 0").starts_with("q x"));
     leader.fail_over();
-    assert_eq!(leader.run("hset unacked tag <31000>"), ":1");
+    assert_eq!(
+        leader.run("zadd index 1 tag; hset unacked tag <31000>"),
+        ":1 :1"
+    );
     leader.is_worker = true;
     assert_eq!(leader.run("lpush q <30050>"), ":2");
 }
@@ -125,8 +187,9 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
         leader.run("del active");
         for job in 1..waiting + returned {
             assert!(leader.run("brpop emptied q 0").ends_with('x'), "{job}");
-            assert_eq!(leader.run("hset running job <5100>"), ":1", "{job}");
-            leader.run("del running");
+            let note = "zadd index 1 job; hset running job <5100>";
+            assert_eq!(leader.run(note), ":1 :1", "{job}");
+            leader.run("del index running");
         }
     }
 }

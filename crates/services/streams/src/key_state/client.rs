@@ -63,6 +63,8 @@ pub struct KeyClient {
     left: CancellationToken,
     ending: CancellationToken,
     has_given_up: AtomicBool,
+    /// Whether it has sent a blocking pop. Its job can run for hours before it fails.
+    waits_for_jobs: AtomicBool,
     last_pop: Mutex<Option<Instant>>,
 }
 
@@ -73,6 +75,7 @@ impl KeyClient {
             ending: left.child_token(),
             left,
             has_given_up: AtomicBool::new(false),
+            waits_for_jobs: AtomicBool::new(false),
             last_pop: Mutex::default(),
         }
     }
@@ -102,9 +105,12 @@ impl KeyClient {
     }
 
     pub(crate) fn is_worker(&self) -> bool {
-        self.last_pop
-            .lock()
-            .is_some_and(|it| it.elapsed() < WORKER_TIMEOUT)
+        let is_recent = |it: Instant| it.elapsed() < WORKER_TIMEOUT;
+        self.waits_for_jobs.load(Relaxed) || self.last_pop.lock().is_some_and(is_recent)
+    }
+
+    pub(crate) fn note_blocking_pop(&self) {
+        self.waits_for_jobs.store(true, Relaxed);
     }
 
     pub(crate) fn note_pop(&self) {
