@@ -127,8 +127,25 @@ impl Descriptors {
         self.named
             .lock()
             .insert((path, descriptor.address()), weak.clone());
-        self.open.lock().push_back(weak);
+        self.add_candidate(weak);
         Ok(descriptor)
+    }
+
+    /// The entry of a dropped file keeps its allocation, so these leave before the queue grows.
+    fn add_candidate(&self, descriptor: Weak<Descriptor>) {
+        let mut open = self.open.lock();
+        if open.len() == open.capacity() {
+            open.retain(|it| it.strong_count() > 0);
+            // The next pass comes only after as many further files.
+            let kept = open.len();
+            open.reserve(kept);
+        }
+        open.push_back(descriptor);
+    }
+
+    #[cfg(test)]
+    pub(super) fn candidates(&self) -> usize {
+        self.open.lock().len()
     }
 
     fn with_room(&self, open: impl Fn() -> io::Result<File>) -> io::Result<File> {
@@ -259,7 +276,7 @@ impl Descriptor {
         if identity(&file)? != self.identity {
             return Err(gone());
         }
-        self.all.open.lock().push_back(Arc::downgrade(self));
+        self.all.add_candidate(Arc::downgrade(self));
         Ok(Arc::clone(slot.file.insert(Arc::new(file))))
     }
 

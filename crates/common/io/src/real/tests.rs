@@ -160,6 +160,18 @@ fn portable_disk_does_not_claim_to_have_synced_all_files() {
     assert!(is_unsupported(&disk.sync_all().unwrap_err()));
 }
 
+#[test]
+fn dropped_files_leave_no_entries() {
+    on_each_disk(|mut disk| {
+        disk.descriptors = Descriptors::with_capacity(1000);
+        let _kept = disk.open(Path::new("a"), OpenMode::CreateNew).unwrap();
+        for _ in 0..200 {
+            disk.open(Path::new("a"), OpenMode::Read).unwrap();
+        }
+        assert!((2..=8).contains(&disk.descriptors.candidates()));
+    });
+}
+
 /// Runs a test on disks that keep two files open.
 fn with_two_descriptors(test: impl Fn(&RealDisk, &dyn Fn(&str) -> Arc<dyn DiskFile>)) {
     on_each_disk(|mut disk| {
