@@ -53,6 +53,11 @@ impl RemoteStore {
         });
     }
 
+    /// Frees the blocks that no reader has used for some minutes.
+    pub fn forget_idle_blocks(&self) {
+        self.cache.forget_idle();
+    }
+
     pub fn cached_bytes(&self) -> usize {
         self.cache.used_bytes()
     }

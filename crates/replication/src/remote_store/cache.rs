@@ -18,6 +18,8 @@ const MIN_ENTRY_BYTES: usize = 64 << 10;
 /// The time after which a block that was not read to its end counts as abandoned. The time does
 /// not pass while a download runs, because the reader may be waiting for that.
 const UNREAD_LIFETIME: Duration = Duration::from_secs(10);
+/// The time after which an unused entry leaves. Its object may be deleted by then.
+const IDLE_LIFETIME: Duration = Duration::from_mins(5);
 /// The time for which readers get the error of a download instead of a new attempt.
 const ERROR_LIFETIME: Duration = Duration::from_millis(500);
 
@@ -76,6 +78,16 @@ impl Cache {
 
     pub(crate) fn used_bytes(&self) -> usize {
         self.0.lock().used
+    }
+
+    pub(crate) fn forget_idle(&self) {
+        let (state, now) = (&mut *self.0.lock(), Instant::now());
+        let waits_since = state.waits_since(now);
+        state.entries.retain(|_, it| {
+            let stays = waits_since < it.used_at + IDLE_LIFETIME;
+            state.used -= if stays { 0 } else { it.bytes };
+            stays
+        });
     }
 
     /// Returns the download of a part, which continues if the caller drops it. If downloads fill
@@ -143,14 +155,19 @@ impl State {
         self.used -= self.entries.remove(&key).map_or(0, |entry| entry.bytes);
     }
 
+    /// Returns the start of the oldest running download, or `now`.
+    fn waits_since(&self, now: Instant) -> Instant {
+        let entries = self.entries.values();
+        let running = entries.filter(|it| it.download.peek().is_none());
+        running.map(|it| it.started_at).min().unwrap_or(now)
+    }
+
     /// Reading ahead evicts no block that another reader waits for, and it leaves a quarter of the
     /// cache to the blocks that readers need at once.
     fn make_room(&mut self, bytes: usize, is_ahead: bool, now: Instant) -> bool {
         let limit = self.capacity - if is_ahead { self.capacity / 4 } else { 0 };
         while self.used + bytes > limit {
-            let entries = self.entries.values();
-            let running = entries.filter(|it| it.download.peek().is_none());
-            let waits_since = running.map(|it| it.started_at).min().unwrap_or(now);
+            let waits_since = self.waits_since(now);
             let is_awaited = |it: &Entry| !it.is_read && waits_since < it.used_at + UNREAD_LIFETIME;
             let finished = self
                 .entries
@@ -202,6 +219,19 @@ mod tests {
             start,
         };
         cache.request(&wanted, &TaskOwner::default()).is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_blocks_leave_once_no_download_delays_their_reader() {
+        let cache = Cache::default();
+        cache.set_capacity(4 * MIN_ENTRY_BYTES);
+        assert!(read_ahead(&cache, 0, 400) && read_ahead(&cache, 1, 1));
+        for (seconds, blocks) in [(399, 2), (2, 1), (301, 0)] {
+            cache.note_read(key(0), false);
+            sleep(Duration::from_secs(seconds)).await;
+            cache.forget_idle();
+            assert_eq!(cache.used_bytes(), blocks * MIN_ENTRY_BYTES);
+        }
     }
 
     #[tokio::test(start_paused = true)]

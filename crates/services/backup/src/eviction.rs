@@ -41,6 +41,7 @@ impl Tiering {
             self.volumes.refresh().await;
             let pressure = self.disk_pressure();
             self.size_spill(pressure);
+            self.replicator.remote().forget_idle_blocks();
             if pressure == DiskPressure::None
                 && claimed_at.is_some_and(|it| it.elapsed() < CLAIM_INTERVAL)
             {
