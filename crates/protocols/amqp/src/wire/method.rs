@@ -164,8 +164,9 @@ impl Reader {
         self.text()
     }
 
+    /// A declaration outlives its connection. Even an empty slice can keep that one's whole buffer.
     fn table(&mut self) -> Read<Table> {
-        Table::parse(self.prefixed(4)?)
+        Table::parse(Bytes::copy_from_slice(&self.prefixed(4)?))
     }
 
     fn binding(&mut self, is_to_exchange: bool, is_added: bool) -> Read<Method> {
@@ -368,4 +369,18 @@ fn basic(id: u16, from: &mut Reader) -> Read<Option<Method>> {
         }
         _ => return Ok(None),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_does_not_keep_the_buffer_of_its_connection() {
+        for encoded in [&b"\0\0\0\0"[..], b"\0\0\0\x04\x01at\x01"] {
+            let buffer = Bytes::from(encoded.to_vec());
+            let table = Reader(buffer.clone()).table();
+            assert!(table.is_ok() && buffer.is_unique());
+        }
+    }
 }
