@@ -12,9 +12,7 @@ use crate::{
 
 /// What a return needs beside the element.
 const EXTRA_BYTES: usize = 2 << 10;
-/// Sidekiq adds up to 10,000 characters of an error to a failed job, and can add a backtrace.
-const RETRY_EXTRA_BYTES: usize = 16 << 10;
-/// What several workers can earn at once, unless a percentage of the limit is more.
+/// What several workers can earn at once, unless 1 % of the limit is more.
 const SAVED_BYTES: usize = 64 << 10;
 
 /// The way in which a job comes back. Each has its own credit, which other writes cannot use up.
@@ -22,8 +20,6 @@ const SAVED_BYTES: usize = 64 << 10;
 pub(crate) enum Purpose {
     /// One step adds to a hash and a sorted set, on any connection: Celery's copy of a task.
     Copy,
-    /// A worker adds to a sorted set: a failed job.
-    Retry,
     /// A worker pushes to a list: a scheduled job that is due.
     Due,
     /// Any write of a worker.
@@ -37,24 +33,21 @@ impl Purpose {
             (Share::Note, [_, true, _, true]) => &[Self::Copy],
             (Share::Worker, [true, ..]) => &[Self::Due, Self::Other],
             (Share::Worker, [_, true, _, true]) => &[Self::Copy, Self::Other],
-            (Share::Worker, [_, false, false, true]) => &[Self::Retry, Self::Other],
             (Share::Worker, _) => &[Self::Other],
             _ => &[],
         }
     }
 }
 
-fn max_saved(max_bytes: usize, percent: usize) -> usize {
-    SAVED_BYTES.max(max_bytes / 100 * percent)
+fn max_saved(max_bytes: usize) -> usize {
+    SAVED_BYTES.max(max_bytes / 100)
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
     /// By [`Purpose`].
-    bytes: [usize; 4],
+    bytes: [usize; 3],
     is_overdrawn: bool,
-    /// Failed jobs have exceeded the limit. Each further one would come back larger.
-    has_excess_retries: bool,
     /// The memory up to which pops continue above the limit, because only they free waiting jobs.
     drain_bytes: usize,
 }
@@ -74,19 +67,15 @@ impl Credit {
                 ..Self::default()
             };
         }
-        let mut add = |purpose: Purpose, extra: usize, percent| {
+        let mut add = |purpose: Purpose, extra: usize| {
             let bytes = &mut self.bytes[purpose as usize];
-            *bytes =
-                max_saved(max_bytes, percent).min(*bytes) + before.saturating_sub(after) + extra;
+            *bytes = max_saved(max_bytes).min(*bytes) + before.saturating_sub(after) + extra;
         };
-        add(Purpose::Other, EXTRA_BYTES, 1);
-        if pops_list {
+        add(Purpose::Other, EXTRA_BYTES);
+        match pops_list {
             // A copy can create two keys.
-            add(Purpose::Copy, 2 * EXTRA_BYTES, 1);
-            // All running jobs can fail at once.
-            add(Purpose::Retry, RETRY_EXTRA_BYTES, 5);
-        } else {
-            add(Purpose::Due, EXTRA_BYTES, 1);
+            true => add(Purpose::Copy, 2 * EXTRA_BYTES),
+            false => add(Purpose::Due, EXTRA_BYTES),
         }
     }
 
@@ -100,14 +89,13 @@ impl Credit {
     }
 
     /// Counts a step that has exceeded the limit with a credit.
-    pub(crate) fn overdraw(&mut self, purpose: Purpose) {
+    pub(crate) fn overdraw(&mut self) {
         self.is_overdrawn = true;
-        self.has_excess_retries |= purpose == Purpose::Retry;
     }
 
     /// Counts a step that has added waiting jobs to the last part of the memory.
     pub(crate) fn let_drain(&mut self, used_bytes: usize, max_bytes: usize) {
-        self.drain_bytes = used_bytes + max_saved(max_bytes, 1);
+        self.drain_bytes = used_bytes + max_saved(max_bytes);
     }
 
     pub(crate) fn lets_drain(&self, used_bytes: usize) -> bool {
@@ -115,22 +103,15 @@ impl Credit {
     }
 
     /// `fits` says whether the used memory is within the limit.
-    pub(crate) fn check_pop(
-        &mut self,
-        used_bytes: usize,
-        fits: bool,
-        pops_list: bool,
-    ) -> Result<(), Error> {
+    pub(crate) fn check_pop(&mut self, used_bytes: usize, fits: bool) -> Result<(), Error> {
         self.is_overdrawn &= !fits && !self.lets_drain(used_bytes);
-        self.has_excess_retries &= !fits;
-        let (jobs, advice) = match (self.has_excess_retries && pops_list, self.is_overdrawn) {
-            (true, _) => ("failed or scheduled again", "delete some keys"),
-            (false, true) => ("taken", "let them finish"),
-            (false, false) => return Ok(()),
-        };
-        Err(Error(format!(
-            "OOM the keyspace is full of jobs that workers have {jobs}, and could not store \
-             another one: {advice}, or raise quipu.keyspace.max.bytes"
-        )))
+        match self.is_overdrawn {
+            false => Ok(()),
+            true => Err(Error(
+                "OOM the keyspace is full of jobs that workers have taken, and could not store \
+                 another one: let them finish, or raise quipu.keyspace.max.bytes"
+                    .to_owned(),
+            )),
+        }
     }
 }

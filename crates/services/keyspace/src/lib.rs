@@ -24,6 +24,7 @@ mod pattern;
 mod record;
 mod reply;
 mod request;
+mod retries;
 mod returns;
 mod scripts;
 mod store;

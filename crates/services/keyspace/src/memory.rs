@@ -23,7 +23,7 @@ pub(crate) fn takes_lock(command: &Command) -> bool {
 pub(crate) enum Share {
     /// Pushes to a list: a new job.
     Push = 90,
-    /// Adds only to a sorted set: a scheduled job, or a retry.
+    /// Adds only to a sorted set: a scheduled job.
     Schedule = 93,
     /// Sets a string: a result.
     Result = 96,
@@ -33,8 +33,8 @@ pub(crate) enum Share {
     Worker = 99,
     /// Takes an element itself, or leaves nothing that workers could drain.
     All = 100,
-    /// Returns a job to its list. Sidekiq's heartbeat still has a copy of that job.
-    Return = 110,
+    /// Returns a job to its list, or stores it as failed. Sidekiq's heartbeat still has a copy.
+    Return = 120,
 }
 
 /// Returns whether a step adds to a list, a hash, a set and a sorted set.
@@ -60,8 +60,7 @@ impl Share {
     pub(crate) fn fits_inherited(self, used_bytes: usize, inherited_bytes: usize) -> bool {
         let per_mille = self as usize - Self::Push as usize;
         match self {
-            Self::Push => false,
-            Self::Return => self.fits(used_bytes, inherited_bytes),
+            Self::Push | Self::Return => false,
             _ => used_bytes <= inherited_bytes + inherited_bytes / 1000 * per_mille,
         }
     }

@@ -45,7 +45,7 @@ pub enum Origin {
 pub struct Request {
     pub origin: Origin,
     pub steps: Vec<Step>,
-    /// Whether the connection takes jobs. It may then fill more of the memory.
+    /// Whether the connection has recently taken an element. It may then fill more of the memory.
     pub is_worker: bool,
 }
 

@@ -135,10 +135,7 @@ impl Keyspace {
     fn run_atomically(&mut self, step: &Step, context: Context<'_>) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
-        let admit = |reply| {
-            self.admit(step, &progress, bytes, context.request)
-                .map(|()| reply)
-        };
+        let admit = |reply| self.admit(step, &progress, bytes, context).map(|()| reply);
         match result.and_then(admit) {
             Ok(reply) => {
                 if let Step::Command(command) = step {
@@ -194,7 +191,7 @@ impl Keyspace {
         step: &Step,
         progress: &Progress,
         before: usize,
-        request: &Request,
+        Context { request, now, .. }: Context<'_>,
     ) -> Result<(), Error> {
         if matches!(request.origin, Origin::Token(_))
             && !progress.entries.iter().all(Entry::is_compatible)
@@ -204,7 +201,7 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        let found = self.find_room(step, progress, before, request.is_worker);
+        let found = self.find_room(step, progress, before, request.is_worker, now.elapsed);
         found.inspect_err(|_| self.refusals += 1)
     }
 

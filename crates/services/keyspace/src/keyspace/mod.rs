@@ -17,6 +17,7 @@ use crate::{
     messages::{Message, Messages},
     outcomes::Outcomes,
     record::{Entry, Record},
+    retries::Retries,
     returns::Returns,
     scripts::Scripts,
     store::{Change, Journal, Key, Kind, Object, Store},
@@ -48,9 +49,11 @@ pub struct Keyspace {
     watches: Watches,
     waiters: Waiters,
     max_bytes: usize,
-    /// The used memory at the last change of the limit, or at a load that exceeds the limit.
+    /// The used memory at the last change of the limit, or at a load that exceeds the limit. It
+    /// counts until new jobs fit again.
     inherited_bytes: usize,
     credit: Credit,
+    retries: Retries,
     returns: Returns,
     peak_bytes: usize,
     refusals: u64,

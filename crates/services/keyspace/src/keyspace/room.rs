@@ -1,5 +1,7 @@
 //! Checks a step against the stages of the memory and the credit of taken jobs.
 
+use std::time::Duration;
+
 use super::Keyspace;
 use crate::{
     commands::members::kind_of,
@@ -8,8 +10,12 @@ use crate::{
     memory::{Share, takes_lock},
     reply::Error,
     request::Step,
+    retries::is_retry,
     store::Kind,
 };
+
+/// Failed jobs stay below this percentage of the limit. More memory stems from a higher limit.
+const MAX_OWN_PERCENT: usize = 115;
 
 impl Keyspace {
     /// The store has the changes of the step, and had `before` bytes without them.
@@ -19,10 +25,15 @@ impl Keyspace {
         progress: &Progress,
         before: usize,
         is_worker: bool,
+        now: Duration,
     ) -> Result<(), Error> {
         let (after, used) = (self.store.bytes(), self.used_bytes());
+        let used_before = used - after + before;
+        if self.fits(Share::Push, used_before) {
+            self.inherited_bytes = 0;
+        }
         if progress.has_taken {
-            self.count_taken(step, (used - after + before, used))?;
+            self.count_taken(step, (used_before, used), now)?;
         }
         let commands = step.commands();
         if after <= before || commands.iter().all(|it| it.gives_back) {
@@ -33,7 +44,12 @@ impl Keyspace {
             return Ok(());
         }
         let by_contents = Share::of(&progress.entries);
+        let has_failed = by_contents == Share::Schedule && progress.entries.iter().any(is_retry);
+        if has_failed {
+            self.retries.count((used, self.limit_for_returns()), now);
+        }
         let share = match is_worker {
+            _ if has_failed => Share::Return,
             _ if progress.has_taken => Share::All,
             _ if commands.iter().all(|it| self.returns.is_return(it)) => Share::Return,
             true => Share::Worker,
@@ -48,10 +64,11 @@ impl Keyspace {
         };
         let adds_jobs = matches!(by_contents, Share::Push | Share::Schedule);
         if !self.fits(share, used) {
-            let purpose = self.find_credit(purposes, after - before, adds_jobs);
-            let purpose = purpose.ok_or_else(|| share.refusal(self.max_bytes))?;
+            if !self.has_credit(purposes, after - before, adds_jobs) {
+                return Err(share.refusal(self.max_bytes));
+            }
             if !self.fits(Share::All, used) {
-                self.credit.overdraw(purpose);
+                self.credit.overdraw();
             }
         }
         for &purpose in purposes {
@@ -64,21 +81,30 @@ impl Keyspace {
     }
 
     /// `used` is the memory before and after the step.
-    fn count_taken(&mut self, step: &Step, used: (usize, usize)) -> Result<(), Error> {
+    fn count_taken(
+        &mut self,
+        step: &Step,
+        used: (usize, usize),
+        now: Duration,
+    ) -> Result<(), Error> {
         let mut pops_list = false;
         if let Step::Command(command) = step
             && command.spec().pops()
         {
             pops_list = kind_of(command.call()) == Kind::List;
             let fits = self.fits(Share::All, used.0);
-            self.credit.check_pop(used.0, fits, pops_list)?;
+            self.credit.check_pop(used.0, fits)?;
+        }
+        if pops_list {
+            self.retries
+                .check_pop((used.0, self.limit_for_returns()), now)?;
         }
         self.credit.earn(used, pops_list, self.max_bytes);
         Ok(())
     }
 
-    fn find_credit(&self, purposes: &[Purpose], bytes: usize, adds_jobs: bool) -> Option<Purpose> {
-        purposes.iter().copied().find(|&purpose| {
+    fn has_credit(&self, purposes: &[Purpose], bytes: usize, adds_jobs: bool) -> bool {
+        purposes.iter().any(|&purpose| {
             // Waiting jobs stop no pops, so the credit alone would not bound them. The new jobs of
             // a worker leave room for those that come back.
             let bound = match purpose {
@@ -90,8 +116,19 @@ impl Keyspace {
         })
     }
 
+    /// A failover inherits the returns above the limit, and must not raise their bound.
+    fn limit_for_returns(&self) -> usize {
+        match self.inherited_bytes / MAX_OWN_PERCENT > self.max_bytes / 100 {
+            true => self.inherited_bytes,
+            false => self.max_bytes,
+        }
+    }
+
     fn fits(&self, share: Share, used_bytes: usize) -> bool {
-        share.fits(used_bytes, self.max_bytes)
-            || share.fits_inherited(used_bytes, self.inherited_bytes)
+        let limit = match share {
+            Share::Return => self.limit_for_returns(),
+            _ => self.max_bytes,
+        };
+        share.fits(used_bytes, limit) || share.fits_inherited(used_bytes, self.inherited_bytes)
     }
 }

@@ -92,9 +92,10 @@ fn pop_fails_instead_of_the_retry_of_its_job() {
     let mut leader = Leader::new();
     leader.limit_to(2_000_000);
     let jobs = fill(&mut leader, "lpush q <1000>");
-    leader.is_worker = true;
     let mut failed = 0;
     loop {
+        leader.skip(600_000);
+        leader.is_worker = true;
         let running = (0..10)
             .filter(|_| leader.run("brpop q 0").starts_with("q x"))
             .count();
@@ -102,6 +103,8 @@ fn pop_fails_instead_of_the_retry_of_its_job() {
             break;
         }
         fill(&mut leader, "lpush children <1000>");
+        fill(&mut leader, &format!("zadd schedule 1 {failed}-#"));
+        leader.is_worker = false;
         for _ in 0..running {
             let retry = format!("zadd retry 1 <{}>", 11_000 + failed);
             assert_eq!(leader.run(&retry), ":1", "{failed}");
@@ -113,9 +116,36 @@ fn pop_fails_instead_of_the_retry_of_its_job() {
         assert!(leader.run(&format!("lpush q <{size}>")).starts_with(':'));
     }
     assert_eq!(leader.run("llen q"), format!(":{jobs}"));
-    assert!(leader.run("brpop q 0").contains("workers have failed"));
+    assert!(leader.run("brpop q 0").contains("pops have stopped"));
     leader.limit_to(3_000_000);
     assert!(leader.run("brpop q 0").starts_with("q x"));
+}
+
+#[test]
+fn pops_continue_by_themselves_once_the_jobs_succeed() {
+    let mut leader = Leader::new();
+    leader.limit_to(1_000_000);
+    let jobs = fill(&mut leader, "lpush q <1000>");
+    leader.run("brpop q 0");
+    assert_eq!(leader.run("zadd shop:retry 1 <125000>"), ":1");
+    leader.skip(3999);
+    assert!(leader.run("brpop q 0").contains("pause for 4 s"));
+    leader.skip(1);
+    assert!((1..jobs).all(|_| leader.run("brpop q 0").starts_with("q x")));
+}
+
+#[test]
+fn neither_a_failover_nor_a_former_limit_raises_the_bounds_for_good() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    leader.run("zadd retry 1 <560000>");
+    leader.fail_over();
+    assert!(leader.run("zadd retry 1 <50000>").starts_with("-OOM"));
+    leader.limit_to(100_000);
+    assert_eq!(leader.run("zadd retry 1 <50000>"), ":1");
+    leader.run("flushall");
+    fill(&mut leader, "hset other # <1000>");
+    assert!(leader.keyspace.store.bytes() <= 100_000);
 }
 
 #[test]
@@ -182,7 +212,7 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
         }
         assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
         let returned = 40 + fill(&mut leader, "rpush q <5000>");
-        assert!(leader.keyspace.store.bytes() <= 2_200_000);
+        assert!(leader.keyspace.store.bytes() <= 2_400_000);
         assert!(leader.run("rpoplpush q active").ends_with('x'));
         leader.run("del active");
         for job in 1..waiting + returned {

@@ -63,8 +63,6 @@ pub struct KeyClient {
     left: CancellationToken,
     ending: CancellationToken,
     has_given_up: AtomicBool,
-    /// Whether it has sent a blocking pop. Its job can run for hours before it fails.
-    waits_for_jobs: AtomicBool,
     last_pop: Mutex<Option<Instant>>,
 }
 
@@ -75,7 +73,6 @@ impl KeyClient {
             ending: left.child_token(),
             left,
             has_given_up: AtomicBool::new(false),
-            waits_for_jobs: AtomicBool::new(false),
             last_pop: Mutex::default(),
         }
     }
@@ -105,12 +102,9 @@ impl KeyClient {
     }
 
     pub(crate) fn is_worker(&self) -> bool {
-        let is_recent = |it: Instant| it.elapsed() < WORKER_TIMEOUT;
-        self.waits_for_jobs.load(Relaxed) || self.last_pop.lock().is_some_and(is_recent)
-    }
-
-    pub(crate) fn note_blocking_pop(&self) {
-        self.waits_for_jobs.store(true, Relaxed);
+        self.last_pop
+            .lock()
+            .is_some_and(|it| it.elapsed() < WORKER_TIMEOUT)
     }
 
     pub(crate) fn note_pop(&self) {

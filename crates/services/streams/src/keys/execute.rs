@@ -148,13 +148,6 @@ impl Streams {
     ) -> Result<Outcome, BrokerError> {
         // Even a read leaves a session, which the next rewrite stores.
         self.use_level().await?;
-        if steps
-            .iter()
-            .flat_map(Step::commands)
-            .any(|it| it.spec().blocks())
-        {
-            client.note_blocking_pop();
-        }
         let flight = Flight::new(self, steps, user, client.is_worker());
         let outcome = tokio::select! {
             // A reply that arrives after its client has left must not count as delivered.
