@@ -15,7 +15,7 @@ use prost::Message as _;
 use quipu_coordinator::{DecodeError, EffectsOf, Now, StateMachine, StoredRecord, TopicsView};
 use quipu_metadata::{BrokerError, MetadataImage, Reason};
 use quipu_model::{PartitionId, PartitionKey};
-use quipu_node::{CatalogReply, CatalogRequest, Journal, PeerChannel, PeerReply};
+use quipu_node::{CatalogReply, CatalogRequest, Journal, PeerChannel, PeerReply, detached};
 use quipu_proto::{
     internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State},
     peer::v1::{
@@ -174,7 +174,7 @@ impl Catalog {
         }
         // With the time, a number does not return after the deletion of the newest entry.
         entry.number = (self.last_number + 1).max(now.wall.get().unsigned_abs() * NUMBERS_PER_MS);
-        self.store(key, Some(entry), effects);
+        self.store(key, Some(detached(entry)), effects);
         Ok(true)
     }
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use quipu_coordinator::group::GroupId;
+use quipu_node::detached;
 use quipu_proto::{
     internal::v1::{
         AmqpBinding, AmqpConsumer, AmqpEntry, AmqpExchange, AmqpPolicy, amqp_entry::Kind,
@@ -147,7 +148,7 @@ impl Topology {
             self.unindex(&before);
             self.notify(&before);
         }
-        if let Some(entry) = entry {
+        if let Some(entry) = entry.map(detached) {
             self.index(entry.clone());
             self.notify(&entry);
             self.entries.insert(key, entry);

@@ -30,7 +30,7 @@ mod volumes;
 mod writer;
 
 pub use catalogs::{
-    CATALOG_LEASE, Catalog, CatalogCopy, CatalogReply, CatalogRequest, Journal, Versioned,
+    CATALOG_LEASE, Catalog, CatalogCopy, CatalogReply, CatalogRequest, Journal, Versioned, detached,
 };
 pub use coordinators::{CoordinatorHandle, NotificationHandler, Runtime, StandaloneRuntime};
 pub use fetch::{Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop};

@@ -7,7 +7,9 @@ use prost::Message as _;
 use quipu_coordinator::{DecodeError, EffectsOf, Now, StateMachine, StoredRecord, TopicsView};
 use quipu_metadata::{BrokerError, Metadata, MetadataImage};
 use quipu_model::PartitionKey;
-use quipu_node::{Catalog, CatalogReply, CatalogRequest, Journal, PeerChannel, PeerReply};
+use quipu_node::{
+    Catalog, CatalogReply, CatalogRequest, Journal, PeerChannel, PeerReply, detached,
+};
 use quipu_proto::{
     internal::v1::SchemaEntry,
     peer::v1::{
@@ -99,7 +101,7 @@ impl Catalog for SchemaCatalog {
         let Some(Ok(changes)) = command.kind.map(|it| self.registry.plan(&it, &history)) else {
             return Ok(false);
         };
-        for change in changes {
+        for change in changes.into_iter().map(detached) {
             self.registry.set(change.clone());
             self.journal.push(change.clone(), change.encoded_len());
             effects.records.push(Stored(change));

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
+use quipu_node::detached;
 use quipu_proto::{
     internal::v1::{
         SchemaIds, StoredSchema, StoredSchemaSettings, StoredVersion, schema_entry::Kind,
@@ -67,11 +67,8 @@ impl Registry {
         }
     }
 
-    fn set_schema(&mut self, mut schema: StoredSchema) {
-        // The bytes are part of a received message, which the schema would keep for good.
-        for bytes in [&mut schema.guid, &mut schema.fingerprint, &mut schema.text] {
-            *bytes = Bytes::copy_from_slice(bytes);
-        }
+    fn set_schema(&mut self, schema: StoredSchema) {
+        let schema = detached(schema);
         let id = schema.id;
         if let Some(before) = self.schemas.remove(&id) {
             self.bytes -= weight(&*before);
@@ -247,6 +244,8 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
 
     #[test]

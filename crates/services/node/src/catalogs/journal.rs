@@ -2,11 +2,18 @@
 
 use std::collections::VecDeque;
 
+use prost::Message;
 use quipu_proto::peer::v1::TopologyVersion;
 
 /// A node that lacks more receives all entries.
 const MAX_CHANGES: usize = 1024;
 const MAX_BYTES: usize = 16 << 20;
+
+/// Returns a copy for a long stay in memory. The `bytes` fields of a received message are slices,
+/// and each keeps the whole buffer of its call.
+pub fn detached<M: Message + Default>(message: M) -> M {
+    M::decode(&*message.encode_to_vec()).unwrap_or(message)
+}
 
 #[derive(Debug)]
 pub struct Journal<C> {
@@ -53,6 +60,17 @@ impl<C: Clone> Journal<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_detached_message_does_not_keep_its_buffer() {
+        let buffer = prost::bytes::Bytes::from(vec![7; 8192]);
+        let queue = detached(quipu_proto::internal::v1::AmqpQueue {
+            user_key: buffer.slice(..32),
+            ..Default::default()
+        });
+        assert_eq!(queue.user_key, buffer[..32]);
+        assert!(buffer.is_unique());
+    }
 
     #[test]
     fn large_changes_displace_older_ones() {

@@ -12,5 +12,5 @@ mod journal;
 pub use self::{
     catalog::{CATALOG_LEASE, Catalog, CatalogReply, CatalogRequest},
     copy::{CatalogCopy, Versioned},
-    journal::Journal,
+    journal::{Journal, detached},
 };
