@@ -18,6 +18,9 @@ SLACK = {
 # These files have fixed sizes of up to 64 MiB. A light load needs hours to fill one, so their use
 # rises and falls too slowly for a comparison. The keyspace writes several times these limits.
 LIMITS = {"wal_kib": 192 << 10, "largest_internal_kib": 48 << 10}
+# Each restore point adds an object to a partition, until a merge replaces 32 of them. That takes
+# about a third of the run. Without merges, a partition would reach 120.
+LIMITS["most_internal_files"] = 64
 MIN_SAMPLES = 3
 
 

@@ -9,8 +9,16 @@ import uuid
 
 INTERVAL = 30
 PROCESS_COLUMNS = ["pid", "cpu_seconds", "memory_kib", "descriptors", "threads", "maps"]
-# `disk_kib` is the directory without the write-ahead log and the internal topics.
-DISK_COLUMNS = ["disk_kib", "files", "wal_kib", "internal_kib", "largest_internal_kib"]
+# `disk_kib` is the directory without the write-ahead log and the internal topics. `files` has one
+# for each internal partition, so that a forgotten partition still counts.
+DISK_COLUMNS = [
+    "disk_kib",
+    "files",
+    "wal_kib",
+    "internal_kib",
+    "largest_internal_kib",
+    "most_internal_files",
+]
 
 
 def sizes(directory):
@@ -52,15 +60,16 @@ def disk_figures(data):
         if parts[:1] == ("wal",):
             wal += kib
         elif len(parts) > 2 and is_internal(parts[1]):
-            partitions[parent] = partitions.get(parent, 0) + kib
+            partitions.setdefault(parent, []).append(kib)
         else:
             other += kib
     figures = [
         other,
-        len(files),
+        len(files) - sum(len(it) - 1 for it in partitions.values()),
         wal,
-        sum(partitions.values()),
-        max(partitions.values(), default=0),
+        sum(map(sum, partitions.values())),
+        max(map(sum, partitions.values()), default=0),
+        max(map(len, partitions.values()), default=0),
     ]
     return dict(zip(DISK_COLUMNS, figures, strict=True))
 
