@@ -15,7 +15,7 @@ const EXTRA_BYTES: usize = 2 << 10;
 /// What several workers can earn at once, unless 1 % of the limit is more.
 const SAVED_BYTES: usize = 64 << 10;
 
-/// The way in which a job comes back. Each has its own credit, which other writes cannot use up.
+/// The way in which a job comes back. All writes of one form share a credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// One step adds to a hash and a sorted set, on any connection: Celery's copy of a task.
@@ -27,7 +27,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Returns the credits that a step can use, the most specific one first.
+    /// Returns the credits that a step can use.
     pub(crate) fn of(share: Share, entries: &[Entry]) -> &'static [Self] {
         match (share, filled_kinds(entries)) {
             (Share::Note, [_, true, _, true]) => &[Self::Copy],
@@ -60,13 +60,13 @@ impl Credit {
         pops_list: bool,
         max_bytes: usize,
     ) {
-        // The keyspace can fill while the job runs, so the job earns its credit in any case.
         if Share::Push.fits(before, max_bytes) {
             *self = Self {
                 bytes: self.bytes,
                 ..Self::default()
             };
         }
+        // The keyspace can fill while the job runs, so the job earns its credit in any case.
         let mut add = |purpose: Purpose, extra: usize| {
             let bytes = &mut self.bytes[purpose as usize];
             *bytes = max_saved(max_bytes).min(*bytes) + before.saturating_sub(after) + extra;
