@@ -1,9 +1,11 @@
 """Runs one node of any release on loopback ports."""
 
+import atexit
 import os
 import signal
 import subprocess
 import sys
+import threading
 import time
 from pathlib import Path
 
@@ -11,6 +13,8 @@ sys.path.append(str(Path(__file__).resolve().parent.parent / "interop"))
 from nodes import free_port
 
 PATIENCE = 300
+
+commands, starting = set(), threading.Lock()
 
 
 def binaries():
@@ -35,16 +39,28 @@ def until(what, probe):
 
 
 def run(binary, brokers, arguments, text="", directory=None):
-    return subprocess.run(
-        [binary, *arguments],
-        input=text,
-        capture_output=True,
-        text=True,
-        cwd=directory,
-        env={**os.environ, "QUIPU_BROKER": brokers},
-        timeout=2 * PATIENCE,
-        check=False,
-    )
+    with starting:
+        process = subprocess.Popen(
+            [binary, *arguments],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            text=True,
+            cwd=directory,
+            env={**os.environ, "QUIPU_BROKER": brokers},
+        )
+        commands.add(process)
+    output = process.communicate(text, timeout=2 * PATIENCE)
+    commands.remove(process)
+    return subprocess.CompletedProcess(process.args, process.returncode, *output)
+
+
+@atexit.register
+def kill_commands():
+    """After a failure, the threads of the load still wait for commands, and would start more."""
+    starting.acquire()
+    for process in commands.copy():
+        process.kill()
 
 
 class Node:
