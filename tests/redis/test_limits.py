@@ -322,3 +322,16 @@ def test_a_stuck_group_has_a_lag_wherever_other_groups_have_one(node, connect):
     [row] = json.loads(read("/api/v1/groups"))["items"]
     assert (row["lag"], row["in_flight"], row["lost"]) == (30, 3, 15)
     assert "Pending" in read("/groups/jobs_._new.g")
+
+
+def test_due_job_keeps_its_room_while_another_worker_fills_the_keyspace(connect):
+    with servers.quipu(3) as cluster:
+        command(cluster, "cluster", "config", "--set=quipu.keyspace.max.bytes=1MiB")
+        for port in cluster.ports.values():
+            scheduler, worker, job = connect(port), connect(port), "j" * 50_000
+            worker.pipeline([("FLUSHALL",), ("ZADD", "schedule", 1, job), ("LPUSH", "q", 1), ("RPOP", "q")])
+            assert scheduler.call("ZREM", "schedule", job) == 1
+            assert refusal(worker.pipeline([("LPUSH", "q", "c" * 5000)] * 250)[-1]).startswith("OOM")
+            waiting = scheduler.call("LLEN", "q")
+            assert scheduler.call("LPUSH", "q", job + "enqueued_at") == waiting + 1
+            assert refusal(scheduler.call("LPUSH", "q", "c" * 1000)).startswith("OOM")

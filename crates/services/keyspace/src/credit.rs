@@ -11,17 +11,15 @@ use crate::{
 };
 
 /// What a return needs beside the element.
-const EXTRA_BYTES: usize = 2 << 10;
+pub(crate) const EXTRA_BYTES: usize = 2 << 10;
 /// What several workers can earn at once, unless 1 % of the limit is more.
-const SAVED_BYTES: usize = 64 << 10;
+pub(crate) const SAVED_BYTES: usize = 64 << 10;
 
 /// The way in which a job comes back. All writes of one form share a credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// One step adds to a hash and a sorted set, on any connection: Celery's copy of a task.
     Copy,
-    /// A worker pushes to a list: a scheduled job that is due.
-    Due,
     /// Any write of a worker.
     Other,
 }
@@ -31,8 +29,7 @@ impl Purpose {
     pub(crate) fn of(share: Share, entries: &[Entry]) -> &'static [Self] {
         match (share, filled_kinds(entries)) {
             (Share::Note, [_, true, _, true]) => &[Self::Copy],
-            (Share::Worker, [true, ..]) => &[Self::Due, Self::Other],
-            (Share::Worker, [_, true, _, true]) => &[Self::Copy, Self::Other],
+            (Share::Worker, [false, true, _, true]) => &[Self::Copy, Self::Other],
             (Share::Worker, _) => &[Self::Other],
             _ => &[],
         }
@@ -46,7 +43,7 @@ fn max_saved(max_bytes: usize) -> usize {
 #[derive(Debug, Default)]
 pub(crate) struct Credit {
     /// By [`Purpose`].
-    bytes: [usize; 3],
+    bytes: [usize; 2],
     is_overdrawn: bool,
     /// The memory up to which pops continue above the limit, because only they free waiting jobs.
     drain_bytes: usize,
@@ -72,10 +69,9 @@ impl Credit {
             *bytes = max_saved(max_bytes).min(*bytes) + before.saturating_sub(after) + extra;
         };
         add(Purpose::Other, EXTRA_BYTES);
-        match pops_list {
+        if pops_list {
             // A copy can create two keys.
-            true => add(Purpose::Copy, 2 * EXTRA_BYTES),
-            false => add(Purpose::Due, EXTRA_BYTES),
+            add(Purpose::Copy, 2 * EXTRA_BYTES);
         }
     }
 

@@ -31,6 +31,8 @@ pub(crate) struct Progress {
     pub(crate) work: Cell<usize>,
     /// Whether an element has left a list or a sorted set.
     pub(crate) has_taken: bool,
+    /// The number of elements that have left sorted sets.
+    pub(crate) taken_members: usize,
     /// Whether it has replaced a collection that has expired only by this node's clock.
     needs_confirmed_time: bool,
 }
@@ -193,7 +195,11 @@ impl Event<'_> {
             true => Change::Delete,
             false => Change::Cut(places.0, places.1),
         };
-        self.progress.has_taken |= collection.kind.is_queue();
+        let kind = collection.kind;
+        self.progress.has_taken |= kind.is_queue();
+        if kind == Kind::Sorted {
+            self.progress.taken_members += count;
+        }
         self.spend(count)?;
         self.change(key, change)
     }

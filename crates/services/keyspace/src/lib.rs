@@ -12,6 +12,7 @@ mod call;
 mod command;
 mod commands;
 mod credit;
+mod due;
 mod event;
 mod executor;
 mod host;
@@ -36,6 +37,7 @@ mod watches;
 
 pub use self::{
     command::Command,
+    due::DueJobs,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},
     messages::Message,

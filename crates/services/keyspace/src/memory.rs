@@ -33,7 +33,7 @@ pub(crate) enum Share {
     Worker = 99,
     /// Takes an element itself, or leaves nothing that workers could drain.
     All = 100,
-    /// Returns a job to its list, or stores it as failed. Sidekiq's heartbeat still has a copy.
+    /// Brings a taken job to its list, or stores it as failed. Sidekiq's heartbeat has a copy.
     Return = 120,
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     command::Command,
+    due::DueJobs,
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::Reply,
@@ -47,6 +48,8 @@ pub struct Request {
     pub steps: Vec<Step>,
     /// Whether the connection has recently taken an element. It may then fill more of the memory.
     pub is_worker: bool,
+    /// The value of the connection's last outcome.
+    pub due: DueJobs,
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -58,6 +61,7 @@ pub struct Outcome {
     pub is_blocked: bool,
     /// Whether an element has left a list or a sorted set.
     pub has_taken: bool,
+    pub due: DueJobs,
 }
 
 fn pack_command<'a>(command: &Command, out: &'a mut Packer) -> &'a mut Packer {
@@ -139,9 +143,8 @@ impl Request {
             }
             Origin::Token(token) => out.byte(b't').number(token),
         };
-        out.byte(self.is_worker.into())
-            .list(&self.steps, Step::pack)
-            .finish()
+        self.due.pack(out.byte(self.is_worker.into()));
+        out.list(&self.steps, Step::pack).finish()
     }
 
     /// Returns `None` if the bytes are invalid, or name a command that this version lacks.
@@ -160,6 +163,7 @@ impl Request {
         Some(Self {
             origin,
             is_worker: input.flag()?,
+            due: DueJobs::unpack(&mut input)?,
             steps: input.list(|it| Step::unpack(it, &packed))?,
         })
     }
@@ -169,6 +173,7 @@ impl Outcome {
     pub fn pack(&self) -> Bytes {
         let mut out = Packer::default();
         out.byte(self.is_blocked.into()).byte(self.has_taken.into());
+        self.due.pack(&mut out);
         out.list(&self.replies, Reply::pack).finish()
     }
 
@@ -178,6 +183,7 @@ impl Outcome {
         Some(Self {
             is_blocked: input.flag()?,
             has_taken: input.flag()?,
+            due: DueJobs::unpack(&mut input)?,
             replies: input.list(|it| Reply::unpack(it, &packed, 0))?,
         })
     }

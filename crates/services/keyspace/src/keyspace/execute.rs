@@ -7,6 +7,7 @@ use quipu_coordinator::Now;
 use super::{Effects, Keyspace, Notice};
 use crate::{
     command::Command,
+    due::DueJobs,
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
     host::Host,
@@ -111,8 +112,9 @@ impl Keyspace {
 
     fn run_steps(&mut self, context: Context<'_>, effects: &mut Effects) -> Outcome {
         let (mut outcome, mut bytes, mut work) = (Outcome::default(), 0, 0_usize);
+        outcome.due = context.request.due;
         for step in &context.request.steps {
-            let (reply, progress) = self.run_atomically(step, context);
+            let (reply, progress) = self.run_atomically(step, &mut outcome.due, context);
             outcome.is_blocked = matches!(step, Step::Command(it) if it.spec().blocks())
                 && matches!(reply, Reply::Null | Reply::NullArray);
             if outcome.is_blocked {
@@ -132,12 +134,21 @@ impl Keyspace {
         outcome
     }
 
-    fn run_atomically(&mut self, step: &Step, context: Context<'_>) -> (Reply, Progress) {
+    fn run_atomically(
+        &mut self,
+        step: &Step,
+        due: &mut DueJobs,
+        context: Context<'_>,
+    ) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
-        let admit = |reply| self.admit(step, &progress, bytes, context).map(|()| reply);
+        let admit = |reply| {
+            self.admit(step, &progress, bytes, *due, context)
+                .map(|()| reply)
+        };
         match result.and_then(admit) {
             Ok(reply) => {
+                due.observe(&progress, (bytes, self.store.bytes()));
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
                 }
@@ -191,6 +202,7 @@ impl Keyspace {
         step: &Step,
         progress: &Progress,
         before: usize,
+        due: DueJobs,
         Context { request, now, .. }: Context<'_>,
     ) -> Result<(), Error> {
         if matches!(request.origin, Origin::Token(_))
@@ -201,7 +213,8 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        let found = self.find_room(step, progress, before, request.is_worker, now.elapsed);
+        let sender = (request.is_worker, due);
+        let found = self.find_room(step, progress, before, sender, now.elapsed);
         found.inspect_err(|_| self.refusals += 1)
     }
 

@@ -6,6 +6,7 @@ use super::Keyspace;
 use crate::{
     commands::members::kind_of,
     credit::Purpose,
+    due::DueJobs,
     event::Progress,
     memory::{Share, takes_lock},
     reply::Error,
@@ -24,7 +25,7 @@ impl Keyspace {
         step: &Step,
         progress: &Progress,
         before: usize,
-        is_worker: bool,
+        (is_worker, due): (bool, DueJobs),
         now: Duration,
     ) -> Result<(), Error> {
         let (after, used) = (self.store.bytes(), self.used_bytes());
@@ -50,6 +51,7 @@ impl Keyspace {
         }
         let share = match is_worker {
             _ if has_failed => Share::Return,
+            _ if due.cover(progress, after - before) => Share::Return,
             _ if progress.has_taken => Share::All,
             _ if commands.iter().all(|it| self.returns.is_return(it)) => Share::Return,
             true => Share::Worker,
@@ -104,16 +106,10 @@ impl Keyspace {
     }
 
     fn has_credit(&self, purposes: &[Purpose], bytes: usize, adds_jobs: bool) -> bool {
-        purposes.iter().any(|&purpose| {
-            // Waiting jobs stop no pops, so the credit alone would not bound them. The new jobs of
-            // a worker leave room for those that come back.
-            let bound = match purpose {
-                Purpose::Other => Share::All,
-                _ => Share::Return,
-            };
-            let is_bounded = !adds_jobs || self.fits(bound, self.used_bytes());
-            is_bounded && self.credit.covers(purpose, bytes)
-        })
+        // Waiting jobs stop no pops, so the credit alone would not bound them. The new jobs of a
+        // worker leave room for those that come back.
+        let is_bounded = !adds_jobs || self.fits(Share::All, self.used_bytes());
+        is_bounded && purposes.iter().any(|&it| self.credit.covers(it, bytes))
     }
 
     /// A failover inherits the returns above the limit, and must not raise their bound.

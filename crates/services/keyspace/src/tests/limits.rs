@@ -74,6 +74,42 @@ fn due_job_reaches_its_list_although_another_client_takes_its_memory() {
 }
 
 #[test]
+fn due_jobs_reach_their_list_although_other_jobs_enqueue_new_ones() {
+    let mut leader = Leader::new();
+    leader.limit_to(2_000_000);
+    leader.run("zadd schedule 1 <50000> 1 <50001> 1 <50002> 2 later; zadd locks 1 0 1 1 1 2");
+    leader.is_worker = true;
+    let schedulers = [0, 1, 2].map(|job| {
+        assert_eq!(leader.run(&format!("zrem schedule <5000{job}>")), ":1");
+        assert_eq!(leader.run(&format!("zrem locks {job}")), ":1");
+        let scheduler = std::mem::take(&mut leader.due);
+        assert!(fill(&mut leader, "lpush q <5000>") > 0);
+        scheduler
+    });
+    leader.shorten_log(|_| {});
+    leader.fail_over();
+    for scheduler in schedulers {
+        leader.due = scheduler;
+        leader.run("sadd queues q");
+        assert!(leader.run("lpush q <50030>").starts_with(':'));
+    }
+    assert!(leader.run("brpop q 0").starts_with("q x"));
+}
+
+#[test]
+fn new_jobs_get_no_room_that_due_jobs_have_left() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    leader.is_worker = true;
+    for job in 0..fill(&mut leader, "zadd schedule 1 #") {
+        assert_eq!(leader.run(&format!("zrem schedule {job}")), ":1");
+        assert!(leader.run("lpush q <100>").starts_with(':'), "{job}");
+        fill(&mut leader, "lpush q <1000>");
+    }
+    assert!(leader.keyspace.store.bytes() <= 501_000);
+}
+
+#[test]
 fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
@@ -365,6 +401,7 @@ fn only_long_work_is_slow() {
             origin: Origin::Token(1),
             steps: vec![step(0, line)],
             is_worker: false,
+            due: Default::default(),
         })
     };
     assert!(!is_slow(

@@ -79,6 +79,8 @@ struct Leader {
     now: Now,
     number: u64,
     is_worker: bool,
+    /// The state of the worker's connection.
+    due: crate::DueJobs,
     /// The limit with which the next leader starts.
     max_bytes: usize,
 }
@@ -95,6 +97,7 @@ impl Leader {
             },
             number: 0,
             is_worker: false,
+            due: Default::default(),
             max_bytes: usize::MAX,
         }
     }
@@ -109,12 +112,20 @@ impl Leader {
             origin,
             steps,
             is_worker: self.is_worker,
+            due: if self.is_worker {
+                self.due
+            } else {
+                Default::default()
+            },
         };
         let request = Request::unpack(request.pack()).unwrap();
         let outcome = self
             .keyspace
             .execute(&request, &User, self.now, &mut self.effects);
         assert_eq!(Outcome::unpack(outcome.pack()).as_ref(), Some(&outcome));
+        if self.is_worker || outcome.due != Default::default() {
+            self.due = outcome.due;
+        }
         outcome
     }
 

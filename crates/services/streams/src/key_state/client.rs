@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quipu_keyspace::{Command, Need, Step};
+use quipu_keyspace::{Command, DueJobs, Need, Outcome, Step};
 use quipu_metadata::BrokerError;
 use quipu_proto::peer::v1::KeyspaceUser;
 use tokio::time::{Instant, sleep_until};
@@ -63,7 +63,7 @@ pub struct KeyClient {
     left: CancellationToken,
     ending: CancellationToken,
     has_given_up: AtomicBool,
-    last_pop: Mutex<Option<Instant>>,
+    last_pop: Mutex<Option<(Instant, DueJobs)>>,
 }
 
 impl KeyClient {
@@ -101,13 +101,18 @@ impl KeyClient {
         self.give_up();
     }
 
-    pub(crate) fn is_worker(&self) -> bool {
-        self.last_pop
-            .lock()
-            .is_some_and(|it| it.elapsed() < WORKER_TIMEOUT)
+    /// Returns `None` unless the connection is that of a worker.
+    pub(crate) fn due_jobs(&self) -> Option<DueJobs> {
+        let (time, due) = (*self.last_pop.lock())?;
+        (time.elapsed() < WORKER_TIMEOUT).then_some(due)
     }
 
-    pub(crate) fn note_pop(&self) {
-        *self.last_pop.lock() = Some(Instant::now());
+    pub(crate) fn observe(&self, outcome: &Outcome) {
+        let mut last_pop = self.last_pop.lock();
+        let time = match outcome.has_taken {
+            true => Some(Instant::now()),
+            false => last_pop.map(|(time, _)| time),
+        };
+        *last_pop = time.map(|time| (time, outcome.due));
     }
 }

@@ -148,7 +148,7 @@ impl Streams {
     ) -> Result<Outcome, BrokerError> {
         // Even a read leaves a session, which the next rewrite stores.
         self.use_level().await?;
-        let flight = Flight::new(self, steps, user, client.is_worker());
+        let flight = Flight::new(self, steps, user, client.due_jobs());
         let outcome = tokio::select! {
             // A reply that arrives after its client has left must not count as delivered.
             biased;
@@ -159,9 +159,7 @@ impl Streams {
             let message = "the leader of the keyspace has lost the reply: check the keys";
             return Err(BrokerError::indefinite(Reason::Internal, message));
         }
-        if outcome.has_taken {
-            client.note_pop();
-        }
+        client.observe(&outcome);
         Ok(outcome)
     }
 

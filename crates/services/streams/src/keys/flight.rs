@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use quipu_keyspace::{Outcome, Reply, Request, Step};
+use quipu_keyspace::{DueJobs, Outcome, Reply, Request, Step};
 use quipu_metadata::{BrokerError, Outcome::Definite};
 use quipu_model::PartitionKey;
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
@@ -43,12 +43,13 @@ impl<'a> Flight<'a> {
         streams: &'a Arc<Streams>,
         steps: Vec<Step>,
         user: User,
-        is_worker: bool,
+        worker: Option<DueJobs>,
     ) -> Self {
         let request = Request {
             origin: streams.keys.numbers.take(),
             steps,
-            is_worker,
+            is_worker: worker.is_some(),
+            due: worker.unwrap_or_default(),
         };
         Self::of(streams, request, user)
     }
@@ -149,11 +150,11 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
     let cancellation = Request {
         origin: repeated(request.origin),
         steps: Vec::new(),
-        is_worker: true,
+        ..*request
     };
     let outcome = Flight::of(streams, cancellation, None).insist().await?;
     for push in pushes_for(&request.steps, &outcome.replies) {
-        let outcome = Flight::new(streams, vec![push], None, true)
+        let outcome = Flight::new(streams, vec![push], None, Some(DueJobs::default()))
             .insist()
             .await?;
         if let Some(Reply::Error(error)) = outcome.replies.first() {

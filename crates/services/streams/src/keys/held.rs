@@ -355,6 +355,7 @@ impl Operation for KeyCall {
             origin: Origin::Token(at.token),
             steps: vec![step_of(&self.keys, &action)?],
             is_worker: false,
+            due: Default::default(),
         });
         let mut outcome = at.streams.execute_here(request, None).await?;
         answer_of(

@@ -184,6 +184,7 @@ impl Streams {
             },
             steps: vec![step],
             is_worker: false,
+            due: Default::default(),
         };
         let surroundings = Surroundings {
             node: &self.node,

@@ -1,0 +1,65 @@
+//! Keeps room for the scheduled jobs that a connection moves to their lists.
+//!
+//! Sidekiq takes a due job from a sorted set, and pushes it with a later command of the same
+//! connection. It drops the job if that push fails. The room therefore belongs to the connection.
+//! Its node sends it with each request, so a failover keeps it.
+
+use crate::{
+    credit::{EXTRA_BYTES, SAVED_BYTES},
+    event::Progress,
+    packing::{Packer, Unpacker},
+    record::Entry,
+    store::{Change, Kind},
+};
+
+/// The elements that a connection has taken from sorted sets, less those that it has pushed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DueJobs {
+    count: usize,
+    bytes: usize,
+}
+
+fn pushed_elements(progress: &Progress) -> usize {
+    let counts = progress.entries.iter().map(|it| match it {
+        Entry::Key(_, Change::Put(Kind::List, _, elements)) => elements.len(),
+        _ => 0,
+    });
+    counts.sum()
+}
+
+impl DueJobs {
+    /// Returns whether a step that needs `bytes` can be the push of such jobs.
+    pub(crate) fn cover(self, progress: &Progress, bytes: usize) -> bool {
+        bytes <= self.bytes && pushed_elements(progress) > 0
+    }
+
+    /// Counts a step that has run, with the used memory before and after it.
+    pub(crate) fn observe(&mut self, progress: &Progress, (before, after): (usize, usize)) {
+        if progress.taken_members > 0 {
+            // Programs also remove members that they never push, so little room adds up.
+            let room = self.bytes.min(SAVED_BYTES) + before.saturating_sub(after) + EXTRA_BYTES;
+            self.bytes = self.bytes.max(room);
+            self.count = self.count.saturating_add(progress.taken_members);
+        }
+        match pushed_elements(progress) {
+            0 => {}
+            // A pool passes the connection on, and new jobs must not get the rest of the room.
+            pushed if pushed >= self.count => *self = Self::default(),
+            pushed => {
+                self.count -= pushed;
+                self.bytes = self.bytes.saturating_sub(after.saturating_sub(before));
+            }
+        }
+    }
+
+    pub(crate) fn pack(self, out: &mut Packer) -> &mut Packer {
+        out.number(self.count as u64).number(self.bytes as u64)
+    }
+
+    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        Some(Self {
+            count: input.number()?.try_into().ok()?,
+            bytes: input.number()?.try_into().ok()?,
+        })
+    }
+}
