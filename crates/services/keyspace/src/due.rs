@@ -9,6 +9,9 @@ use crate::{
     event::Progress,
     packing::{Packer, Unpacker},
     record::Entry,
+    reply::Error,
+    request::Step,
+    retries::{MAX_EXCESS, without_namespace},
     store::{Change, Kind},
 };
 
@@ -17,6 +20,37 @@ use crate::{
 pub struct DueJobs {
     count: usize,
     bytes: usize,
+    /// Whether the next push is that of Sidekiq's scheduler. Middleware can enlarge its job.
+    is_scheduler: bool,
+}
+
+/// Returns whether Sidekiq's scheduler takes a job. Other scripts remove members to finish a job,
+/// and plain commands to delete one. Both must work in a full keyspace.
+fn is_scheduler(step: &Step, progress: &Progress) -> bool {
+    let (Step::Command(command), 1) = (step, progress.taken_members) else {
+        return false;
+    };
+    matches!(command.spec().name, "eval" | "evalsha")
+        && progress.entries.iter().any(|it| match it {
+            Entry::Key(key, _) => matches!(without_namespace(key), b"schedule" | b"retry"),
+            _ => false,
+        })
+}
+
+/// Stops the scheduler while the jobs that it has taken still fit.
+pub(crate) fn check_take(
+    step: &Step,
+    progress: &Progress,
+    (used_bytes, limit): (usize, usize),
+) -> Result<(), Error> {
+    if used_bytes.saturating_sub(limit) > limit / 100 * MAX_EXCESS && is_scheduler(step, progress) {
+        return Err(Error(
+            "OOM the keyspace exceeds its limit, so due jobs stay in their sorted set: run more \
+             workers, or raise quipu.keyspace.max.bytes"
+                .to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 fn pushed_elements(progress: &Progress) -> usize {
@@ -30,22 +64,29 @@ fn pushed_elements(progress: &Progress) -> usize {
 impl DueJobs {
     /// Returns whether a step that needs `bytes` can be the push of such jobs.
     pub(crate) fn cover(self, progress: &Progress, bytes: usize) -> bool {
-        bytes <= self.bytes && pushed_elements(progress) > 0
+        (self.is_scheduler || bytes <= self.bytes) && pushed_elements(progress) > 0
     }
 
     /// Counts a step that has run, with the used memory before and after it.
-    pub(crate) fn observe(&mut self, progress: &Progress, (before, after): (usize, usize)) {
+    pub(crate) fn observe(
+        &mut self,
+        step: &Step,
+        progress: &Progress,
+        (before, after): (usize, usize),
+    ) {
         if progress.taken_members > 0 {
             // Programs also remove members that they never push, so little room adds up.
             let room = self.bytes.min(SAVED_BYTES) + before.saturating_sub(after) + EXTRA_BYTES;
             self.bytes = self.bytes.max(room);
             self.count = self.count.saturating_add(progress.taken_members);
+            self.is_scheduler |= is_scheduler(step, progress);
         }
         match pushed_elements(progress) {
             0 => {}
             // A pool passes the connection on, and new jobs must not get the rest of the room.
             pushed if pushed >= self.count => *self = Self::default(),
             pushed => {
+                self.is_scheduler = false;
                 self.count -= pushed;
                 self.bytes = self.bytes.saturating_sub(after.saturating_sub(before));
             }
@@ -53,13 +94,15 @@ impl DueJobs {
     }
 
     pub(crate) fn pack(self, out: &mut Packer) -> &mut Packer {
-        out.number(self.count as u64).number(self.bytes as u64)
+        out.number(self.count as u64).number(self.bytes as u64);
+        out.byte(self.is_scheduler.into())
     }
 
     pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
         Some(Self {
             count: input.number()?.try_into().ok()?,
             bytes: input.number()?.try_into().ok()?,
+            is_scheduler: input.flag()?,
         })
     }
 }

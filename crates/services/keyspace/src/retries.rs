@@ -8,22 +8,23 @@ use std::time::Duration;
 use crate::{
     record::Entry,
     reply::Error,
-    store::{Change, Kind},
+    store::{Change, Key, Kind},
 };
 
 /// The percentage above the limit from which no pause ends. The rest is for the running jobs.
-const MAX_EXCESS: usize = 10;
+pub(crate) const MAX_EXCESS: usize = 10;
+
+pub(crate) fn without_namespace(key: &Key) -> &[u8] {
+    key.name.rsplit(|it| *it == b':').next().unwrap_or_default()
+}
 
 /// Sidekiq stores a failed job on any connection, and with the same command as a new scheduled
-/// job. Only the key tells them apart. It can have a namespace.
+/// job. Only the key tells them apart.
 pub(crate) fn is_retry(entry: &Entry) -> bool {
     let Entry::Key(key, Change::Put(Kind::Sorted, ..)) = entry else {
         return false;
     };
-    matches!(
-        key.name.rsplit(|it| *it == b':').next(),
-        Some(b"retry" | b"dead")
-    )
+    matches!(without_namespace(key), b"retry" | b"dead")
 }
 
 #[derive(Debug, Default)]
@@ -54,7 +55,7 @@ impl Retries {
             _ => return Ok(()),
         };
         Err(Error(format!(
-            "OOM failed jobs have filled the keyspace, so pops {state}: raise \
+            "OOM the keyspace exceeds its limit and jobs fail, so pops {state}: raise \
              quipu.keyspace.max.bytes"
         )))
     }

@@ -148,7 +148,7 @@ impl Keyspace {
         };
         match result.and_then(admit) {
             Ok(reply) => {
-                due.observe(&progress, (bytes, self.store.bytes()));
+                due.observe(step, &progress, (bytes, self.store.bytes()));
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
                 }

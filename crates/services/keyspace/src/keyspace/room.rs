@@ -6,7 +6,7 @@ use super::Keyspace;
 use crate::{
     commands::members::kind_of,
     credit::Purpose,
-    due::DueJobs,
+    due::{DueJobs, check_take},
     event::Progress,
     memory::{Share, takes_lock},
     reply::Error,
@@ -34,6 +34,7 @@ impl Keyspace {
             self.inherited_bytes = 0;
         }
         if progress.has_taken {
+            check_take(step, progress, (used_before, self.limit_for_returns()))?;
             self.count_taken(step, (used_before, used), now)?;
         }
         let commands = step.commands();

@@ -110,6 +110,36 @@ fn new_jobs_get_no_room_that_due_jobs_have_left() {
 }
 
 #[test]
+fn scheduler_fails_to_take_a_job_instead_of_pushing_the_larger_one() {
+    for (key, size) in [
+        ("schedule", 1500),
+        ("shop:schedule", 3000),
+        ("retry", 40_000),
+    ] {
+        let mut leader = Leader::new();
+        leader.limit_to(500_000);
+        for job in 0..1400 {
+            assert_eq!(leader.run(&format!("zadd {key} 1 {job}")), ":1");
+        }
+        leader.is_worker = true;
+        let take = |job| format!("eval return~redis.call('zrem',KEYS[1],ARGV[1]) 1 {key} {job}");
+        let mut moved = 0;
+        while leader.run(&take(moved)) == ":1" {
+            moved += 1;
+            assert_eq!(
+                leader.run(&format!("lpush q <{size}>")),
+                format!(":{moved}")
+            );
+        }
+        assert!(leader.run(&take(moved)).contains("due jobs stay"));
+        assert!(leader.run("lpush q child").starts_with("-OOM"));
+        assert_eq!(leader.run(&format!("zrem {key} 1399")), ":1");
+        assert!((0..moved).all(|_| leader.run("brpop q 0").starts_with("q x")));
+        assert_eq!(leader.run(&take(moved)), ":1");
+    }
+}
+
+#[test]
 fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
