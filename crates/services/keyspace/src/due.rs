@@ -62,6 +62,11 @@ fn pushed_elements(progress: &Progress) -> usize {
 }
 
 impl DueJobs {
+    /// Returns whether the next push has the only copy of an accepted job.
+    pub fn awaits_push(self) -> bool {
+        self.is_scheduler
+    }
+
     /// Returns whether a step that needs `bytes` can be the push of such jobs.
     pub(crate) fn cover(self, progress: &Progress, bytes: usize) -> bool {
         (self.is_scheduler || bytes <= self.bytes) && pushed_elements(progress) > 0

@@ -2,6 +2,7 @@
 
 use std::{
     fmt::Debug,
+    future::pending,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -96,6 +97,10 @@ impl KeyClient {
         let deadline = Instant::now() + UNAWAITED_TIMEOUT;
         self.left.cancelled().await;
         if !steps.iter().any(takes) {
+            // The client's repetition can duplicate a due job, but its failure would lose the job.
+            if self.due_jobs().is_some_and(DueJobs::awaits_push) {
+                return pending().await;
+            }
             sleep_until(deadline).await;
         }
         self.give_up();
@@ -114,5 +119,77 @@ impl KeyClient {
             false => last_pop.map(|(time, _)| time),
         };
         *last_pop = time.map(|time| (time, outcome.due));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_coordinator::Now;
+    use quipu_keyspace::{Error, Host, Keyspace, Origin, Request};
+    use quipu_model::TimestampMs;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    struct Anyone;
+
+    impl Host for Anyone {
+        fn check(&self, _: Need<'_>) -> Result<(), Error> {
+            Ok(())
+        }
+
+        fn may(&self, _: Need<'_>) -> bool {
+            true
+        }
+
+        fn is_stream(&self, _: &[u8]) -> bool {
+            false
+        }
+
+        fn subscribers(&self, _: &[u8]) -> usize {
+            0
+        }
+    }
+
+    fn step(line: &'static str) -> Step {
+        Step::Command(Command::new(0, line.split(' ').map(Into::into).collect()).unwrap())
+    }
+
+    /// Runs the commands. The client then leaves during `next`.
+    async fn is_abandoned(lines: &[&'static str], next: &'static str) -> bool {
+        let request = Request {
+            origin: Origin::Numbered {
+                session: 1,
+                number: 1,
+                confirmed_below: 1,
+                is_repeat: false,
+            },
+            steps: lines.iter().copied().map(step).collect(),
+            is_worker: false,
+            due: DueJobs::default(),
+        };
+        let now = Now {
+            elapsed: Duration::ZERO,
+            wall: TimestampMs::new(0),
+            confirmed: true,
+        };
+        let mut keyspace = Keyspace::new(1 << 20, 0);
+        let client = KeyClient::new(CancellationToken::new());
+        client.observe(&keyspace.execute(&request, &Anyone, now, &mut Default::default()));
+        client.left.cancel();
+        let next = [step(next)];
+        timeout(Duration::from_secs(60), client.abandons(&next))
+            .await
+            .is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_push_of_a_due_job_outlasts_its_client() {
+        let (add, push) = ("zadd schedule 1 job", "lpush q job");
+        let take = "eval redis.call('zrem','schedule','job') 0";
+        assert!(!is_abandoned(&[add, take], push).await);
+        assert!(is_abandoned(&[add, take], "rpop q").await);
+        assert!(is_abandoned(&[add, take, push], push).await);
+        assert!(is_abandoned(&[add, "zrem schedule job"], push).await);
     }
 }
