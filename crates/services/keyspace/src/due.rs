@@ -26,7 +26,7 @@ pub struct DueJobs {
 
 /// Returns whether Sidekiq's scheduler takes a job. Other scripts remove members to finish a job,
 /// and plain commands to delete one. Both must work in a full keyspace.
-fn is_scheduler(step: &Step, progress: &Progress) -> bool {
+pub(crate) fn is_scheduler(step: &Step, progress: &Progress) -> bool {
     let (Step::Command(command), 1) = (step, progress.taken_members) else {
         return false;
     };
@@ -38,12 +38,8 @@ fn is_scheduler(step: &Step, progress: &Progress) -> bool {
 }
 
 /// Stops the scheduler while the jobs that it has taken still fit.
-pub(crate) fn check_take(
-    step: &Step,
-    progress: &Progress,
-    (used_bytes, limit): (usize, usize),
-) -> Result<(), Error> {
-    if used_bytes.saturating_sub(limit) > limit / 100 * MAX_EXCESS && is_scheduler(step, progress) {
+pub(crate) fn check_take((used_bytes, limit): (usize, usize)) -> Result<(), Error> {
+    if used_bytes.saturating_sub(limit) > limit / 100 * MAX_EXCESS {
         return Err(Error(
             "OOM the keyspace exceeds its limit, so due jobs stay in their sorted set: run more \
              workers, or raise quipu.keyspace.max.bytes"

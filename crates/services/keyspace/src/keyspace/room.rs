@@ -6,7 +6,7 @@ use super::Keyspace;
 use crate::{
     commands::members::kind_of,
     credit::Purpose,
-    due::{DueJobs, check_take},
+    due::{DueJobs, check_take, is_scheduler},
     event::Progress,
     memory::{Share, takes_lock},
     reply::Error,
@@ -33,8 +33,10 @@ impl Keyspace {
         if self.fits(Share::Push, used_before) {
             self.inherited_bytes = 0;
         }
+        if is_scheduler(step, progress) {
+            self.check_scheduler(used_before, now)?;
+        }
         if progress.has_taken {
-            check_take(step, progress, (used_before, self.limit_for_returns()))?;
             self.count_taken(step, (used_before, used), now)?;
         }
         let commands = step.commands();
@@ -81,6 +83,16 @@ impl Keyspace {
             self.credit.let_drain(used, self.max_bytes);
         }
         Ok(())
+    }
+
+    fn check_scheduler(&mut self, used_bytes: usize, now: Duration) -> Result<(), Error> {
+        let limit = self.limit_for_returns();
+        self.retries.check_pop((used_bytes, limit), now)?;
+        // Without waiting jobs, only a due one can free memory.
+        match self.store.has_lists() || used_bytes / MAX_OWN_PERCENT > limit / 100 {
+            true => check_take((used_bytes, limit)),
+            false => Ok(()),
+        }
     }
 
     /// `used` is the memory before and after the step.

@@ -134,6 +134,10 @@ impl Store {
         self.databases.iter().map(|it| it.bytes).sum()
     }
 
+    pub(crate) fn has_lists(&self) -> bool {
+        self.databases.iter().any(|it| !it.lists.is_empty())
+    }
+
     /// Returns whether there is a list or a sorted set.
     pub(crate) fn has_queues(&self) -> bool {
         self.databases

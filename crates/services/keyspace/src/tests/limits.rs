@@ -139,6 +139,35 @@ fn scheduler_fails_to_take_a_job_instead_of_pushing_the_larger_one() {
     }
 }
 
+const TAKE_DUE_JOB: &str = "eval return~#redis.call('zpopmin','schedule') 0";
+
+#[test]
+fn due_jobs_drain_after_the_limit_was_lowered() {
+    for percent in [105, 112, 130] {
+        let mut leader = Leader::new();
+        leader.limit_to(200_000);
+        let jobs = fill(&mut leader, "zadd schedule 1 #");
+        leader.limit_to(leader.keyspace.store.bytes() * 100 / percent);
+        leader.is_worker = true;
+        for _ in 0..jobs {
+            assert_eq!(leader.run(TAKE_DUE_JOB), ":2", "{percent}");
+            assert_eq!(leader.run("lpush q job"), ":1");
+            assert_eq!(leader.run("rpop q"), "job");
+        }
+    }
+}
+
+#[test]
+fn scheduler_pauses_with_the_pops() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    leader.run("zadd schedule 1 job");
+    leader.run("zadd retry 1 <500000>");
+    assert!(leader.run(TAKE_DUE_JOB).contains("pause for 1 s"));
+    leader.skip(1000);
+    assert_eq!(leader.run(TAKE_DUE_JOB), ":2");
+}
+
 #[test]
 fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
     let mut leader = Leader::new();
