@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
@@ -15,7 +16,7 @@ use quipu_model::{
 };
 use quipu_node::{LogEnds, read_visible};
 use quipu_replication::Partition;
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::Instant};
 
 /// The size of a read from the log. The first batch is read whatever its size.
 const READ_BYTES: usize = 32 << 10;
@@ -23,6 +24,8 @@ const READ_BYTES: usize = 32 << 10;
 const MAX_READS: usize = 128;
 /// The size at which a page ends, even within a batch.
 const MAX_PAGE_BYTES: usize = 2 << 20;
+/// Most records are finished by then. A light load would otherwise fill the cache with them.
+const MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Limits the number of batches that are decompressed at the same time. Each can take 64 MiB.
 static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
@@ -172,8 +175,26 @@ impl View {
 #[derive(Debug, Default)]
 struct Pages {
     by_offset: BTreeMap<(View, Offset), Arc<Page>>,
-    by_age: VecDeque<(View, Offset)>,
+    by_age: VecDeque<((View, Offset), Instant)>,
     bytes: usize,
+}
+
+impl Pages {
+    /// Adds a page, and removes those that are too old or exceed `max_bytes`.
+    fn add(&mut self, view: View, page: &Arc<Page>, max_bytes: usize, now: Instant) {
+        let place = (view, page.range.first);
+        if !page.range.is_empty() && !self.by_offset.contains_key(&place) {
+            self.by_offset.insert(place, Arc::clone(page));
+            self.by_age.push_back((place, now));
+            self.bytes += page.bytes;
+        }
+        while let Some(&(oldest, added)) = self.by_age.front()
+            && (self.bytes > max_bytes || now >= added + MAX_AGE)
+        {
+            self.by_age.pop_front();
+            self.bytes -= self.by_offset.remove(&oldest).map_or(0, |page| page.bytes);
+        }
+    }
 }
 
 impl PageCache {
@@ -269,7 +290,7 @@ impl PageCache {
             range.first < page.range.end && page.range.end <= range.end
         }) {
             *bytes -= page.bytes;
-            if let Some(index) = by_age.iter().rposition(|it| *it == place) {
+            if let Some(index) = by_age.iter().rposition(|it| it.0 == place) {
                 by_age.remove(index);
             }
         }
@@ -295,16 +316,37 @@ impl PageCache {
         }
         let page = Arc::new(Page::read(partition, isolation, offset).await?);
         let mut pages = self.pages.lock();
-        if !page.range.is_empty() && !pages.by_offset.contains_key(&(key, offset)) {
-            pages.by_offset.insert((key, offset), Arc::clone(&page));
-            pages.by_age.push_back((key, offset));
-            pages.bytes += page.bytes;
-        }
-        while pages.bytes > self.max_bytes
-            && let Some(oldest) = pages.by_age.pop_front()
-        {
-            pages.bytes -= pages.by_offset.remove(&oldest).map_or(0, |page| page.bytes);
-        }
+        pages.add(key, &page, self.max_bytes, Instant::now());
         Ok(page)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_model::{PartitionId, TopicId};
+
+    use super::*;
+
+    #[test]
+    fn cache_keeps_the_pages_of_the_last_minute_that_fit() {
+        let view = View {
+            partition: PartitionKey {
+                topic: TopicId::from_bytes([1; 16]),
+                partition: PartitionId::new(0),
+            },
+            incarnation: 0,
+            skips_aborted: true,
+        };
+        for (room, kept) in [(1000, 60), (10, 10)] {
+            let (mut pages, start) = (Pages::default(), Instant::now());
+            for second in 0..200 {
+                let page = Page::decode(Vec::new(), Offset::new(second).into()).unwrap();
+                let now = start + Duration::from_secs(second);
+                pages.add(view, &Arc::new(page), room * Page::OVERHEAD_BYTES, now);
+            }
+            assert_eq!(pages.by_offset.len(), kept);
+            assert_eq!(pages.bytes, kept * Page::OVERHEAD_BYTES);
+            assert!(pages.by_offset.contains_key(&(view, Offset::new(199))));
+        }
     }
 }
