@@ -5,12 +5,12 @@
 //! Its node sends it with each request, so a failover keeps it.
 
 use crate::{
+    command::Command,
     credit::{EXTRA_BYTES, SAVED_BYTES},
     event::Progress,
     packing::{Packer, Unpacker},
     record::Entry,
     reply::Error,
-    request::Step,
     retries::{MAX_EXCESS, without_namespace},
     store::{Change, Kind},
 };
@@ -26,8 +26,8 @@ pub struct DueJobs {
 
 /// Returns whether Sidekiq's scheduler takes a job. Other scripts remove members to finish a job,
 /// and plain commands to delete one. Both must work in a full keyspace.
-pub(crate) fn is_scheduler(step: &Step, progress: &Progress) -> bool {
-    let (Step::Command(command), 1) = (step, progress.taken_members) else {
+pub(crate) fn is_scheduler(commands: &[Command], progress: &Progress) -> bool {
+    let ([command], 1) = (commands, progress.taken_members) else {
         return false;
     };
     matches!(command.spec().name, "eval" | "evalsha")
@@ -71,7 +71,7 @@ impl DueJobs {
     /// Counts a step that has run, with the used memory before and after it.
     pub(crate) fn observe(
         &mut self,
-        step: &Step,
+        commands: &[Command],
         progress: &Progress,
         (before, after): (usize, usize),
     ) {
@@ -80,7 +80,7 @@ impl DueJobs {
             let room = self.bytes.min(SAVED_BYTES) + before.saturating_sub(after) + EXTRA_BYTES;
             self.bytes = self.bytes.max(room);
             self.count = self.count.saturating_add(progress.taken_members);
-            self.is_scheduler |= is_scheduler(step, progress);
+            self.is_scheduler |= is_scheduler(commands, progress);
         }
         match pushed_elements(progress) {
             0 => {}

@@ -148,7 +148,7 @@ impl Keyspace {
         };
         match result.and_then(admit) {
             Ok(reply) => {
-                due.observe(step, &progress, (bytes, self.store.bytes()));
+                due.observe(step.commands(), &progress, (bytes, self.store.bytes()));
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
                 }

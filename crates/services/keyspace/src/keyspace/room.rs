@@ -33,7 +33,7 @@ impl Keyspace {
         if self.fits(Share::Push, used_before) {
             self.inherited_bytes = 0;
         }
-        if is_scheduler(step, progress) {
+        if is_scheduler(step.commands(), progress) {
             self.check_scheduler(used_before, now)?;
         }
         if progress.has_taken {
