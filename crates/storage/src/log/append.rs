@@ -140,7 +140,7 @@ impl PartitionLog {
         let mut records = Vec::with_capacity(entries.len());
         for LogEntry { id, payload } in &entries {
             records.push(match payload {
-                Payload::Control(control) => self.push_control(inner, *id, control.clone()),
+                Payload::Control(control) => self.push_control(inner, *id, control),
                 Payload::Batch(batch) | Payload::Stamped(batch) => {
                     if !self.select_segment(&mut inner.core, prepared, (*id, batch), now) {
                         break;
@@ -393,7 +393,8 @@ impl PartitionLog {
         }
     }
 
-    fn push_control(&self, inner: &mut Inner, id: LogId, control: Control) -> WalRecord {
+    fn push_control(&self, inner: &mut Inner, id: LogId, control: &Control) -> WalRecord {
+        let control = Control::copied(control.kind, &control.bytes);
         let kind = Bytes::copy_from_slice(&[control.kind as u8]);
         let record = self.record(
             RecordKind::Control,

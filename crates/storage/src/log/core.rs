@@ -430,9 +430,8 @@ impl LogCore {
             self.start_offset = next_offset;
             self.end_offset = next_offset;
             self.compacted_to = Offset::ZERO;
-            if let Some((id, bytes)) = membership.cloned() {
-                let kind = ControlKind::Membership;
-                self.push_control(id, Control { kind, bytes });
+            if let Some((id, bytes)) = membership {
+                self.push_control(*id, Control::copied(ControlKind::Membership, bytes));
             }
             self.record_entry(up_to);
         } else {
@@ -481,10 +480,8 @@ impl LogCore {
         self.last_purged = Some(manifest.last);
         self.last = Some(manifest.last);
         let terms = manifest.terms.clone();
-        let controls = membership.map(|(id, bytes)| {
-            let (kind, bytes) = (ControlKind::Membership, bytes.clone());
-            (id.index, Control { kind, bytes })
-        });
+        let controls = membership
+            .map(|(id, bytes)| (id.index, Control::copied(ControlKind::Membership, bytes)));
         let mut raft = RaftMetadata::from_parts(terms, controls.into_iter().collect());
         raft.set_complete_from(manifest.last.index);
         self.raft = Arc::new(raft);

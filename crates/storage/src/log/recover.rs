@@ -278,13 +278,7 @@ impl RecoveringLog {
             RecordKind::Control => {
                 let kind = payload.try_get_u8().ok().and_then(ControlKind::from_number);
                 let kind = kind.ok_or_else(|| bad("a control record of an unknown kind"))?;
-                self.core.push_control(
-                    id,
-                    Control {
-                        kind,
-                        bytes: payload,
-                    },
-                );
+                self.core.push_control(id, Control::copied(kind, &payload));
                 Ok(())
             }
             RecordKind::Vote => {

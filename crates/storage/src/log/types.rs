@@ -39,6 +39,15 @@ pub struct Control {
     pub bytes: Bytes,
 }
 
+impl Control {
+    /// Copies the payload. The entry stays in memory until the log is purged, and a slice would
+    /// keep the whole buffer of a request or a replay.
+    pub(super) fn copied(kind: ControlKind, payload: &[u8]) -> Self {
+        let bytes = Bytes::copy_from_slice(payload);
+        Self { kind, bytes }
+    }
+}
+
 /// The payload of a Raft entry.
 #[derive(Clone, Debug)]
 pub enum Payload {

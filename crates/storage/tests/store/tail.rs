@@ -10,9 +10,11 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use quipu_model::{LogId, Offset, RaftIndex, TimestampMs, TopicConfig};
 use quipu_storage::{
-    LogEntry, PartitionLog, Payload, ReserveError, Store, StoreConfig, UnrecoveredStore,
+    Control, ControlKind, LogEntry, PartitionLog, Payload, ReserveError, Store, StoreConfig,
+    UnrecoveredStore,
     io::{FaultyDisk, ManualClock, Workers},
 };
 
@@ -448,4 +450,18 @@ fn disk_with_slow_syncs_gets_no_references() {
         is_in_wal(&fixture.disk, &value(first, VALUE_BYTES))
     });
     assert_eq!(logged, [false, false, true]);
+}
+
+#[test]
+fn control_entry_does_not_keep_the_buffer_of_its_request() {
+    let store = open(&FaultyDisk::new(1));
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    let request = Bytes::from(vec![7; 1 << 20]);
+    let (kind, bytes) = (ControlKind::Membership, request.slice(..80));
+    let (id, payload) = (next_id(&log, 1), Payload::Control(Control { kind, bytes }));
+    let (sender, receiver) = mpsc::channel();
+    let done = Box::new(move |result| drop(sender.send(result)));
+    log.append(vec![LogEntry { id, payload }], done).unwrap();
+    receiver.recv().unwrap().unwrap();
+    assert!(request.is_unique());
 }
