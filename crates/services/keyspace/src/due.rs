@@ -32,7 +32,7 @@ pub(crate) fn is_scheduler(commands: &[Command], progress: &Progress) -> bool {
     };
     matches!(command.spec().name, "eval" | "evalsha")
         && progress.entries.iter().any(|it| match it {
-            Entry::Key(key, _) => matches!(without_namespace(key), b"schedule" | b"retry"),
+            Entry::Key(key, _) => matches!(without_namespace(&key.name), b"schedule" | b"retry"),
             _ => false,
         })
 }

@@ -10,6 +10,7 @@ use crate::{
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::Reply,
+    retries::holds_failed_jobs,
     watches::Watch,
 };
 
@@ -92,6 +93,21 @@ fn unpack_watch(input: &mut Unpacker<'_>) -> Option<Watch> {
 }
 
 impl Step {
+    /// Returns whether the step has the form in which Sidekiq stores a failed job, or returns a
+    /// running one to `queue:NAME`. It uses any connection for that, and has no other copy.
+    pub fn stores_taken_job(&self) -> bool {
+        self.commands()
+            .iter()
+            .any(|it| match (it.spec().name, self) {
+                ("zadd", _) => holds_failed_jobs(&it.words()[1]),
+                ("rpush", Self::Command(_)) => {
+                    let mut prefixes = it.words()[1].rsplit(|byte| *byte == b':').skip(1);
+                    prefixes.any(|prefix| prefix == b"queue")
+                }
+                _ => false,
+            })
+    }
+
     pub fn commands(&self) -> &[Command] {
         match self {
             Self::Command(command) => slice::from_ref(command),

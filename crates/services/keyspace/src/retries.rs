@@ -8,14 +8,14 @@ use std::time::Duration;
 use crate::{
     record::Entry,
     reply::Error,
-    store::{Change, Key, Kind},
+    store::{Change, Kind},
 };
 
 /// The percentage above the limit from which no pause ends. The rest is for the running jobs.
 pub(crate) const MAX_EXCESS: usize = 10;
 
-pub(crate) fn without_namespace(key: &Key) -> &[u8] {
-    key.name.rsplit(|it| *it == b':').next().unwrap_or_default()
+pub(crate) fn without_namespace(key: &[u8]) -> &[u8] {
+    key.rsplit(|it| *it == b':').next().unwrap_or_default()
 }
 
 /// Sidekiq stores a failed job on any connection, and with the same command as a new scheduled
@@ -24,6 +24,10 @@ pub(crate) fn is_retry(entry: &Entry) -> bool {
     let Entry::Key(key, Change::Put(Kind::Sorted, ..)) = entry else {
         return false;
     };
+    holds_failed_jobs(&key.name)
+}
+
+pub(crate) fn holds_failed_jobs(key: &[u8]) -> bool {
     matches!(without_namespace(key), b"retry" | b"dead")
 }
 

@@ -97,8 +97,10 @@ impl KeyClient {
         let deadline = Instant::now() + UNAWAITED_TIMEOUT;
         self.left.cancelled().await;
         if !steps.iter().any(takes) {
-            // The client's repetition can duplicate a due job, but its failure would lose the job.
-            if self.due_jobs().is_some_and(DueJobs::awaits_push) {
+            // The client's repetition can duplicate such a job, but its failure would lose the job.
+            if self.due_jobs().is_some_and(DueJobs::awaits_push)
+                || steps.iter().any(Step::stores_taken_job)
+            {
                 return pending().await;
             }
             sleep_until(deadline).await;
@@ -184,12 +186,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_the_push_of_a_due_job_outlasts_its_client() {
+    async fn push_of_a_due_job_outlasts_its_client() {
         let (add, push) = ("zadd schedule 1 job", "lpush q job");
         let take = "eval redis.call('zrem','schedule','job') 0";
         assert!(!is_abandoned(&[add, take], push).await);
         assert!(is_abandoned(&[add, take], "rpop q").await);
         assert!(is_abandoned(&[add, take, push], push).await);
         assert!(is_abandoned(&[add, "zrem schedule job"], push).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn failed_and_returned_jobs_outlast_their_client() {
+        for (write, holds_job) in [
+            ("zadd retry 1 job", true),
+            ("zadd shop:dead 1 job", true),
+            ("rpush queue:mail job", true),
+            ("rpush shop:queue:mail:eu job", true),
+            ("zadd schedule 1 job", false),
+            ("lpush queue:mail job", false),
+            ("rpush queue job", false),
+            ("set retry 1", false),
+        ] {
+            assert_ne!(is_abandoned(&["get a"], write).await, holds_job, "{write}");
+        }
     }
 }
