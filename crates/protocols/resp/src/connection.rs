@@ -2,6 +2,7 @@
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::FutureExt;
 use quipu_broker::api::{MemoryPermit, Origin};
 use quipu_transport::{ConnectionSlot, Stream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -22,6 +23,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a stopping node still sends the replies of running commands.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time in which a dismissed connection still starts the rest of a pipeline.
+const REST_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMORY_STEP: usize = 256 << 10;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -34,6 +37,8 @@ struct Connection {
     reserved: (MemoryPermit, usize),
     /// The time by which the client must have logged in, or used the reserved memory.
     deadline: Option<Instant>,
+    /// The time from which a dismissed connection starts no command.
+    closes_at: Option<Instant>,
 }
 
 pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
@@ -48,6 +53,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         address,
         reserved: Default::default(),
         deadline: Some(Instant::now() + LOGIN_TIMEOUT),
+        closes_at: None,
     };
     api.redis_metrics().connections.inc();
     let result = {
@@ -98,16 +104,16 @@ impl Connection {
             self.pipeline.serve(&mut commands).await;
             decoded.map_err(|ProtocolError(text)| Error::new(format!("Protocol error: {text}")))?;
             let Pipeline { socket, client, .. } = &self.pipeline;
-            let is_stopping = client.gone.is_cancelled() && !socket.is_read_closed;
+            let is_ending = client.gone.is_cancelled() && !socket.is_read_closed;
             if client.is_leaving
                 || socket.is_write_closed
-                || is_stopping
                 || socket.is_read_closed && !has_served
+                || is_ending && !self.continues_pipeline()
             {
                 return Ok(());
             }
             self.reserve(has_served).await?;
-            match self.deadline {
+            match self.closes_at.or(self.deadline) {
                 _ if has_served => tokio::task::consume_budget().await,
                 Some(deadline) => {
                     let _ = Box::pin(timeout_at(deadline, self.pipeline.socket.receive())).await;
@@ -116,6 +122,17 @@ impl Connection {
                 None => self.pipeline.receive().await?,
             }
         }
+    }
+
+    /// Returns whether an ending connection goes on. Commands arrive behind one that waits for a
+    /// majority, and some clients do not repeat a pipeline after its first reply. A node that stops
+    /// has no time for them.
+    fn continues_pipeline(&mut self) -> bool {
+        let Pipeline { socket, client, .. } = &self.pipeline;
+        let now = Instant::now();
+        (!socket.input.is_empty() || self.pipeline.queued_bytes() > 0)
+            && client.shared.api.stopping().now_or_never().is_none()
+            && now < *self.closes_at.get_or_insert(now + REST_TIMEOUT)
     }
 
     fn check_deadline(&self) -> Result<(), Error> {
