@@ -82,29 +82,48 @@ def test_deposed_leader_does_not_miss_a_key(server, connect):
     assert stale.read() == b"seen"
 
 
+@contextlib.contextmanager
+def first_node_cut_off(server):
+    others = [server.cluster.nodes[number].process for number in (2, 3)]
+    try:
+        for process in others:
+            process.send_signal(signal.SIGSTOP)
+        eventually(lambda: not server.cluster.nodes[1].is_ready(), "node 1 is not cut off", 60)
+        yield
+    finally:
+        for process in others:
+            process.send_signal(signal.SIGCONT)
+
+
 @pytest.mark.parametrize("size", [10, 200_000])
 def test_cut_off_node_answers_the_rest_of_a_pipeline(server, connect, key, size):
     wire, idle = connect(1), connect(1)
     assert wire.call("SETEX", "first", 60, 1) == "+OK"
     assert idle.call("PING") == "+PONG"
-    others = [server.cluster.nodes[number].process for number in (2, 3)]
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        try:
-            for process in others:
-                process.send_signal(signal.SIGSTOP)
-            eventually(lambda: not server.cluster.nodes[1].is_ready(), "node 1 is not cut off", 60)
+        with first_node_cut_off(server):
             wire.send(("PING",), ("RPUSH", key, "waits"))
             assert wire.read() == "+PONG"
             pool.submit(wire.send, *[("RPUSH", key, "x" * size)] * 2)
             # The node dismisses both connections at once.
             with pytest.raises(ConnectionError):
                 idle.read()
-        finally:
-            for process in others:
-                process.send_signal(signal.SIGCONT)
         assert [wire.read() for _ in range(3)] == [1, 2, 3]
     with pytest.raises(ConnectionError):
         wire.read()
+
+
+def test_node_that_stays_cut_off_ends_a_pipeline_at_its_first_error(server, connect, key):
+    rests = {connect(1): rest for rest in ([("PING",), ("GET", key)], [("MULTI",), ("GET", key), ("EXEC",)])}
+    for wire in rests:
+        assert wire.call("SETEX", "first", 60, 1) == "+OK"
+    with first_node_cut_off(server):
+        for wire, rest in rests.items():
+            wire.send(("RPUSH", key, "waits"), *rest * 10)
+        for wire in rests:
+            assert isinstance(wire.read(), Error)
+            with pytest.raises(ConnectionError):
+                wire.read()
 
 
 class Load:

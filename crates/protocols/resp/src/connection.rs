@@ -106,6 +106,7 @@ impl Connection {
             let Pipeline { socket, client, .. } = &self.pipeline;
             let is_ending = client.gone.is_cancelled() && !socket.is_read_closed;
             if client.is_leaving
+                || self.pipeline.has_given_up
                 || socket.is_write_closed
                 || socket.is_read_closed && !has_served
                 || is_ending && !self.continues_pipeline()

@@ -36,6 +36,9 @@ pub(crate) struct Pipeline {
     subscriber: Option<Box<Subscriber>>,
     /// The commands that have not started yet.
     waiting: Vec<Command>,
+    /// Whether a command has failed on a dismissed connection of a node that is still cut off. No
+    /// later one starts, because each would wait for its own timeout.
+    pub(crate) has_given_up: bool,
 }
 
 impl Pipeline {
@@ -46,6 +49,7 @@ impl Pipeline {
             transaction: None,
             subscriber: None,
             waiting: Vec::new(),
+            has_given_up: false,
         }
     }
 
@@ -59,6 +63,8 @@ impl Pipeline {
             self.client.shared.api.redis_metrics().failed_commands.inc();
             // Clients log in again only on a new connection.
             self.client.is_leaving |= self.client.user.is_some() && text.starts_with("NOAUTH");
+            let is_ending = self.client.gone.is_cancelled() && !self.socket.is_read_closed;
+            self.has_given_up |= is_ending && self.client.shared.api.is_cut_off();
             Value::Error(text)
         });
         value.encode(self.client.protocol, &mut self.socket.output);
@@ -97,6 +103,9 @@ impl Pipeline {
                 }
                 command => {
                     self.run_waiting().await;
+                    if self.has_given_up {
+                        return;
+                    }
                     if let Some(reply) = self.control(command).await.transpose() {
                         self.reply(reply);
                     }
@@ -157,6 +166,10 @@ impl Pipeline {
     /// `is_abandoned` is `None` outside a transaction.
     async fn run(&mut self, mut commands: &[Command], mut is_abandoned: Option<bool>) {
         while let Some(first) = commands.first() {
+            // The reply to a transaction must be complete.
+            if self.has_given_up && is_abandoned.is_none() {
+                return;
+            }
             let replies = match self.client.context(is_abandoned.is_none()) {
                 Err(error) => vec![Err(error)],
                 Ok(_) if is_abandoned == Some(true) => vec![Err(Error::new(ABANDONED))],
