@@ -287,6 +287,8 @@ async fn a_leader_resumes_only_when_its_own_log_is_flushed() {
 
     let sent = cluster.network.sent.load(Ordering::Relaxed);
     assert!(timeout(LEASE, leader.instance()).await.is_err());
+    // A new instance would keep the client waiting too, because its election needs the disk.
+    assert!(leader.is_asleep());
     assert_eq!(cluster.network.sent.load(Ordering::Relaxed), sent);
     workers.release_flushes();
     leader
