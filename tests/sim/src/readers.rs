@@ -7,7 +7,7 @@ use quipu_model::{NodeId, Offset, PartitionKey, Term};
 use quipu_replication::Partition;
 use quipu_storage::{ReadBatches, ReadError};
 
-use crate::{cluster::Cluster, mutants::Mutant, rng::Rng, trace::note};
+use crate::{blocking::may_block, cluster::Cluster, mutants::Mutant, rng::Rng, trace::note};
 
 const MAX_BYTES: usize = 32 << 10;
 
@@ -105,7 +105,7 @@ impl Reader {
     fn read_uncommitted(&self, next: Offset) -> Option<Result<ReadBatches, ReadError>> {
         let log = self.cluster.up(self.node)?.store.partition(self.key)?;
         let end = log.state().end_offset;
-        (end > next).then(|| log.read(next, MAX_BYTES, end))
+        (end > next).then(|| may_block(|| log.read(next, MAX_BYTES, end)))
     }
 }
 
