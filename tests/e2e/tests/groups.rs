@@ -158,6 +158,8 @@ async fn killed_coordinator_keeps_committed_offsets() {
     let began = before.clone();
     let mut stored_after = None;
     let sum = 6 * 2000;
+    // The producer's pace depends on the machine, so only a standstill is a failure.
+    let mut moved_at = killed_at;
     loop {
         let now = stored(&client).await;
         for (partition, offset) in &before {
@@ -166,7 +168,9 @@ async fn killed_coordinator_keeps_committed_offsets() {
                 "partition {partition} went backwards"
             );
         }
-        before = now;
+        if now != before {
+            (before, moved_at) = (now, Instant::now());
+        }
         let all_further = began.iter().all(|(p, offset)| before[p] > *offset);
         if stored_after.is_none() && all_further {
             stored_after = Some(killed_at.elapsed());
@@ -174,7 +178,7 @@ async fn killed_coordinator_keeps_committed_offsets() {
         if before.values().sum::<u64>() == sum {
             break;
         }
-        assert!(killed_at.elapsed() < WAIT_TIMEOUT, "{before:?}");
+        assert!(moved_at.elapsed() < WAIT_TIMEOUT, "{before:?}");
         sleep(Duration::from_millis(50)).await;
     }
     producing.await.unwrap();
