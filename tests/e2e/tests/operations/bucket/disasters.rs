@@ -1,5 +1,7 @@
 //! Copies of nodes, and the loss of nodes, objects, keys or the whole bucket.
 
+use quipu_client::{Acks, Client, ProducerConfig, Record};
+
 use super::*;
 
 #[test]
@@ -212,11 +214,27 @@ fn cluster_with_unreplicated(dir: &Path, records: std::ops::Range<u32>) -> Optio
         &cluster,
         "cluster transfer-leader orders --partition 0 --to 1",
     );
-    send(&cluster, 0..10);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let connecting = Client::connect(cluster.addresses()[&1].as_str());
+    let client = runtime.block_on(connecting).unwrap();
+    let config = ProducerConfig {
+        acks: Acks::Leader,
+        delivery_timeout: std::time::Duration::from_secs(10),
+        ..ProducerConfig::default()
+    };
+    let producer = runtime.block_on(client.producer(config)).unwrap();
+    let produce = async |range| {
+        for line in lines(range).lines() {
+            let record = Record::new("orders").value(line.as_bytes());
+            drop(producer.enqueue(record).await?);
+        }
+        producer.flush().await
+    };
+    // The start of a producer can take longer than the lease, so it comes before the stop.
+    runtime.block_on(produce(0..1)).unwrap();
+    send(&cluster, 1..10);
     (2..=3).for_each(|node| cluster.node(node).unwrap().signal("STOP").unwrap());
-    let produce = words("produce orders --acks leader --timeout 5s");
-    let first = cluster.node(1).unwrap();
-    let produced = first.client_ok(&produce, lines(records).as_bytes());
+    let produced = runtime.block_on(produce(records));
     produced.inspect_err(|error| println!("{error}")).ok()?;
     Some(cluster)
 }
