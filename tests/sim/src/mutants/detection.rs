@@ -116,7 +116,9 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
-            Self::DropsRoutedLetters | Self::TrimsEverything | Self::ForgetsRenewals => &["kept"],
+            // The message of a schedule is forwarded in the same way.
+            Self::DropsRoutedLetters => &["kept", "scheduled"],
+            Self::TrimsEverything | Self::ForgetsRenewals => &["kept"],
             // Its reply lacks the end, so the next queue on a vacant topic gets the old messages.
             Self::DeletesOwedLetters => &["kept", "deleted"],
             Self::RepeatsRoutedLetters => &["no-duplicates"],
