@@ -12,7 +12,7 @@ import time
 import pytest
 
 import servers
-from raw import Error, Raw
+from raw import Error, Raw, encode
 from servers import eventually
 
 KILLS = int(os.environ.get("REDIS_CHAOS_KILLS", 4))
@@ -111,6 +111,22 @@ def test_cut_off_node_answers_the_rest_of_a_pipeline(server, connect, key, size)
         assert [wire.read() for _ in range(3)] == [1, 2, 3]
     with pytest.raises(ConnectionError):
         wire.read()
+
+
+def test_recovered_node_waits_for_a_slow_pipeline(server, connect, key):
+    wire, idle = connect(1), connect(1)
+    assert wire.call("SETEX", "first", 60, 1) == "+OK"
+    assert idle.call("PING") == "+PONG"
+    push = encode("RPUSH", key, "job")
+    with first_node_cut_off(server):
+        wire.socket.sendall(push + push[:-4])
+        with pytest.raises(ConnectionError):
+            idle.read()
+    assert wire.read() == 1
+    # A node that is cut off waits for 5 seconds.
+    time.sleep(6)
+    wire.socket.sendall(push[-4:])
+    assert wire.read() == 2
 
 
 def test_node_that_stays_cut_off_ends_a_pipeline_at_its_first_error(server, connect, key):

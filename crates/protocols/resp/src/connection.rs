@@ -23,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time in which a stopping node still sends the replies of running commands.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time in which a dismissed connection still starts the rest of a pipeline.
+/// The time in which a cut-off node still starts the rest of a dismissed pipeline.
 const REST_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMORY_STEP: usize = 256 << 10;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -37,8 +37,8 @@ struct Connection {
     reserved: (MemoryPermit, usize),
     /// The time by which the client must have logged in, or used the reserved memory.
     deadline: Option<Instant>,
-    /// The time from which a dismissed connection starts no command.
-    closes_at: Option<Instant>,
+    /// The time at which an ending connection first went on with its pipeline.
+    ending_since: Option<Instant>,
 }
 
 pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
@@ -53,7 +53,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         address,
         reserved: Default::default(),
         deadline: Some(Instant::now() + LOGIN_TIMEOUT),
-        closes_at: None,
+        ending_since: None,
     };
     api.redis_metrics().connections.inc();
     let result = {
@@ -104,17 +104,16 @@ impl Connection {
             self.pipeline.serve(&mut commands).await;
             decoded.map_err(|ProtocolError(text)| Error::new(format!("Protocol error: {text}")))?;
             let Pipeline { socket, client, .. } = &self.pipeline;
-            let is_ending = client.gone.is_cancelled() && !socket.is_read_closed;
             if client.is_leaving
                 || self.pipeline.has_given_up
                 || socket.is_write_closed
                 || socket.is_read_closed && !has_served
-                || is_ending && !self.continues_pipeline()
+                || self.pipeline.is_ending() && !self.continues_pipeline()
             {
                 return Ok(());
             }
             self.reserve(has_served).await?;
-            match self.closes_at.or(self.deadline) {
+            match self.closes_at().or(self.deadline) {
                 _ if has_served => tokio::task::consume_budget().await,
                 Some(deadline) => {
                     let _ = Box::pin(timeout_at(deadline, self.pipeline.socket.receive())).await;
@@ -130,10 +129,19 @@ impl Connection {
     /// has no time for them.
     fn continues_pipeline(&mut self) -> bool {
         let Pipeline { socket, client, .. } = &self.pipeline;
-        let now = Instant::now();
+        self.ending_since.get_or_insert_with(Instant::now);
         (!socket.input.is_empty() || self.pipeline.queued_bytes() > 0)
             && client.shared.api.stopping().now_or_never().is_none()
-            && now < *self.closes_at.get_or_insert(now + REST_TIMEOUT)
+            && self.closes_at().is_some_and(|it| Instant::now() < it)
+    }
+
+    /// Returns the time from which an ending connection starts no command.
+    fn closes_at(&self) -> Option<Instant> {
+        let since = self.ending_since?;
+        Some(match self.pipeline.client.shared.api.is_cut_off() {
+            true => since + REST_TIMEOUT,
+            false => since + REQUEST_TIMEOUT,
+        })
     }
 
     fn check_deadline(&self) -> Result<(), Error> {

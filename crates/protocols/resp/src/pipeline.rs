@@ -58,13 +58,17 @@ impl Pipeline {
         self.transaction.as_ref().map_or(0, |it| it.bytes)
     }
 
+    /// Returns whether the node is about to close a connection that its client still uses.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.client.gone.is_cancelled() && !self.socket.is_read_closed
+    }
+
     pub(crate) fn reply(&mut self, reply: Reply) {
         let value = reply.unwrap_or_else(|Error(text)| {
             self.client.shared.api.redis_metrics().failed_commands.inc();
             // Clients log in again only on a new connection.
             self.client.is_leaving |= self.client.user.is_some() && text.starts_with("NOAUTH");
-            let is_ending = self.client.gone.is_cancelled() && !self.socket.is_read_closed;
-            self.has_given_up |= is_ending && self.client.shared.api.is_cut_off();
+            self.has_given_up |= self.is_ending() && self.client.shared.api.is_cut_off();
             Value::Error(text)
         });
         value.encode(self.client.protocol, &mut self.socket.output);
