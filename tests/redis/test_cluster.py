@@ -142,6 +142,27 @@ def test_node_that_stays_cut_off_ends_a_pipeline_at_its_first_error(server, conn
                 wire.read()
 
 
+@pytest.mark.parametrize("leads", [True, False])
+def test_stopping_node_answers_the_rest_of_a_pipeline(server, connect, key, leads):
+    assert connect(1).call("SETEX", "first", 60, 1) == "+OK"
+    leader = server.settled_leader("__redis_keys")
+    number = leader if leads else leader % 3 + 1
+    wire, idle, process = connect(number), connect(number), server.cluster.nodes[number].process
+    assert idle.call("PING") == "+PONG"
+    push = encode("RPUSH", key, "job")
+    wire.socket.sendall(push + push[:-4])
+    assert wire.read() == 1
+    process.terminate()
+    try:
+        with pytest.raises(ConnectionError):
+            idle.read()
+        wire.socket.sendall(push[-4:] + push)
+        assert [wire.read(), wire.read()] == [2, 3]
+    finally:
+        assert process.wait(60) == 0
+    assert connect(number % 3 + 1).call("LLEN", key) == 3
+
+
 class Load:
     """Clients that move to another node when theirs is killed."""
 

@@ -197,6 +197,11 @@ impl BrokerApi {
         self.services.node.check_transactions_supported().is_ok()
     }
 
+    /// Returns the phase before [`Self::stopping`] in which Redis clients finish their commands.
+    pub fn redis_drain(&self) -> &redis::Drain {
+        &self.services.streams.drain
+    }
+
     /// Returns the metrics that the server for Redis clients keeps.
     pub fn redis_metrics(&self) -> &redis::RedisMetrics {
         &self.services.redis_metrics

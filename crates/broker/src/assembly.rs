@@ -270,6 +270,7 @@ impl Parts {
         self.host.replicator.drain();
         queues.drain_subscriptions(limit).await;
         step_down(node, queues, limit).await;
+        self.services.streams.drain.run(limit / 2).await;
         node.stop.cancel();
     }
 

@@ -20,7 +20,7 @@ use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operatio
 use quipu_node::Records;
 pub use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
-    Delivered, Delivery, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireStream,
+    Delivered, Delivery, DescribeGroup, DescribeStream, DestroyGroup, Drain, EntryId, ExpireStream,
     FindGroup, IdExt, Interest, KeyClient, KeyExpiry, Length, ListPending, MAX_ID, MoveGroup,
     NewEntries, Page, PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer,
     StreamEntry, StreamGroupSummary, StreamPlace, SubscriptionCount, TRIM_STEP, Threshold, Timed,

@@ -1,6 +1,6 @@
 //! Serves one connection: decodes its requests, and bounds their memory.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::FutureExt;
 use quipu_broker::api::{MemoryPermit, Origin};
@@ -57,22 +57,21 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
     };
     api.redis_metrics().connections.inc();
     let result = {
-        let mut running = pin!(connection.run());
+        let _hold = api.redis_drain().hold();
+        let ending = async {
+            tokio::select! {
+                () = api.redis_drain().begun() => {}
+                // A command that has begun ends with an error that names the missing nodes.
+                _ = api.dismissal() => {}
+            }
+            gone.cancel();
+            api.stopping().await;
+            sleep(STOP_TIMEOUT).await;
+        };
         tokio::select! {
             biased;
-            result = &mut running => result,
-            () = api.stopping() => {
-                gone.cancel();
-                timeout(STOP_TIMEOUT, running).await.unwrap_or(Ok(()))
-            }
-            // A command that has begun ends with an error that names the missing nodes.
-            _ = api.dismissal() => {
-                gone.cancel();
-                tokio::select! {
-                    result = running => result,
-                    () = api.stopping() => Ok(()),
-                }
-            }
+            result = connection.run() => result,
+            () = ending => Ok(()),
         }
     };
     api.redis_metrics().connections.dec();
@@ -92,6 +91,9 @@ impl Connection {
     async fn run(&mut self) -> Result<(), Error> {
         // Many clients do not retry a connection that the broker has refused.
         while !self.pipeline.client.shared.api.is_ready() {
+            if self.pipeline.is_ending() {
+                return Ok(());
+            }
             self.check_deadline()?;
             sleep(READY_POLL_INTERVAL).await;
         }
@@ -125,8 +127,8 @@ impl Connection {
     }
 
     /// Returns whether an ending connection goes on. Commands arrive behind one that waits for a
-    /// majority, and some clients do not repeat a pipeline after its first reply. A node that stops
-    /// has no time for them.
+    /// majority, and some clients do not repeat a pipeline after its first reply. A node that has
+    /// stopped would refuse them.
     fn continues_pipeline(&mut self) -> bool {
         let Pipeline { socket, client, .. } = &self.pipeline;
         self.ending_since.get_or_insert_with(Instant::now);

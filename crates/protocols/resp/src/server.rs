@@ -40,12 +40,13 @@ impl RedisListener {
     /// Serves clients until the node stops.
     pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
         let shared = Arc::new(Shared::new(api.clone(), self.max_connections));
-        serve_front(
-            self.listener,
-            api.acceptor(),
-            shared,
-            Box::pin(api.stopping()),
-        )
+        let draining = Box::pin(api.redis_drain().begun());
+        let serving = serve_front(self.listener, api.acceptor(), shared, draining);
+        Box::pin(async move {
+            serving.await;
+            // The node takes an earlier end of a server for a failure.
+            api.stopping().await;
+        })
     }
 }
 

@@ -6,6 +6,7 @@
 
 mod add;
 mod cursor;
+mod drain;
 mod expiry;
 mod extent;
 mod fields;
@@ -30,6 +31,7 @@ pub use quipu_keyspace as keyspace;
 pub use quipu_metadata::stream_names::{escape, group_resource, key_of, topic_of};
 
 pub use self::{
+    drain::Drain,
     expiry::TimeToLive,
     fields::NewEntries,
     groups::{

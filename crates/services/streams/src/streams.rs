@@ -19,6 +19,7 @@ use quipu_replication::Watchable;
 
 use crate::{
     cursor::Cursor,
+    drain::Drain,
     extent::Hidden,
     key_state::Keys,
     ledger::{Deadline, Ledger, LedgerMemory, Plan},
@@ -36,6 +37,7 @@ pub(crate) const fn partition_of(topic: TopicId) -> PartitionKey {
 
 /// Performs the operations of streams and keys at their leaders.
 pub struct Streams {
+    pub drain: Drain,
     pub(crate) node: Arc<Node>,
     pub(crate) appender: Arc<Appender>,
     pub(crate) admission: Arc<dyn Admission + Send>,
@@ -101,6 +103,7 @@ impl Streams {
         memory_bytes: usize,
     ) -> Arc<Self> {
         Arc::new(Self {
+            drain: Drain::new(&appender.node.stop),
             node: Arc::clone(&appender.node),
             appender,
             admission,

@@ -134,7 +134,9 @@ impl Drop for Flight<'_> {
             return;
         }
         let (streams, request) = (Arc::clone(self.streams), Arc::clone(&self.request));
+        let hold = streams.drain.hold();
         let withdrawing = async move {
+            let _hold = hold;
             let stop = &streams.node.stop;
             if let Some(Err(error)) = stop.run_until_cancelled(withdraw(&streams, &request)).await {
                 tracing::warn!(%error, "a job may be lost: a Redis client has left during a pop, and the keyspace is unavailable");
