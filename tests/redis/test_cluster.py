@@ -152,12 +152,15 @@ def test_stopping_node_answers_the_rest_of_a_pipeline(server, connect, key, lead
     push = encode("RPUSH", key, "job")
     wire.socket.sendall(push + push[:-4])
     assert wire.read() == 1
+    transaction = connect(number)
+    assert transaction.call("MULTI") == "+OK"
     process.terminate()
     try:
         with pytest.raises(ConnectionError):
             idle.read()
         wire.socket.sendall(push[-4:] + push)
         assert [wire.read(), wire.read()] == [2, 3]
+        assert transaction.pipeline([("LLEN", key), ("EXEC",)]) == ["+QUEUED", [3]]
     finally:
         assert process.wait(60) == 0
     assert connect(number % 3 + 1).call("LLEN", key) == 3

@@ -132,7 +132,7 @@ impl Connection {
     fn continues_pipeline(&mut self) -> bool {
         let Pipeline { socket, client, .. } = &self.pipeline;
         self.ending_since.get_or_insert_with(Instant::now);
-        (!socket.input.is_empty() || self.pipeline.queued_bytes() > 0)
+        (!socket.input.is_empty() || self.pipeline.has_transaction())
             && client.shared.api.stopping().now_or_never().is_none()
             && self.closes_at().is_some_and(|it| Instant::now() < it)
     }

@@ -53,6 +53,10 @@ impl Pipeline {
         }
     }
 
+    pub(crate) fn has_transaction(&self) -> bool {
+        self.transaction.is_some()
+    }
+
     /// Returns the memory of the open transaction.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.transaction.as_ref().map_or(0, |it| it.bytes)
