@@ -166,6 +166,26 @@ def test_stopping_node_answers_the_rest_of_a_pipeline(server, connect, key, lead
     assert connect(number % 3 + 1).call("LLEN", key) == 3
 
 
+def test_stopping_leader_with_slow_followers_answers_a_pop(server, connect, key):
+    assert connect(1).call("RPUSH", key, "job") == 1
+    leader, nodes = server.settled_leader("__redis_keys"), server.cluster.nodes
+    wire, followers = connect(leader), [node.process for number, node in nodes.items() if number != leader]
+    assert wire.call("RPUSH", key, "next") == 2
+    try:
+        for process in followers:
+            process.send_signal(signal.SIGSTOP)
+        wire.send(("PING",), ("LPOP", key))
+        assert wire.read() == "+PONG"
+        nodes[leader].process.terminate()
+        # A transfer of the leadership fails in this time.
+        time.sleep(3)
+    finally:
+        for process in followers:
+            process.send_signal(signal.SIGCONT)
+    assert nodes[leader].process.wait(60) == 0
+    assert wire.read() == b"job"
+
+
 class Load:
     """Clients that move to another node when theirs is killed."""
 

@@ -265,12 +265,13 @@ impl Parts {
     /// Transfers the leaderships to other nodes, and then makes the node refuse requests.
     pub async fn leave(&self, limit: Duration) {
         let Services { node, queues, .. } = &*self.services;
-        // This must come first. Otherwise, other nodes return leadership to this one if it is the
-        // preferred leader.
+        // A leader whose transfer has failed could not finish the commands of its own clients.
+        self.services.streams.drain_clients(limit).await;
+        // This precedes the transfers. Otherwise, other nodes return leadership to this one if it
+        // is the preferred leader.
         self.host.replicator.drain();
         queues.drain_subscriptions(limit).await;
         step_down(node, queues, limit).await;
-        self.services.streams.drain.run(limit / 2).await;
         node.stop.cancel();
     }
 

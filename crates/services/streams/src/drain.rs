@@ -4,13 +4,31 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::{
     sync::CancellationToken,
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-/// The last phase of a shutdown in which the node performs commands.
+use crate::streams::Streams;
+
+/// The time for which a replica of a busy keyspace stays. If all nodes stop at once, the others
+/// still need its vote to learn what their clients have popped.
+const TIME_FOR_PEERS: Duration = Duration::from_secs(1);
+
+impl Streams {
+    /// Lets the clients finish their commands, for at most `limit`.
+    pub async fn drain_clients(&self, limit: Duration) {
+        let replica = self.keys.replica.read().upgrade();
+        let is_needed = replica.is_some_and(|it| {
+            let partition = &it.machine.running.partition;
+            !partition.is_asleep() && partition.members().borrow().voters.len() > 1
+        });
+        self.drain.run(is_needed, limit).await;
+    }
+}
+
+/// The first phase of a shutdown, in which the node still leads and performs commands.
 #[derive(Debug)]
 pub struct Drain {
     begun: CancellationToken,
@@ -36,27 +54,33 @@ impl Drain {
     }
 
     /// Begins the drain, and waits for its end or for `limit`.
-    pub async fn run(&self, limit: Duration) {
+    async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
+        let start = Instant::now();
         self.begun.cancel();
         self.unfinished.close();
         if timeout(limit, self.unfinished.wait()).await.is_err() {
             tracing::warn!(
                 clients = self.unfinished.len(),
-                "Redis clients had unfinished commands after {limit:?}: the node stops without them"
+                "Redis clients had unfinished commands after {limit:?}: the jobs that they were popping may be lost"
             );
+        }
+        if is_needed_by_peers {
+            sleep_until(start + TIME_FOR_PEERS.min(limit)).await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::{Instant, sleep};
+    use tokio::time::sleep;
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn drain_waits_for_its_clients_up_to_the_limit() {
-        for (needed, waited) in [(0, 0), (3, 3), (60, 5)] {
+    async fn drain_waits_for_its_clients_and_peers_up_to_the_limit() {
+        for (needed, has_peers, waited) in
+            [(0, false, 0), (0, true, 1), (3, true, 3), (60, false, 5)]
+        {
             let (drain, start) = (Drain::new(&CancellationToken::new()), Instant::now());
             let (begun, hold) = (drain.begun(), drain.hold());
             tokio::spawn(async move {
@@ -64,7 +88,7 @@ mod tests {
                 sleep(Duration::from_secs(needed)).await;
                 drop(hold);
             });
-            drain.run(Duration::from_secs(5)).await;
+            drain.run(has_peers, Duration::from_secs(5)).await;
             assert_eq!(start.elapsed().as_secs(), waited);
         }
     }
