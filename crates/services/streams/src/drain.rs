@@ -10,23 +10,9 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use crate::streams::Streams;
-
 /// The time for which a replica of a busy keyspace stays. If all nodes stop at once, the others
 /// still need its vote to learn what their clients have popped.
 const TIME_FOR_PEERS: Duration = Duration::from_secs(1);
-
-impl Streams {
-    /// Lets the clients finish their commands, for at most `limit`.
-    pub async fn drain_clients(&self, limit: Duration) {
-        let replica = self.keys.replica.read().upgrade();
-        let is_needed = replica.is_some_and(|it| {
-            let partition = &it.machine.running.partition;
-            !partition.is_asleep() && partition.members().borrow().voters.len() > 1
-        });
-        self.drain.run(is_needed, limit).await;
-    }
-}
 
 /// The first phase of a shutdown, in which the node still leads and performs commands.
 #[derive(Debug)]
@@ -54,7 +40,7 @@ impl Drain {
     }
 
     /// Begins the drain, and waits for its end or for `limit`.
-    async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
+    pub(crate) async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
         let start = Instant::now();
         self.begun.cancel();
         self.unfinished.close();

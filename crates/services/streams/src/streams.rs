@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -133,6 +134,16 @@ impl Streams {
             changes,
             running,
         }
+    }
+
+    /// Lets the clients finish their commands, for at most `limit`.
+    pub async fn drain_clients(&self, limit: Duration) {
+        let replica = self.keys.replica.read().upgrade();
+        let is_needed = replica.is_some_and(|it| {
+            let partition = &it.machine.running.partition;
+            !partition.is_asleep() && partition.members().borrow().voters.len() > 1
+        });
+        self.drain.run(is_needed, limit).await;
     }
 
     /// Returns the last result of [`Self::measure_groups`].
