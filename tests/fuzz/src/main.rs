@@ -153,7 +153,8 @@ fn run(name: &str, arguments: &Arguments) -> Result<()> {
     println!(
         "fuzz {name}: {} inputs, ok; they allocated up to {} MB",
         number - arguments.from,
-        (peak_memory()? - before) / 1_000_000
+        // The kernel counts approximately, so the peak can fall.
+        peak_memory()?.saturating_sub(before) / 1_000_000
     );
     Ok(())
 }
