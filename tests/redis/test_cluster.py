@@ -158,6 +158,7 @@ def test_stopping_node_answers_the_rest_of_a_pipeline(server, connect, key, lead
     try:
         with pytest.raises(ConnectionError):
             idle.read()
+        assert not server.cluster.nodes[number].is_ready()
         wire.socket.sendall(push[-4:] + push)
         assert [wire.read(), wire.read()] == [2, 3]
         assert transaction.pipeline([("LLEN", key), ("EXEC",)]) == ["+QUEUED", [3]]

@@ -21,11 +21,7 @@ use axum::{
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
-use quipu_health::{
-    checks::{HealthMetrics, not_ready_reason},
-    sampler,
-    statistics::encode_metrics,
-};
+use quipu_health::{checks::HealthMetrics, sampler, statistics::encode_metrics};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
 use quipu_replication::Opaque;
@@ -195,7 +191,7 @@ async fn readyz(
     ConnectInfo(client): ConnectInfo<Client>,
     headers: HeaderMap,
 ) -> Response {
-    match not_ready_reason(&shared.services.health) {
+    match shared.services.not_ready_reason() {
         None => reply(StatusCode::OK, TEXT_PLAIN, "ready\n".to_owned()),
         Some(reason) => failed_check(&shared.api, &client, &headers, reason).await,
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use prometheus_client::registry::Registry;
-use quipu_health::{checks::not_ready_reason, sampler, statistics::VERSION};
+use quipu_health::{sampler, statistics::VERSION};
 use quipu_queues::Queues;
 use quipu_replication::Replicator;
 use quipu_storage::{RecoveryReport, StorageFailure, io::SystemClock};
@@ -329,7 +329,7 @@ impl Broker {
 impl Parts {
     /// Returns the reason with which `/readyz` fails, or `None` if the node is ready.
     pub fn not_ready_reason(&self) -> Option<String> {
-        not_ready_reason(&self.services.health)
+        self.services.not_ready_reason()
     }
 }
 

@@ -2,8 +2,13 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use quipu_exchanges::Exchanges;
-use quipu_health::{Observer, checks::HealthChecker, sampler::Sampler};
+use quipu_health::{
+    Observer,
+    checks::{HealthChecker, not_ready_reason},
+    sampler::Sampler,
+};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_mirror::Mirrors;
 use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
@@ -44,6 +49,14 @@ pub(crate) struct Services {
 }
 
 impl Services {
+    /// Returns the reason with which `/readyz` fails. The Redis port closes first in a shutdown.
+    pub(crate) fn not_ready_reason(&self) -> Option<String> {
+        match self.streams.drain.begun().now_or_never() {
+            Some(()) => Some("shutting down".to_owned()),
+            None => not_ready_reason(&self.health),
+        }
+    }
+
     /// Returns the security state.
     ///
     /// # Errors
