@@ -187,6 +187,34 @@ def test_stopping_leader_with_slow_followers_answers_a_pop(server, connect, key)
     assert wire.read() == b"job"
 
 
+def test_node_that_stops_without_a_majority_returns_popped_jobs_once(server, connect, key):
+    assert connect(1).call("RPUSH", key, "a", "b", "c") == 3
+    leader, nodes = server.settled_leader("__redis_keys"), server.cluster.nodes
+    wire, followers = connect(leader), [node.process for number, node in nodes.items() if number != leader]
+    assert wire.call("RPUSH", key, "d") == 4
+    try:
+        for process in followers:
+            process.send_signal(signal.SIGSTOP)
+        wire.send(("PING",), ("LPOP", key), ("LPOP", key, 2))
+        assert wire.read() == "+PONG"
+        nodes[leader].process.terminate()
+        assert nodes[leader].process.wait(60) == 0
+        # Each majority of these two nodes has the pops.
+        followers[0].send_signal(signal.SIGCONT)
+        server.cluster.restart_node(leader)
+        assert connect(leader).call("SETEX", "first", 60, 1) == "+OK"
+    finally:
+        for process in followers:
+            process.send_signal(signal.SIGCONT)
+    jobs = [b"a", b"b", b"c", b"d"]
+    server.cluster.wait_until_healthy()
+    eventually(lambda: connect(leader).call("LRANGE", key, 0, -1) == jobs, "the jobs do not return", 30)
+    nodes[leader].process.kill()
+    nodes[leader].process.wait(60)
+    server.cluster.wait_until_healthy()
+    assert connect(leader).call("LRANGE", key, 0, -1) == jobs
+
+
 class Load:
     """Clients that move to another node when theirs is killed."""
 

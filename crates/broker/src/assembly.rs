@@ -264,15 +264,21 @@ impl Parts {
 
     /// Transfers the leaderships to other nodes, and then makes the node refuse requests.
     pub async fn leave(&self, limit: Duration) {
-        let Services { node, queues, .. } = &*self.services;
+        let Services {
+            node,
+            queues,
+            streams,
+            ..
+        } = &*self.services;
         // A leader whose transfer has failed could not finish the commands of its own clients.
-        self.services.streams.drain_clients(limit).await;
+        streams.drain_clients(limit).await;
         // This precedes the transfers. Otherwise, other nodes return leadership to this one if it
         // is the preferred leader.
         self.host.replicator.drain();
         queues.drain_subscriptions(limit).await;
         step_down(node, queues, limit).await;
         node.stop.cancel();
+        streams.store_withdrawals(&self.host.store, limit).await;
     }
 
     /// Stops the tasks, the partitions and the links. The store stays open.

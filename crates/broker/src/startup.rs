@@ -283,6 +283,7 @@ impl Startup {
         if self.bootstrap.is_single_node() && node.metadata.image().nodes.len() == 1 {
             self.health.lacks.send_replace(None);
         }
+        self.streams.resume_withdrawals(self.stores.first()).await;
         node.ready.send_replace(true);
         set_peers(node, &*self.links);
         let publishing = publish_feature_level(Arc::clone(node), registration);

@@ -39,15 +39,20 @@ impl Drain {
         self.unfinished.token()
     }
 
+    /// Resolves when the drain has begun, and nothing holds it.
+    pub(crate) async fn finished(&self) {
+        self.unfinished.wait().await;
+    }
+
     /// Begins the drain, and waits for its end or for `limit`.
     pub(crate) async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
         let start = Instant::now();
         self.begun.cancel();
         self.unfinished.close();
-        if timeout(limit, self.unfinished.wait()).await.is_err() {
+        if timeout(limit, self.finished()).await.is_err() {
             tracing::warn!(
                 clients = self.unfinished.len(),
-                "Redis clients had unfinished commands after {limit:?}: the jobs that they were popping may be lost"
+                "Redis clients had unfinished commands after {limit:?}: their connections are closed"
             );
         }
         if is_needed_by_peers {

@@ -5,18 +5,22 @@ pub(crate) mod client;
 pub(crate) mod numbers;
 pub(crate) mod replica;
 pub(crate) mod subscriptions;
+pub(crate) mod withdrawals;
 
 use std::sync::Weak;
 
 use parking_lot::RwLock;
 
-use self::{numbers::Numbers, replica::KeysReplica, subscriptions::Subscriptions};
+use self::{
+    numbers::Numbers, replica::KeysReplica, subscriptions::Subscriptions, withdrawals::Withdrawals,
+};
 
 /// It allocates nothing until a client uses it.
 pub(crate) struct Keys {
     /// The upkeep of the replica owns it.
     pub(crate) replica: RwLock<Weak<KeysReplica>>,
     pub(crate) numbers: Numbers,
+    pub(crate) withdrawals: Withdrawals,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) default_max_bytes: usize,
 }
@@ -26,6 +30,7 @@ impl Keys {
         Self {
             replica: RwLock::default(),
             numbers: Numbers::new(rand::random()),
+            withdrawals: Withdrawals::default(),
             subscriptions: Subscriptions::new(memory_bytes / 8),
             default_max_bytes: memory_bytes / 4,
         }

@@ -4,6 +4,7 @@
 //!
 //! [`Streams::execute`]: crate::Streams::execute
 
+mod attempts;
 mod execute;
 mod feed;
 mod flight;
@@ -11,5 +12,6 @@ mod held;
 mod leader;
 mod statistics;
 mod subscriber;
+mod withdrawal;
 
 pub use self::subscriber::Subscriber;

@@ -17,21 +17,27 @@ impl Numbers {
         Self { session, state }
     }
 
-    pub(crate) fn take(&self) -> Origin {
+    /// Also reserves the `spares` following numbers, for the pushes that undo the request.
+    pub(crate) fn take(&self, spares: u64) -> Origin {
         let (last, open) = &mut *self.state.lock();
-        *last += 1;
-        open.insert(*last);
+        let number = *last + 1;
+        *last = number + spares;
+        open.insert(number);
         Origin::Numbered {
             session: self.session,
-            number: *last,
-            confirmed_below: open.first().copied().unwrap_or(*last),
+            number,
+            confirmed_below: open.first().copied().unwrap_or(number),
             is_repeat: false,
         }
     }
 
     /// Lets the leader forget the replies of a request.
     pub(crate) fn confirm(&self, origin: Origin) {
-        if let Origin::Numbered { number, .. } = origin {
+        if let Origin::Numbered {
+            session, number, ..
+        } = origin
+            && session == self.session
+        {
             self.state.lock().1.remove(&number);
         }
     }
@@ -44,6 +50,13 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
     origin
 }
 
+pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {
+    if let Origin::Numbered { number, .. } = &mut origin {
+        *number += 1 + index;
+    }
+    origin
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -51,12 +64,13 @@ mod tests {
     #[test]
     fn open_request_is_not_confirmed_by_later_ones() {
         let numbers = Numbers::new(7);
-        let (first, second) = (numbers.take(), numbers.take());
-        for (ended, expected) in [(second, 1), (first, 3)] {
+        let (first, second) = (numbers.take(0), numbers.take(2));
+        let before_restart = Numbers::new(6).take(0);
+        for (ended, expected) in [(second, 1), (before_restart, 1), (first, 5)] {
             numbers.confirm(ended);
             let Origin::Numbered {
                 confirmed_below, ..
-            } = numbers.take()
+            } = numbers.take(0)
             else {
                 panic!("the request has no number");
             };

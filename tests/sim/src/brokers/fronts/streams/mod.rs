@@ -9,11 +9,13 @@
 //! | `settled` | An entry cannot be claimed after its acknowledgement was confirmed |
 //! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
+//! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start |
 
 mod account;
 mod commands;
 mod expiry;
 mod keys;
+mod stops;
 
 use std::sync::Arc;
 
@@ -85,7 +87,8 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     for (work, _) in &lasting {
         in_time("the reading of a stream", work.finish(client)).await?;
     }
-    in_time("the reading of the keys", keys.finish(client)).await
+    in_time("the reading of the keys", keys.finish(client)).await?;
+    stops::check(client).await
 }
 
 impl Work {

@@ -1,0 +1,129 @@
+//! Returns the jobs that no client has received, also after a restart of their node.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::BoxFuture;
+use quipu_keyspace::{DueJobs, Origin, Outcome, Reply, Request, Step};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_node::is_transient;
+use quipu_storage::Store;
+use tokio::time::{Instant, timeout};
+
+use super::attempts::Attempts;
+use crate::{
+    key_state::{
+        numbers::{repeated, spare},
+        withdrawals::Entry,
+    },
+    streams::{KEYS, Streams},
+};
+
+/// The time for which an unexpected error is retried. The leader keeps all later replies of the
+/// node meanwhile.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Streams {
+    /// Continues the withdrawals that the last stop has stored.
+    pub fn resume_withdrawals<'a>(self: &'a Arc<Self>, store: &'a Arc<Store>) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            for entry in self.keys.withdrawals.load(store).await {
+                start(self, entry);
+            }
+        })
+    }
+
+    /// Stores the unfinished withdrawals of a node that has stopped. It waits at most `limit` for
+    /// the last connections, whose end can add some.
+    pub fn store_withdrawals<'a>(
+        &'a self,
+        store: &'a Arc<Store>,
+        limit: Duration,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let _ = timeout(limit, self.drain.finished()).await;
+            self.keys.withdrawals.save(store).await;
+        })
+    }
+}
+
+pub(super) fn start(streams: &Arc<Streams>, (id, request): Entry) {
+    let node = &streams.node;
+    if node.stop.is_cancelled() {
+        return;
+    }
+    let (hold, streams) = (streams.drain.hold(), Arc::clone(streams));
+    let withdrawing = async move {
+        let (_hold, stop) = (hold, &streams.node.stop);
+        match stop.run_until_cancelled(withdraw(&streams, &request)).await {
+            Some(Ok(())) => {}
+            Some(Err(error)) if !stop.is_cancelled() => {
+                tracing::warn!(%error, "a job may be lost: a Redis client has left during a pop, and the keyspace refuses its return");
+            }
+            _ => return,
+        }
+        streams.keys.withdrawals.remove(id);
+        streams.keys.numbers.confirm(request.origin);
+    };
+    node.tasks
+        .spawn("withdrawal of a pop", Box::pin(withdrawing));
+}
+
+/// Makes sure that a request never runs, or returns what it has popped. The pushes use the spare
+/// numbers of the request, so a second withdrawal has no effect.
+async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), BrokerError> {
+    let outcome = insist(streams, request.origin, Vec::new()).await?;
+    for (index, push) in (0..).zip(pushes_for(&request.steps, &outcome.replies)) {
+        let outcome = insist(streams, spare(request.origin, index), vec![push]).await?;
+        if let Some(Reply::Error(error)) = outcome.replies.first() {
+            tracing::warn!(%error, "a job is lost: a Redis client has left during a pop, and the key does not take it back");
+        }
+    }
+    Ok(())
+}
+
+/// Runs a request. It waits for a leader, and for space on the disk, until the node stops.
+async fn insist(
+    streams: &Arc<Streams>,
+    origin: Origin,
+    steps: Vec<Step>,
+) -> Result<Outcome, BrokerError> {
+    let request = Request {
+        origin: repeated(origin),
+        steps,
+        is_worker: true,
+        due: DueJobs::default(),
+    };
+    let (node, attempts) = (&streams.node, Attempts::new(streams, request, None));
+    let attempt = || node.try_on_leader(KEYS, &attempts);
+    let passes = |error: &BrokerError| is_transient(error) || error.reason == Reason::DiskFull;
+    loop {
+        match node
+            .retry(Instant::now() + ERROR_TIMEOUT, |_| true, attempt)
+            .await
+        {
+            Err(error) if passes(&error) && !node.stop.is_cancelled() => {}
+            result => return Ok(result?.0),
+        }
+    }
+}
+
+/// Returns the commands that undo the pops, the last one first. A transaction that has also
+/// written something else stays whole.
+fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
+    let mut pushes = Vec::new();
+    for (step, reply) in steps.iter().zip(replies) {
+        match (step, reply) {
+            (Step::Command(command), reply) => pushes.extend(command.give_back(reply)),
+            (Step::Transaction(commands, _), Reply::Array(replies))
+                if commands
+                    .iter()
+                    .all(|it| it.spec().pops() || !it.spec().writes()) =>
+            {
+                let pairs = commands.iter().zip(replies);
+                pushes.extend(pairs.filter_map(|(command, reply)| command.give_back(reply)));
+            }
+            _ => {}
+        }
+    }
+    pushes.into_iter().rev().map(Step::Command).collect()
+}

@@ -1,0 +1,54 @@
+//! Stops a node that cannot learn what its client has popped.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    brokers::{client::Client, fronts::insist},
+    cluster::CrashKind,
+    invariants::{Check, violated},
+    trace::note,
+    workloads::keyspace::commands::{execute, numbers},
+};
+
+/// The time in which a node starts and withdraws its pops.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub(super) async fn check(client: &mut Client) -> Check {
+    let cluster = client.cluster.clone();
+    let fill = |it| execute(it, vec!["DEL stop".into(), "RPUSH stop 1 2 3".into()]);
+    let (node, _) = insist(client, "RPUSH stop", fill).await;
+    // The messages of the node still arrive, but it gets no answers.
+    for other in cluster.nodes.iter().filter(|it| **it != node) {
+        cluster.network.block(*other, node);
+    }
+    let popping = client.on(node, |it| execute(it, vec!["LPOP stop".into(); 2]));
+    let popped = timeout(Duration::from_secs(1), popping).await;
+    note!(cluster.trace, "LPOP stop on node {node}: {popped:?}");
+    cluster.stop(node).await;
+    cluster.network.heal();
+    read(client).await;
+    cluster.start(node).await;
+    // The crash comes before, during or after the pushes.
+    let max_pause_ms = *client.rng.pick(&[100, 5000]);
+    client.pause(0..max_pause_ms).await;
+    cluster
+        .crash_and_restart(node, CrashKind::PowerLoss, Duration::ZERO)
+        .await;
+    sleep(RETURN_TIMEOUT).await;
+    match &read(client).await[..] {
+        [1, 2, 3] => Ok(()),
+        jobs => violated(
+            "returned",
+            format!("the list has {jobs:?} after the stop of node {node}"),
+        ),
+    }
+}
+
+async fn read(client: &mut Client) -> Vec<usize> {
+    let read = |it| execute(it, vec!["LRANGE stop 0 -1".into()]);
+    let jobs = numbers(&insist(client, "LRANGE stop", read).await.1);
+    note!(client.cluster.trace, "the list stop has {jobs:?}");
+    jobs
+}
