@@ -236,11 +236,18 @@ async fn append_timeout_is_indefinite_error() {
     gate.hold();
     let short = Duration::from_millis(20);
     let batch = || idempotent_batch(1, 0, 0, 1);
-    let error = node.partition.append(batch(), Acks::All, short).await;
-    let error = error.unwrap_err();
-    assert!(matches!(error, AppendError::TimedOut(_)));
-    assert!(!error.is_definite() && error.is_retryable());
+    // A proposal continues after its timeout, and the retry could overtake it.
+    let appending = async {
+        while node.partition.end_offset() == Offset::ZERO {
+            let error = node.partition.append(batch(), Acks::All, short).await;
+            let error = error.unwrap_err();
+            assert!(matches!(error, AppendError::TimedOut(_)));
+            assert!(!error.is_definite() && error.is_retryable());
+        }
+    };
+    let reached_log = tokio::time::timeout(TEST_TIMEOUT, appending).await;
     gate.release();
+    reached_log.unwrap();
     let again = node
         .partition
         .append(batch(), Acks::All, TEST_TIMEOUT)
