@@ -151,6 +151,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 41] = [
         &[
             "quipu-keyspace",
             "quipu-runtime",
+            "quipu-storage",
             "quipu-node",
             "quipu-metadata",
             "quipu-replication",
