@@ -213,6 +213,9 @@ def test_node_that_stops_without_a_majority_returns_popped_jobs_once(server, con
     nodes[leader].process.wait(60)
     server.cluster.wait_until_healthy()
     assert connect(leader).call("LRANGE", key, 0, -1) == jobs
+    nodes[leader].process.terminate()
+    assert nodes[leader].process.wait(60) == 0
+    assert [file.read_text() for file in nodes[leader].data.rglob("withdrawals")] == [""]
 
 
 class Load:
