@@ -7,7 +7,7 @@
 # Create the certificates and run a single node, which does not get the volume with the CA's key:
 #   docker run --rm -v quipu-ca:/certs -v quipu-node:/certs/nodes/localhost \
 #     quipu cert init /certs --node localhost
-#   docker run -d -v quipu-data:/var/lib/quipu -v quipu-node:/etc/quipu/certs:ro \
+#   docker run -d --stop-timeout 60 -v quipu-data:/var/lib/quipu -v quipu-node:/etc/quipu/certs:ro \
 #     -e QUIPU_CERTS_DIR=/etc/quipu/certs quipu server --node-id 1
 # Run a client command:
 #   docker exec CONTAINER /quipu topic list

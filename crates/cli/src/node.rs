@@ -337,7 +337,7 @@ async fn serve(
     }
     tokio::select! {
         stopped = broker.shutdown() => Ok(stopped?),
-        _ = signals.next() => Err(anyhow!("a second signal stopped the node before it had shut down; acknowledged records are safe")),
+        _ = signals.next() => Err(anyhow!("a second signal stopped the node before it had shut down; acknowledged records are safe, except jobs that Redis clients were popping")),
     }
 }
 
