@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{record::Entry, store::KEY_BYTES};
 
-/// Far longer than a node repeats a request.
+/// Far longer than a node repeats a client's request. A withdrawal can come later.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
