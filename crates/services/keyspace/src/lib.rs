@@ -41,6 +41,7 @@ pub use self::{
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},
     messages::Message,
+    outcomes::session_of,
     pattern::Pattern,
     record::Record,
     reply::{Error, MAX_REPLY_BYTES, Reply},

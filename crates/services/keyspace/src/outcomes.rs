@@ -4,10 +4,18 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
-use crate::{record::Entry, store::KEY_BYTES};
+use crate::{record::Entry, request::Outcome, store::KEY_BYTES};
 
-/// Far longer than a node repeats a client's request. A withdrawal can come later.
+/// Far longer than an attempt can be under way.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The bits of a session that differ between the starts of one node.
+const START_BITS: u64 = u32::MAX as u64;
+
+/// Returns the session for a start of a node.
+pub fn session_of(node: u64, random: u32) -> u64 {
+    ((node ^ (node >> 32)) << 32) | u64::from(random)
+}
 
 #[derive(Debug, Default)]
 struct Session {
@@ -15,21 +23,51 @@ struct Session {
     /// The packed outcomes by the numbers of their requests.
     outcomes: BTreeMap<u64, Bytes>,
     bytes: usize,
-    last_seen: Duration,
+    /// `None` if the session is parked: it has timed out, and its node may still need its replies.
+    deadline: Option<Duration>,
+    /// Whether a later start of the node has said that it needs nothing from this session.
+    is_replaced: bool,
+}
+
+impl Session {
+    /// A reply can be the only copy of a job, or the proof that the job was pushed back.
+    fn is_needed(&self) -> bool {
+        let mut outcomes = self.outcomes.values().cloned().filter_map(Outcome::unpack);
+        !self.is_replaced && outcomes.any(|it| !it.replies.is_empty())
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Outcomes(BTreeMap<u64, Session>);
 
 impl Outcomes {
+    /// Leaves out the parked sessions. No client could free their memory.
     pub(crate) fn bytes(&self) -> usize {
-        self.0.values().map(|it| KEY_BYTES + it.bytes).sum()
+        let active = self.0.values().filter(|it| it.deadline.is_some());
+        active.map(|it| KEY_BYTES + it.bytes).sum()
+    }
+
+    pub(crate) fn parked_bytes(&self) -> usize {
+        let parked = self.0.values().filter(|it| it.deadline.is_none());
+        parked.map(|it| KEY_BYTES + it.bytes).sum()
+    }
+
+    /// Lets the other sessions of the same node time out. This needs no record, because the node
+    /// tells the next leader too.
+    pub(crate) fn replace_others(&mut self, session: u64, now: Duration) {
+        let of_node = self
+            .0
+            .range_mut((session & !START_BITS)..=(session | START_BITS));
+        for (_, other) in of_node.filter(|(id, _)| **id != session) {
+            other.is_replaced = true;
+            other.deadline.get_or_insert(now);
+        }
     }
 
     /// Drops the outcomes that a node has received. Returns the first number that can still run.
     pub(crate) fn confirm(&mut self, session: u64, below: u64, now: Duration) -> u64 {
         let session = self.0.entry(session).or_default();
-        session.last_seen = now;
+        (session.deadline, session.is_replaced) = (Some(now + SESSION_TIMEOUT), false);
         session.confirmed_below = session.confirmed_below.max(below);
         for (_, packed) in session.outcomes.extract_if(..below, |_, _| true) {
             session.bytes -= KEY_BYTES + packed.len();
@@ -68,18 +106,18 @@ impl Outcomes {
 
     /// Starts the timeouts of the replayed sessions.
     pub(crate) fn renew(&mut self, now: Duration) {
-        self.0.values_mut().for_each(|it| it.last_seen = now);
+        self.0
+            .values_mut()
+            .for_each(|it| it.deadline = Some(now + SESSION_TIMEOUT));
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        self.0
-            .values()
-            .map(|it| it.last_seen + SESSION_TIMEOUT)
-            .min()
+        self.0.values().filter_map(|it| it.deadline).min()
     }
 
     /// An ended session needs no record. It is missing from the next rewrite.
     pub(crate) fn trim(&mut self, now: Duration) {
-        self.0.retain(|_, it| it.last_seen + SESSION_TIMEOUT > now);
+        self.0
+            .retain(|_, it| it.deadline.take_if(|end| *end <= now).is_none() || it.is_needed());
     }
 }

@@ -10,6 +10,8 @@ pub(crate) mod withdrawals;
 use std::sync::Weak;
 
 use parking_lot::RwLock;
+use quipu_keyspace::session_of;
+use quipu_model::NodeId;
 
 use self::{
     numbers::Numbers, replica::KeysReplica, subscriptions::Subscriptions, withdrawals::Withdrawals,
@@ -26,10 +28,10 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn new(memory_bytes: usize) -> Self {
+    pub(crate) fn new(node: NodeId, memory_bytes: usize) -> Self {
         Self {
             replica: RwLock::default(),
-            numbers: Numbers::new(rand::random()),
+            numbers: Numbers::new(session_of(node.get(), rand::random())),
             withdrawals: Withdrawals::default(),
             subscriptions: Subscriptions::new(memory_bytes / 8),
             default_max_bytes: memory_bytes / 4,

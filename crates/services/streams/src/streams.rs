@@ -106,10 +106,10 @@ impl Streams {
         Arc::new(Self {
             drain: Drain::new(&appender.node.stop),
             node: Arc::clone(&appender.node),
+            keys: Keys::new(appender.node.id, memory_bytes),
             appender,
             admission,
             states: RwLock::default(),
-            keys: Keys::new(memory_bytes),
             last_lags: Mutex::default(),
             lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),

@@ -87,6 +87,11 @@ impl Keyspace {
         if number < confirmed_below {
             return Outcome::default();
         }
+        // The number 0 stands for the earlier sessions of the node. A repetition can be a
+        // withdrawal in one of them.
+        if confirmed_below > 0 && !is_repeat {
+            self.outcomes.replace_others(session, now.elapsed);
+        }
         if !context.stores_replies {
             return self.run_steps(context, effects);
         }

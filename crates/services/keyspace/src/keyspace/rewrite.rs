@@ -96,7 +96,10 @@ impl Portion {
 impl Keyspace {
     /// Returns the weight of the log since the start of the last rewrite, and the bytes in memory.
     pub fn sizes(&self) -> (usize, usize) {
-        (self.logged_bytes, self.used_bytes())
+        (
+            self.logged_bytes,
+            self.used_bytes() + self.outcomes.parked_bytes(),
+        )
     }
 
     /// Writes the portion at a cursor, or the first one. Returns the next cursor, or `None` at the

@@ -56,6 +56,63 @@ fn idle_workers_write_nothing_and_leave_nothing() {
     );
 }
 
+const DAY_MS: u64 = 86_400_000;
+
+/// Reads in another session than that of `attempt`, which belongs to node 0.
+fn read_in(leader: &mut Leader, session: u64, confirmed_below: u64, is_repeat: bool) {
+    let origin = Origin::Numbered {
+        session,
+        number: 1,
+        confirmed_below,
+        is_repeat,
+    };
+    leader.send(origin, vec![step(0, "get n")]);
+}
+
+#[test]
+fn popped_job_waits_for_its_node_without_a_time_limit() {
+    for lines in [["rpush q job", "lpop q"], ["sadd q job", "spop q"]] {
+        let mut leader = Leader::new();
+        let first = attempt(&mut leader, 1, false, &lines);
+        // These are another node, a later start that has withdrawals, and one such withdrawal.
+        for (session, confirmed_below, is_repeat) in
+            [(1 << 32, 1, false), (8, 0, false), (6, 1, true)]
+        {
+            read_in(&mut leader, session, confirmed_below, is_repeat);
+            leader.advance(DAY_MS);
+            assert_eq!(leader.keyspace.next_deadline(), None);
+            assert_eq!(leader.keyspace.statistics(0, leader.now).used_bytes, 0);
+            leader.shorten_log(|_| {});
+            leader.fail_over();
+        }
+        leader.advance(DAY_MS);
+        assert_eq!(attempt(&mut leader, 1, true, &[]), first);
+    }
+}
+
+#[test]
+fn push_that_is_repeated_after_a_day_runs_once() {
+    let mut leader = Leader::new();
+    for _ in 0..2 {
+        attempt(&mut leader, 1, true, &["lpush q job"]);
+        leader.advance(DAY_MS);
+    }
+    assert_eq!(leader.run("llen q"), ":1");
+}
+
+#[test]
+fn next_start_of_a_node_frees_the_replies_of_the_last_one() {
+    for away_ms in [0, DAY_MS] {
+        let mut leader = Leader::new();
+        attempt(&mut leader, 1, false, &["rpush q <5000>", "lpop q"]);
+        leader.advance(away_ms);
+        assert!(leader.keyspace.sizes().1 > 5000);
+        read_in(&mut leader, 8, 1, false);
+        leader.advance(600_000);
+        assert_eq!(leader.keyspace.sizes().1, 0);
+    }
+}
+
 #[test]
 fn each_pop_can_be_given_back_to_a_full_keyspace() {
     let (mut leader, read) = (

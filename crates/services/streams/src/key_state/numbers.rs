@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use quipu_keyspace::Origin;
+use quipu_keyspace::{Origin, Step};
+
+/// The leader keeps the replies of the node's earlier sessions while this number is open.
+const EARLIER_SESSIONS: u64 = 0;
 
 pub(crate) struct Numbers {
     session: u64,
@@ -13,7 +16,7 @@ pub(crate) struct Numbers {
 
 impl Numbers {
     pub(crate) fn new(session: u64) -> Self {
-        let state = Mutex::default();
+        let state = Mutex::new((EARLIER_SESSIONS, [EARLIER_SESSIONS].into()));
         Self { session, state }
     }
 
@@ -29,6 +32,10 @@ impl Numbers {
             confirmed_below: open.first().copied().unwrap_or(number),
             is_repeat: false,
         }
+    }
+
+    pub(crate) fn confirm_earlier_sessions(&self) {
+        self.state.lock().1.remove(&EARLIER_SESSIONS);
     }
 
     /// Lets the leader forget the replies of a request.
@@ -50,6 +57,11 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
     origin
 }
 
+/// Returns the most pushes that can be needed to undo these steps.
+pub(crate) fn spares_for(steps: &[Step]) -> u64 {
+    steps.iter().map(|it| it.commands().len() as u64).sum()
+}
+
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {
     if let Origin::Numbered { number, .. } = &mut origin {
         *number += 1 + index;
@@ -65,6 +77,14 @@ mod tests {
     fn open_request_is_not_confirmed_by_later_ones() {
         let numbers = Numbers::new(7);
         let (first, second) = (numbers.take(0), numbers.take(2));
+        assert!(matches!(
+            second,
+            Origin::Numbered {
+                confirmed_below: 0,
+                ..
+            }
+        ));
+        numbers.confirm_earlier_sessions();
         let before_restart = Numbers::new(6).take(0);
         for (ended, expected) in [(second, 1), (before_restart, 1), (first, 5)] {
             numbers.confirm(ended);

@@ -79,7 +79,7 @@ impl Withdrawals {
             _ if requests == 0 => {}
             Ok(()) => tracing::warn!(
                 requests,
-                "pops of Redis clients are unanswered, and the next start of this node returns their jobs: start it within 10 minutes, or with the rest of the cluster"
+                "pops of Redis clients are unanswered, and the next start of this node returns their jobs: start it again before you remove or replace it"
             ),
             Err(error) => {
                 tracing::warn!(%error, requests, "the file `{FILE}` cannot be written: jobs that Redis clients were popping may be lost")

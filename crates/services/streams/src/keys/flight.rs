@@ -8,7 +8,10 @@ use tokio::time::Instant;
 
 use super::{attempts::Attempts, withdrawal};
 use crate::{
-    key_state::client::{User, takes},
+    key_state::{
+        client::{User, takes},
+        numbers::spares_for,
+    },
     peer::TIMEOUT,
     streams::{KEYS, Streams},
 };
@@ -23,9 +26,8 @@ impl<'a> Flight<'a> {
         user: User,
         worker: Option<DueJobs>,
     ) -> Self {
-        let commands = steps.iter().map(|it| it.commands().len() as u64).sum();
         let request = Request {
-            origin: streams.keys.numbers.take(commands),
+            origin: streams.keys.numbers.take(spares_for(&steps)),
             steps,
             is_worker: worker.is_some(),
             due: worker.unwrap_or_default(),

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{DueJobs, Origin, Outcome, Reply, Request, Step};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_node::is_transient;
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::attempts::Attempts;
 use crate::{
     key_state::{
-        numbers::{repeated, spare},
+        numbers::{repeated, spare, spares_for},
         withdrawals::Entry,
     },
     streams::{KEYS, Streams},
@@ -26,8 +26,10 @@ impl Streams {
     /// Continues the withdrawals that the last stop has stored.
     pub fn resume_withdrawals<'a>(self: &'a Arc<Self>, store: &'a Arc<Store>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            for entry in self.keys.withdrawals.load(store).await {
-                start(self, entry);
+            let entries = self.keys.withdrawals.load(store).await;
+            match entries.is_empty() {
+                true => self.keys.numbers.confirm_earlier_sessions(),
+                false => spawn(self, Box::pin(resume(Arc::clone(self), entries))),
             }
         })
     }
@@ -46,33 +48,58 @@ impl Streams {
     }
 }
 
-pub(super) fn start(streams: &Arc<Streams>, (id, request): Entry) {
+pub(super) fn start(streams: &Arc<Streams>, entry: Entry) {
+    let own = Arc::clone(streams);
+    spawn(streams, Box::pin(async move { finish(&own, entry).await }));
+}
+
+fn spawn(streams: &Streams, work: BoxFuture<'static, ()>) {
     let node = &streams.node;
     if node.stop.is_cancelled() {
         return;
     }
-    let (hold, streams) = (streams.drain.hold(), Arc::clone(streams));
+    let (hold, stop) = (streams.drain.hold(), node.stop.clone());
     let withdrawing = async move {
-        let (_hold, stop) = (hold, &streams.node.stop);
-        match stop.run_until_cancelled(withdraw(&streams, &request)).await {
-            Some(Ok(())) => {}
-            Some(Err(error)) if !stop.is_cancelled() => {
-                tracing::warn!(%error, "a job may be lost: a Redis client has left during a pop, and the keyspace refuses its return");
-            }
-            _ => return,
-        }
-        streams.keys.withdrawals.remove(id);
-        streams.keys.numbers.confirm(request.origin);
+        let _hold = hold;
+        stop.run_until_cancelled(work).await;
     };
     node.tasks
         .spawn("withdrawal of a pop", Box::pin(withdrawing));
+}
+
+async fn resume(streams: Arc<Streams>, entries: Vec<Entry>) {
+    let requests = entries.len();
+    join_all(entries.into_iter().map(|it| finish(&streams, it))).await;
+    if !streams.node.stop.is_cancelled() {
+        streams.keys.numbers.confirm_earlier_sessions();
+        tracing::info!(
+            requests,
+            "the unanswered pops of the last stop are withdrawn"
+        );
+    }
+}
+
+async fn finish(streams: &Arc<Streams>, (id, request): Entry) {
+    if let Err(error) = withdraw(streams, &request).await {
+        if streams.node.stop.is_cancelled() {
+            return;
+        }
+        tracing::warn!(%error, "a job may be lost: a Redis client has left during a pop, and the keyspace refuses its return");
+    }
+    streams.keys.withdrawals.remove(id);
+    streams.keys.numbers.confirm(request.origin);
 }
 
 /// Makes sure that a request never runs, or returns what it has popped. The pushes use the spare
 /// numbers of the request, so a second withdrawal has no effect.
 async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), BrokerError> {
     let outcome = insist(streams, request.origin, Vec::new()).await?;
-    for (index, push) in (0..).zip(pushes_for(&request.steps, &outcome.replies)) {
+    let pushes = pushes_for(&request.steps, &outcome.replies);
+    assert!(
+        pushes.len() as u64 <= spares_for(&request.steps),
+        "a push would take the number of another request"
+    );
+    for (index, push) in (0..).zip(pushes) {
         let outcome = insist(streams, spare(request.origin, index), vec![push]).await?;
         if let Some(Reply::Error(error)) = outcome.replies.first() {
             tracing::warn!(%error, "a job is lost: a Redis client has left during a pop, and the key does not take it back");
