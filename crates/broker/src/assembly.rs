@@ -34,7 +34,7 @@ use quipu_proto::peer::v1::{
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::{Opaque, Replicator};
 use quipu_schemas::{SchemaMetrics, Schemas, SchemasService};
-use quipu_storage::Stores;
+use quipu_storage::{StorageFailure, Stores};
 use quipu_streams::{Streams, StreamsService};
 use quipu_transport::{
     Acceptor, ClusterClock, MAX_MESSAGE_BYTES, TransportSecurity,
@@ -263,7 +263,10 @@ impl Parts {
     }
 
     /// Transfers the leaderships to other nodes, and then makes the node refuse requests.
-    pub async fn leave(&self, limit: Duration) {
+    ///
+    /// # Errors
+    /// Returns an error if the unanswered pops of Redis clients cannot be stored.
+    pub async fn leave(&self, limit: Duration) -> Result<(), StorageFailure> {
         let Services {
             node,
             queues,
@@ -278,7 +281,7 @@ impl Parts {
         queues.drain_subscriptions(limit).await;
         step_down(node, queues, limit).await;
         node.stop.cancel();
-        streams.store_withdrawals(&self.host.store, limit).await;
+        streams.store_withdrawals(&self.host.store).await
     }
 
     /// Stops the tasks, the partitions and the links. The store stays open.

@@ -303,7 +303,7 @@ impl Broker {
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), StorageFailure>> {
         Box::pin(async move {
             tracing::info!("shutting down");
-            self.parts.leave(self.shutdown_grace).await;
+            let left = self.parts.leave(self.shutdown_grace).await;
             let deadline = Instant::now() + self.shutdown_grace;
             for mut server in self.client_servers {
                 if timeout_at(deadline, &mut server).await.is_err() {
@@ -321,7 +321,7 @@ impl Broker {
             self.http.abort();
             let _ = self.http.await;
             tracing::info!("the broker is down");
-            closed.unwrap_or(Ok(()))
+            left.and(closed.unwrap_or(Ok(())))
         })
     }
 }

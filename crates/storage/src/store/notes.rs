@@ -2,7 +2,7 @@
 
 use std::{io, path::Path};
 
-use super::Store;
+use super::{Store, ballast};
 use crate::io::{read_file, replace_file};
 
 impl Store {
@@ -24,5 +24,14 @@ impl Store {
     /// Returns an error if the file cannot be written.
     pub fn write_note(&self, name: &str, text: &str) -> io::Result<()> {
         replace_file(&*self.context.disk, Path::new(name), text.as_bytes())
+    }
+
+    /// Like [`Self::write_note`], but takes the space that the store has reserved if the disk is
+    /// full.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be written.
+    pub fn write_vital_note(&self, name: &str, text: &str) -> io::Result<()> {
+        ballast::lend(&*self.context.disk, || self.write_note(name, text))
     }
 }

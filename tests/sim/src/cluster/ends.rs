@@ -104,8 +104,9 @@ impl Cluster {
             return false;
         };
         note!(self.trace, "node {node} stops");
+        let mut left = Ok(());
         if let Some(broker) = &up.broker {
-            broker.parts.leave(TRANSFER_TIMEOUT).await;
+            left = broker.parts.leave(TRANSFER_TIMEOUT).await;
             broker.stop().await;
         }
         let replicas = up.replicas();
@@ -114,7 +115,7 @@ impl Cluster {
         for partition in replicas {
             partition.shutdown().await;
         }
-        let closed = may_block(|| up.store.close());
+        let closed = left.and(may_block(|| up.store.close()));
         if let Err(failure) = &closed {
             note!(self.trace, "node {node} stops with an error: {failure}");
         }

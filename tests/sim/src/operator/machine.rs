@@ -225,9 +225,9 @@ impl Machine {
         self.stop_service();
         let stores = self.state.lock().stores.clone();
         if let Some((broker, stores)) = self.site.broker(self.place).zip(stores) {
-            broker.parts.leave(SHUTDOWN_TIMEOUT).await;
+            let left = broker.parts.leave(SHUTDOWN_TIMEOUT).await;
             broker.stop().await;
-            let closed = may_block(|| stores.close());
+            let closed = left.and(may_block(|| stores.close()));
             self.site
                 .invariants
                 .note(closed.or_else(|it| violated("recovery", it.to_string())));

@@ -6,7 +6,7 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
 use quipu_keyspace::Request;
 use quipu_replication::blocking;
-use quipu_storage::Store;
+use quipu_storage::{StorageFailure, Store};
 
 const FILE: &str = "withdrawals";
 
@@ -41,50 +41,51 @@ impl Withdrawals {
     }
 
     /// Adds the requests of the file. It stays, because the node can crash before it is done.
-    pub(crate) async fn load(&self, store: &Arc<Store>) -> Vec<Entry> {
+    pub(crate) async fn load(&self, store: &Arc<Store>) -> io::Result<Vec<Entry>> {
         let shared = Arc::clone(store);
-        let read = blocking(store, move || shared.read_note(FILE)).await;
-        let text = match read.unwrap_or_else(|it| Err(io::Error::other(it))) {
-            Ok(text) => text.unwrap_or_default(),
-            Err(error) => {
-                tracing::warn!(%error, "the file `{FILE}` cannot be read: jobs that Redis clients were popping at the last stop may be lost");
-                return Vec::new();
-            }
-        };
-        let requests: Vec<_> = text.lines().filter_map(parse).collect();
-        if requests.len() < text.lines().count() {
-            tracing::warn!(
-                "the file `{FILE}` is damaged: jobs that Redis clients were popping at the last stop may be lost"
-            );
-        }
+        let read = blocking(store, move || shared.read_note(FILE)).await?;
+        let requests = read.and_then(|it| parse_all(&it.unwrap_or_default())).map_err(|error| {
+            io::Error::other(format!(
+                "the file `{FILE}` cannot be read: {error}; repair it, or remove it to give up the jobs that Redis clients were popping at the last stop"
+            ))
+        })?;
         let mut table = self.0.lock();
-        table.was_loaded = !text.is_empty();
-        requests
+        table.was_loaded = !requests.is_empty();
+        Ok(requests
             .into_iter()
             .map(|it| table.add(Arc::new(it)))
-            .collect()
+            .collect())
     }
 
-    pub(crate) async fn save(&self, store: &Arc<Store>) {
+    pub(crate) async fn save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
         let lines: Vec<_> = {
             let table = self.0.lock();
             if table.requests.is_empty() && !table.was_loaded {
-                return;
+                return Ok(());
             }
             table.requests.values().map(|it| line(it)).collect()
         };
         let (requests, shared) = (lines.len(), Arc::clone(store));
-        let written = blocking(store, move || shared.write_note(FILE, &lines.concat())).await;
-        match written.unwrap_or_else(|it| Err(io::Error::other(it))) {
-            _ if requests == 0 => {}
-            Ok(()) => tracing::warn!(
-                requests,
-                "pops of Redis clients are unanswered, and the next start of this node returns their jobs: start it again before you remove or replace it"
-            ),
-            Err(error) => {
-                tracing::warn!(%error, requests, "the file `{FILE}` cannot be written: jobs that Redis clients were popping may be lost")
-            }
+        let written = blocking(store, move || {
+            shared.write_vital_note(FILE, &lines.concat())
+        })
+        .await;
+        // Finished withdrawals that stay in the file have no effect.
+        if requests == 0 {
+            return Ok(());
         }
+        written
+            .unwrap_or_else(|it| Err(it.into()))
+            .map_err(|error| StorageFailure {
+                operation: "jobs that Redis clients were popping may be lost: storing their pops",
+                path: FILE.into(),
+                error: Arc::new(error),
+            })?;
+        tracing::warn!(
+            requests,
+            "pops of Redis clients are unanswered, and the next start of this node returns their jobs: start it again before you remove or replace it"
+        );
+        Ok(())
     }
 }
 
@@ -95,6 +96,15 @@ fn line(request: &Request) -> String {
         crc32fast::hash(&packed),
         STANDARD.encode(&packed)
     )
+}
+
+fn parse_all(text: &str) -> io::Result<Vec<Request>> {
+    let damaged = |number| io::Error::other(format!("line {number} is damaged"));
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+    lines
+        .filter(|(_, line)| !line.is_empty())
+        .map(|(number, line)| parse(line).ok_or_else(|| damaged(number)))
+        .collect()
 }
 
 fn parse(line: &str) -> Option<Request> {
@@ -122,6 +132,10 @@ mod tests {
         };
         let line = line(&request).trim_end().to_owned();
         assert_eq!(parse(&line).unwrap().pack(), request.pack());
+        let edited = format!("\u{feff}{line}\r\n\n{line} \n");
+        assert_eq!(parse_all(&edited).unwrap().len(), 2);
+        let refusal = parse_all(&(edited + "x")).err().unwrap();
+        assert_eq!(refusal.to_string(), "line 4 is damaged");
         for at in 0..line.len() {
             let other = if &line[at..=at] == "1" { "2" } else { "1" };
             let changed = [&line[..at], other, &line[at + 1..]].concat();

@@ -1,13 +1,13 @@
 //! Returns the jobs that no client has received, also after a restart of their node.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{DueJobs, Origin, Outcome, Reply, Request, Step};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_node::is_transient;
-use quipu_storage::Store;
-use tokio::time::{Instant, timeout};
+use quipu_storage::{StorageFailure, Store};
+use tokio::time::Instant;
 
 use super::attempts::Attempts;
 use crate::{
@@ -24,26 +24,35 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Streams {
     /// Continues the withdrawals that the last stop has stored.
-    pub fn resume_withdrawals<'a>(self: &'a Arc<Self>, store: &'a Arc<Store>) -> BoxFuture<'a, ()> {
+    ///
+    /// # Errors
+    /// Returns an error if their file is damaged or cannot be read.
+    pub fn resume_withdrawals<'a>(
+        self: &'a Arc<Self>,
+        store: &'a Arc<Store>,
+    ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let entries = self.keys.withdrawals.load(store).await;
+            let entries = self.keys.withdrawals.load(store).await?;
             match entries.is_empty() {
                 true => self.keys.numbers.confirm_earlier_sessions(),
                 false => spawn(self, Box::pin(resume(Arc::clone(self), entries))),
             }
+            Ok(())
         })
     }
 
-    /// Stores the unfinished withdrawals of a node that has stopped. It waits at most `limit` for
-    /// the last connections, whose end can add some.
+    /// Stores the unfinished withdrawals of a node that has stopped.
+    ///
+    /// # Errors
+    /// Returns an error if the disk fails.
     pub fn store_withdrawals<'a>(
         &'a self,
         store: &'a Arc<Store>,
-        limit: Duration,
-    ) -> BoxFuture<'a, ()> {
+    ) -> BoxFuture<'a, Result<(), StorageFailure>> {
         Box::pin(async move {
-            let _ = timeout(limit, self.drain.finished()).await;
-            self.keys.withdrawals.save(store).await;
+            // The last connections end within a second of the stop, and can add withdrawals.
+            self.drain.finished().await;
+            self.keys.withdrawals.save(store).await
         })
     }
 }
