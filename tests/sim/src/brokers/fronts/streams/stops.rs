@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_storage::io::Disk as _;
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -14,6 +15,8 @@ use crate::{
 
 /// The time in which a node starts and withdraws its pops.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Longer than the timeout of a session of the keyspace.
+const LONG_ABSENCE: Duration = Duration::from_secs(610);
 
 pub(super) async fn check(client: &mut Client) -> Check {
     let cluster = client.cluster.clone();
@@ -26,9 +29,25 @@ pub(super) async fn check(client: &mut Client) -> Check {
     let popping = client.on(node, |it| execute(it, vec!["LPOP stop".into(); 2]));
     let popped = timeout(Duration::from_secs(1), popping).await;
     note!(cluster.trace, "LPOP stop on node {node}: {popped:?}");
+    if client.rng.per_mille(500)
+        && let Some(disk) = cluster.faulty_disk(node)
+        && let Ok(free) = disk.free_bytes()
+    {
+        note!(cluster.trace, "node {node} has no space for its stop");
+        disk.set_capacity(u64::MAX - free);
+    }
     cluster.stop(node).await;
+    cluster.free_disk_space(node);
     cluster.network.heal();
     read(client).await;
+    if client.rng.per_mille(250) {
+        note!(cluster.trace, "node {node} stays away");
+        // A run without events would count as stalled on a busy machine.
+        for _ in 0..60 {
+            sleep(LONG_ABSENCE / 60).await;
+            read(client).await;
+        }
+    }
     cluster.start(node).await;
     // The crash comes before, during or after the pushes.
     let max_pause_ms = *client.rng.pick(&[100, 5000]);
