@@ -299,7 +299,8 @@ impl Broker {
     /// writes a checkpoint.
     ///
     /// # Errors
-    /// Returns an error if the disk fails. Acknowledged records are safe nevertheless.
+    /// Returns an error if the disk fails. Acknowledged records are safe nevertheless, except jobs
+    /// that Redis clients were popping.
     pub fn shutdown(self) -> BoxFuture<'static, Result<(), StorageFailure>> {
         Box::pin(async move {
             tracing::info!("shutting down");

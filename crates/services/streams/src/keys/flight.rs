@@ -59,7 +59,7 @@ impl Drop for Flight<'_> {
             streams, request, ..
         } = &self.0;
         if self.0.is_in_doubt.load(Relaxed) && self.steps().iter().any(takes) {
-            withdrawal::start(streams, streams.keys.withdrawals.add(Arc::clone(request)));
+            withdrawal::start(streams, request);
         } else {
             streams.keys.numbers.confirm(request.origin);
         }

@@ -57,7 +57,12 @@ impl Streams {
     }
 }
 
-pub(super) fn start(streams: &Arc<Streams>, entry: Entry) {
+pub(super) fn start(streams: &Arc<Streams>, request: &Request) {
+    let pops = Request {
+        steps: only_pops(&request.steps),
+        ..*request
+    };
+    let entry = streams.keys.withdrawals.add(Arc::new(pops));
     let own = Arc::clone(streams);
     spawn(streams, Box::pin(async move { finish(&own, entry).await }));
 }
@@ -143,18 +148,29 @@ async fn insist(
     }
 }
 
-/// Returns the commands that undo the pops, the last one first. A transaction that has also
-/// written something else stays whole.
+/// A transaction that has also written something else stays whole.
+fn can_undo(step: &Step) -> bool {
+    let specs = || step.commands().iter().map(|it| it.spec());
+    specs().any(|it| it.pops()) && specs().all(|it| it.pops() || !it.writes())
+}
+
+/// Empties the other steps, whose values could exceed the reserved space of a full disk. Each pop
+/// keeps the position of its reply.
+fn only_pops(steps: &[Step]) -> Vec<Step> {
+    let keep = |step: &Step| match can_undo(step) {
+        true => step.clone(),
+        false => Step::Transaction(Vec::new(), Vec::new()),
+    };
+    steps.iter().map(keep).collect()
+}
+
+/// Returns the commands that undo the pops, the last one first.
 fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
     let mut pushes = Vec::new();
     for (step, reply) in steps.iter().zip(replies) {
         match (step, reply) {
             (Step::Command(command), reply) => pushes.extend(command.give_back(reply)),
-            (Step::Transaction(commands, _), Reply::Array(replies))
-                if commands
-                    .iter()
-                    .all(|it| it.spec().pops() || !it.spec().writes()) =>
-            {
+            (Step::Transaction(commands, _), Reply::Array(replies)) if can_undo(step) => {
                 let pairs = commands.iter().zip(replies);
                 pushes.extend(pairs.filter_map(|(command, reply)| command.give_back(reply)));
             }
@@ -162,4 +178,35 @@ fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
         }
     }
     pushes.into_iter().rev().map(Step::Command).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_keyspace::Command;
+
+    use super::*;
+
+    fn words(steps: &[Step]) -> Vec<&[u8]> {
+        let commands = steps.iter().flat_map(Step::commands);
+        commands
+            .flat_map(Command::words)
+            .map(|it| &it[..])
+            .collect()
+    }
+
+    #[test]
+    fn withdrawal_keeps_only_the_pops_and_finds_their_replies() {
+        let command = |line: &'static str| {
+            Command::new(0, line.split(' ').map(Into::into).collect()).unwrap()
+        };
+        let steps = only_pops(&[
+            Step::Command(command("eval large 0")),
+            Step::Transaction(vec![command("lpop a"), command("set k large")], Vec::new()),
+            Step::Command(command("lpop b")),
+        ]);
+        assert_eq!(words(&steps).join(&b' '), b"lpop b");
+        let replies = ["x", "y", "job"].map(|it| Reply::Bulk(it.into()));
+        let pushes = words(&pushes_for(&steps, &replies)).join(&b' ');
+        assert_eq!(pushes.to_ascii_lowercase(), b"lpush b job");
+    }
 }
