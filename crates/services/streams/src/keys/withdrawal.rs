@@ -4,8 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{DueJobs, Origin, Outcome, Reply, Request, Step};
-use quipu_metadata::{BrokerError, Reason};
-use quipu_node::is_transient;
+use quipu_metadata::BrokerError;
 use quipu_storage::{StorageFailure, Store};
 use tokio::time::Instant;
 
@@ -18,9 +17,7 @@ use crate::{
     streams::{KEYS, Streams},
 };
 
-/// The time for which an unexpected error is retried. The leader keeps all later replies of the
-/// node meanwhile.
-const ERROR_TIMEOUT: Duration = Duration::from_secs(300);
+const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Streams {
     /// Continues the withdrawals that the last stop has stored.
@@ -94,14 +91,10 @@ async fn resume(streams: Arc<Streams>, entries: Vec<Entry>) {
 }
 
 async fn finish(streams: &Arc<Streams>, (id, request): Entry) {
-    if let Err(error) = withdraw(streams, &request).await {
-        if streams.node.stop.is_cancelled() {
-            return;
-        }
-        tracing::warn!(%error, "a job may be lost: a Redis client has left during a pop, and the keyspace refuses its return");
+    if withdraw(streams, &request).await.is_ok() {
+        streams.keys.withdrawals.remove(id);
+        streams.keys.numbers.confirm(request.origin);
     }
-    streams.keys.withdrawals.remove(id);
-    streams.keys.numbers.confirm(request.origin);
 }
 
 /// Makes sure that a request never runs, or returns what it has popped. The pushes use the spare
@@ -122,7 +115,7 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
     Ok(())
 }
 
-/// Runs a request. It waits for a leader, and for space on the disk, until the node stops.
+/// Runs a request. It fails only if the node stops.
 async fn insist(
     streams: &Arc<Streams>,
     origin: Origin,
@@ -136,13 +129,14 @@ async fn insist(
     };
     let (node, attempts) = (&streams.node, Attempts::new(streams, request, None));
     let attempt = || node.try_on_leader(KEYS, &attempts);
-    let passes = |error: &BrokerError| is_transient(error) || error.reason == Reason::DiskFull;
     loop {
         match node
-            .retry(Instant::now() + ERROR_TIMEOUT, |_| true, attempt)
+            .retry(Instant::now() + WARNING_INTERVAL, |_| true, attempt)
             .await
         {
-            Err(error) if passes(&error) && !node.stop.is_cancelled() => {}
+            Err(error) if !node.stop.is_cancelled() => {
+                tracing::warn!(%error, "the job of an unanswered pop cannot be returned yet: the node keeps trying");
+            }
             result => return Ok(result?.0),
         }
     }
