@@ -14,7 +14,9 @@ const START_BITS: u64 = u32::MAX as u64;
 
 /// Returns the session for a start of a node.
 pub fn session_of(node: u64, random: u32) -> u64 {
-    ((node ^ (node >> 32)) << 32) | u64::from(random)
+    // Large ids often differ only in their upper half.
+    let node = node ^ (node >> 32).wrapping_mul(0x9E37_79B9);
+    (node << 32) | u64::from(random)
 }
 
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use crate::store::{DATABASES, Key, Kind};
 
 #[derive(Clone, Debug, Default)]
 pub struct Statistics {
-    /// The memory of keys, scripts and stored outcomes.
+    /// The memory of keys, scripts and the outcomes of active sessions.
     pub used_bytes: usize,
     /// The highest use since this leader has loaded the keyspace.
     pub peak_bytes: usize,
