@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_keyspace::{DueJobs, Origin, Outcome, Reply, Request, Step};
+use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Reply, Request, Step};
 use quipu_metadata::BrokerError;
 use quipu_storage::{StorageFailure, Store};
 use tokio::time::Instant;
@@ -148,12 +148,19 @@ fn can_undo(step: &Step) -> bool {
     specs().any(|it| it.pops()) && specs().all(|it| it.pops() || !it.writes())
 }
 
-/// Empties the other steps, whose values could exceed the reserved space of a full disk. Each pop
-/// keeps the position of its reply.
+/// Replaces all other commands, whose arguments could exceed the reserved space of a full disk.
+/// Each pop keeps the position of its reply.
 fn only_pops(steps: &[Step]) -> Vec<Step> {
-    let keep = |step: &Step| match can_undo(step) {
-        true => step.clone(),
-        false => Step::Transaction(Vec::new(), Vec::new()),
+    let pop_or_ping = |command: &Command| match command.spec().pops() {
+        true => command.clone(),
+        false => Command::new(0, vec!["ping".into()]).expect("PING needs no argument"),
+    };
+    let keep = |step: &Step| match step {
+        _ if !can_undo(step) => Step::Transaction(Vec::new(), Vec::new()),
+        Step::Transaction(commands, _) => {
+            Step::Transaction(commands.iter().map(pop_or_ping).collect(), Vec::new())
+        }
+        Step::Command(_) => step.clone(),
     };
     steps.iter().map(keep).collect()
 }
@@ -176,8 +183,6 @@ fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_keyspace::Command;
-
     use super::*;
 
     fn words(steps: &[Step]) -> Vec<&[u8]> {
@@ -197,10 +202,16 @@ mod tests {
             Step::Command(command("eval large 0")),
             Step::Transaction(vec![command("lpop a"), command("set k large")], Vec::new()),
             Step::Command(command("lpop b")),
+            Step::Transaction(
+                vec![command("sismember s large"), command("rpop c")],
+                Vec::new(),
+            ),
         ]);
-        assert_eq!(words(&steps).join(&b' '), b"lpop b");
-        let replies = ["x", "y", "job"].map(|it| Reply::Bulk(it.into()));
+        assert_eq!(words(&steps).join(&b' '), b"lpop b ping rpop c");
+        let bulk = |it: &'static str| Reply::Bulk(it.into());
+        let pair = |a, b| Reply::Array(vec![bulk(a), bulk(b)]);
+        let replies = [bulk("x"), pair("y", "z"), bulk("job"), pair("0", "last")];
         let pushes = words(&pushes_for(&steps, &replies)).join(&b' ');
-        assert_eq!(pushes.to_ascii_lowercase(), b"lpush b job");
+        assert_eq!(pushes.to_ascii_lowercase(), b"rpush c last lpush b job");
     }
 }
