@@ -1,6 +1,6 @@
 //! The requests that a node still has to withdraw, and the file that keeps them during a restart.
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, io, string::FromUtf8Error, sync::Arc};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
@@ -44,9 +44,9 @@ impl Withdrawals {
     pub(crate) async fn load(&self, store: &Arc<Store>) -> io::Result<Vec<Entry>> {
         let shared = Arc::clone(store);
         let read = blocking(store, move || shared.read_note(FILE)).await?;
-        let requests = read.and_then(|it| parse_all(&it.unwrap_or_default())).map_err(|error| {
+        let requests = read.or_else(lossy).and_then(|it| parse_all(&it.unwrap_or_default())).map_err(|error| {
             io::Error::other(format!(
-                "the file `{FILE}` cannot be read: {error}; repair it, or remove it to give up the jobs that Redis clients were popping at the last stop"
+                "the file `{FILE}` cannot be read: {error}; repair the file, or remove a damaged line, which gives up the jobs that one Redis client was popping at the last stop"
             ))
         })?;
         let mut table = self.0.lock();
@@ -96,6 +96,12 @@ fn line(request: &Request) -> String {
         crc32fast::hash(&packed),
         STANDARD.encode(&packed)
     )
+}
+
+/// Accepts bytes that are no text, so that the error can name their line.
+fn lossy(error: io::Error) -> io::Result<Option<String>> {
+    let invalid = error.downcast::<FromUtf8Error>()?;
+    Ok(Some(String::from_utf8_lossy(invalid.as_bytes()).into()))
 }
 
 fn parse_all(text: &str) -> io::Result<Vec<Request>> {
