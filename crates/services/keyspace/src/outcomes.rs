@@ -27,15 +27,13 @@ struct Session {
     bytes: usize,
     /// `None` if the session is parked: it has timed out, and its node may still need its replies.
     deadline: Option<Duration>,
-    /// Whether a later start of the node has said that it needs nothing from this session.
-    is_replaced: bool,
 }
 
 impl Session {
     /// A reply can be the only copy of a job, or the proof that the job was pushed back.
     fn is_needed(&self) -> bool {
         let mut outcomes = self.outcomes.values().cloned().filter_map(Outcome::unpack);
-        !self.is_replaced && outcomes.any(|it| !it.replies.is_empty())
+        outcomes.any(|it| !it.replies.is_empty())
     }
 }
 
@@ -54,22 +52,23 @@ impl Outcomes {
         parked.map(|it| KEY_BYTES + it.bytes).sum()
     }
 
-    /// Lets the other sessions of the same node time out. This needs no record, because the node
-    /// tells the next leader too.
-    pub(crate) fn replace_others(&mut self, session: u64, now: Duration) {
-        let of_node = self
-            .0
-            .range_mut((session & !START_BITS)..=(session | START_BITS));
-        for (_, other) in of_node.filter(|(id, _)| **id != session) {
-            other.is_replaced = true;
-            other.deadline.get_or_insert(now);
-        }
+    /// Returns the parked sessions of the same node, each with a number above its outcomes.
+    ///
+    /// They belong to earlier starts: the request of `session` was under way for less than the
+    /// timeout, so it was sent after theirs had arrived. An active session can be a later start.
+    pub(crate) fn parked_before(&self, session: u64) -> Vec<(u64, u64)> {
+        let of_node = (session & !START_BITS)..=(session | START_BITS);
+        self.0
+            .range(of_node)
+            .filter(|(_, it)| it.deadline.is_none())
+            .filter_map(|(id, it)| Some((*id, it.outcomes.last_key_value()?.0 + 1)))
+            .collect()
     }
 
     /// Drops the outcomes that a node has received. Returns the first number that can still run.
     pub(crate) fn confirm(&mut self, session: u64, below: u64, now: Duration) -> u64 {
         let session = self.0.entry(session).or_default();
-        (session.deadline, session.is_replaced) = (Some(now + SESSION_TIMEOUT), false);
+        session.deadline = Some(now + SESSION_TIMEOUT);
         session.confirmed_below = session.confirmed_below.max(below);
         for (_, packed) in session.outcomes.extract_if(..below, |_, _| true) {
             session.bytes -= KEY_BYTES + packed.len();
@@ -117,7 +116,7 @@ impl Outcomes {
         self.0.values().filter_map(|it| it.deadline).min()
     }
 
-    /// An ended session needs no record. It is missing from the next rewrite.
+    /// A session without replies ends without a record. It is missing from the next rewrite.
     pub(crate) fn trim(&mut self, now: Duration) {
         self.0
             .retain(|_, it| it.deadline.take_if(|end| *end <= now).is_none() || it.is_needed());

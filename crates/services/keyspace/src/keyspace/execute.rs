@@ -87,13 +87,13 @@ impl Keyspace {
         if number < confirmed_below {
             return Outcome::default();
         }
+        if !context.stores_replies {
+            return self.run_steps(context, effects);
+        }
         // The number 0 stands for the earlier sessions of the node. A repetition can be a
         // withdrawal in one of them.
         if confirmed_below > 0 && !is_repeat {
-            self.outcomes.replace_others(session, now.elapsed);
-        }
-        if !context.stores_replies {
-            return self.run_steps(context, effects);
+            self.confirm_earlier_sessions(session, now, effects);
         }
         let records = effects.records.len();
         let stored = self.outcomes.get(session, number).cloned();
@@ -113,6 +113,20 @@ impl Keyspace {
             );
         }
         outcome
+    }
+
+    /// This needs records. A rewrite in progress could otherwise keep the reply of a pop, and omit
+    /// that of the push which has undone it.
+    fn confirm_earlier_sessions(&mut self, current: u64, now: Now, effects: &mut Effects) {
+        for (session, confirmed_below) in self.outcomes.parked_before(current) {
+            self.outcomes.confirm(session, confirmed_below, now.elapsed);
+            let entry = Entry::Session {
+                session,
+                confirmed_below,
+                outcome: None,
+            };
+            self.log(entry, effects);
+        }
     }
 
     fn run_steps(&mut self, context: Context<'_>, effects: &mut Effects) -> Outcome {

@@ -58,15 +58,15 @@ fn idle_workers_write_nothing_and_leave_nothing() {
 
 const DAY_MS: u64 = 86_400_000;
 
-/// Reads in another session than that of `attempt`, which belongs to node 0.
-fn read_in(leader: &mut Leader, session: u64, confirmed_below: u64, is_repeat: bool) {
+/// Sends a write without commands in another session than that of `attempt`, which is of node 0.
+fn write_in(leader: &mut Leader, session: u64, confirmed_below: u64, is_repeat: bool) {
     let origin = Origin::Numbered {
         session,
         number: 1,
         confirmed_below,
         is_repeat,
     };
-    leader.send(origin, vec![step(0, "get n")]);
+    leader.send(origin, Vec::new());
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn popped_job_waits_for_its_node_without_a_time_limit() {
         for (session, confirmed_below, is_repeat) in
             [(1 << 32, 1, false), (8, 0, false), (6, 1, true)]
         {
-            read_in(&mut leader, session, confirmed_below, is_repeat);
+            write_in(&mut leader, session, confirmed_below, is_repeat);
             leader.advance(DAY_MS);
             assert_eq!(leader.keyspace.next_deadline(), None);
             assert_eq!(leader.keyspace.statistics(0, leader.now).used_bytes, 0);
@@ -102,14 +102,58 @@ fn push_that_is_repeated_after_a_day_runs_once() {
 
 #[test]
 fn next_start_of_a_node_frees_the_replies_of_the_last_one() {
-    for away_ms in [0, DAY_MS] {
+    for away_ms in [600_000, DAY_MS] {
         let mut leader = Leader::new();
         attempt(&mut leader, 1, false, &["rpush q <5000>", "lpop q"]);
         leader.advance(away_ms);
         assert!(leader.keyspace.sizes().1 > 5000);
-        read_in(&mut leader, 8, 1, false);
+        write_in(&mut leader, 8, 1, false);
         leader.advance(600_000);
         assert_eq!(leader.keyspace.sizes().1, 0);
+    }
+}
+
+#[test]
+fn late_request_of_an_earlier_start_keeps_the_jobs_of_the_next_one() {
+    let mut leader = Leader::new();
+    let first = attempt(&mut leader, 1, false, &["rpush q job", "lpop q"]);
+    leader.advance(599_000);
+    write_in(&mut leader, 6, 1, false);
+    leader.advance(DAY_MS);
+    assert_eq!(attempt(&mut leader, 1, true, &[]), first);
+}
+
+#[test]
+fn session_that_ends_during_a_rewrite_does_not_return_a_job_twice() {
+    let withdraw = |leader: &mut Leader| {
+        let origin = |number| Origin::Numbered {
+            session: 7,
+            number,
+            confirmed_below: 1,
+            is_repeat: true,
+        };
+        if leader.send(origin(1), Vec::new()).has_taken {
+            leader.send(origin(2), vec![step(0, "lpush q <800>")]);
+        }
+    };
+    for ends_after in 1..=2 {
+        let (mut leader, mut portions) = (Leader::new(), 0);
+        // The job and the reply of its pop fill one portion each.
+        attempt(&mut leader, 1, false, &["rpush q <800>", "lpop q"]);
+        withdraw(&mut leader);
+        leader.shorten_log(|leader| {
+            portions += 1;
+            if portions == ends_after {
+                for _ in 0..2 {
+                    leader.advance(DAY_MS);
+                    write_in(leader, 8, 1, false);
+                }
+            }
+        });
+        assert!(portions >= ends_after);
+        leader.fail_over();
+        withdraw(&mut leader);
+        assert_eq!(leader.run("llen q"), ":1");
     }
 }
 
