@@ -153,16 +153,14 @@ impl Command {
         pops::timeout(self.call())
     }
 
-    /// Returns the command that undoes a pop with this reply, if it has taken anything.
-    pub fn give_back(&self, reply: &Reply) -> Option<Self> {
-        let words = self
-            .spec
-            .pops()
-            .then(|| pops::inverse(self.call(), reply))??;
-        Some(Self {
+    /// Returns the commands that undo a pop with this reply, in their order.
+    pub fn give_back(&self, reply: &Reply) -> Vec<Self> {
+        let pushes = self.spec.pops().then(|| pops::inverse(self.call(), reply));
+        let push = |words| Self {
             gives_back: true,
-            ..Self::new(self.database, words).ok()?
-        })
+            ..Self::new(self.database, words).expect("the keyspace has accepted these words")
+        };
+        Vec::from_iter(pushes.flatten().into_iter().flatten().map(push))
     }
 
     /// Returns the units of work that the words cause.

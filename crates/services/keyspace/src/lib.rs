@@ -37,6 +37,7 @@ mod watches;
 
 pub use self::{
     command::Command,
+    commands::pops::MAX_PUSHES_FOR_POP,
     due::DueJobs,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},

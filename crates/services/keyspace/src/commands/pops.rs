@@ -12,6 +12,14 @@ use crate::{
     store::{Element, Kind},
 };
 
+/// An element takes more bytes in a record than in a reply, so a single push could exceed the limit
+/// of a command although its pop did not.
+const MAX_PUSH_BYTES: usize = 8 << 20;
+/// More than a word adds to a record, and at most twice what it adds to a reply.
+const WORD_BYTES: usize = 32;
+/// A reply of 12 MiB counts as at most 24 MiB, and a full push lacks at most one value of 1 MiB.
+pub const MAX_PUSHES_FOR_POP: usize = 4;
+
 struct Pop {
     kind: Kind,
     /// The indexes of the keys.
@@ -132,8 +140,8 @@ fn flatten(reply: &Reply) -> Vec<Bytes> {
     }
 }
 
-/// Returns the words of the command that restores the elements in the reply of a pop.
-pub(crate) fn inverse(call: Call<'_>, reply: &Reply) -> Option<Vec<Bytes>> {
+/// Returns the words of the commands that restore the elements in the reply of a pop.
+pub(crate) fn inverse(call: Call<'_>, reply: &Reply) -> Option<Vec<Vec<Bytes>>> {
     let (pop, mut taken) = (Pop::parse(call).ok()?, flatten(reply));
     // This also puts each score before its member.
     taken.reverse();
@@ -147,5 +155,15 @@ pub(crate) fn inverse(call: Call<'_>, reply: &Reply) -> Option<Vec<Bytes>> {
         Kind::List => vec!["lpush".into(), key],
         Kind::Set | Kind::Hash => vec!["sadd".into(), key],
     };
-    (!taken.is_empty()).then(|| [start, taken].concat())
+    let (mut pushes, mut room) = (Vec::new(), 0);
+    for element in taken.chunks(if pop.kind == Kind::Sorted { 2 } else { 1 }) {
+        let bytes: usize = element.iter().map(|it| WORD_BYTES + it.len()).sum();
+        if bytes > room {
+            pushes.push(start.clone());
+            room = MAX_PUSH_BYTES;
+        }
+        room -= bytes;
+        pushes.last_mut()?.extend_from_slice(element);
+    }
+    Some(pushes)
 }

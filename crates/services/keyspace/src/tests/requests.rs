@@ -5,7 +5,7 @@ use std::time::Duration;
 use quipu_coordinator::{RequestId, StateMachine, StoredRecord};
 
 use super::{Leader, command, step, text};
-use crate::{Origin, Outcome, Record, Reply, Step, Watch};
+use crate::{MAX_PUSHES_FOR_POP, MAX_VALUE_BYTES, Origin, Outcome, Record, Reply, Step, Watch};
 
 fn attempt(leader: &mut Leader, number: u64, is_repeat: bool, lines: &[&str]) -> Outcome {
     let origin = Origin::Numbered {
@@ -171,9 +171,41 @@ fn each_pop_can_be_given_back_to_a_full_keyspace() {
     for pop in pops.split(',').map(|it| command(0, it)) {
         let reply = leader.perform(Step::Command(pop.clone()));
         assert_ne!(leader.run(read), before);
-        leader.perform(Step::Command(pop.give_back(&reply).unwrap()));
+        for push in pop.give_back(&reply) {
+            leader.perform(Step::Command(push));
+        }
         assert_eq!(leader.run(read), before, "{pop:?}");
-        assert!(pop.give_back(&Reply::NullArray).is_none());
+        assert!(pop.give_back(&Reply::NullArray).is_empty());
+    }
+}
+
+#[test]
+fn largest_pop_can_be_given_back() {
+    let (mut leader, pop) = (Leader::new(), command(0, "lpop q 12380"));
+    for number in 0..12_380 {
+        leader.run(&format!("rpush q {number:01000}"));
+    }
+    let reply = leader.perform(Step::Command(pop.clone()));
+    assert_eq!(leader.run("llen q"), ":0");
+    for push in pop.give_back(&reply) {
+        leader.perform(Step::Command(push));
+    }
+    assert_eq!(leader.run("llen q"), ":12380");
+    assert!(leader.perform(Step::Command(pop)) == reply);
+}
+
+#[test]
+fn no_pop_needs_more_pushes_than_its_node_reserves() {
+    for bytes in [0, 1, 100, 700_000, MAX_VALUE_BYTES] {
+        let value = Reply::Bulk(vec![b'x'; bytes].into());
+        let member = (value.clone(), Reply::Double(-f64::MIN_POSITIVE));
+        let fitting = |size: usize| (12 << 20) / size;
+        let members = Reply::Pairs(vec![member; fitting(value.size() + 36)]);
+        let values = Reply::Array(vec![value.clone(); fitting(value.size())]);
+        for (pop, reply) in [("lpop q 9", values), ("zpopmin q 9", members)] {
+            let pushes = command(0, pop).give_back(&reply).len();
+            assert!((2..=MAX_PUSHES_FOR_POP).contains(&pushes), "{pop} {bytes}");
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use quipu_keyspace::{Origin, Step};
+use quipu_keyspace::{MAX_PUSHES_FOR_POP, Origin, Step};
 
 /// The leader keeps the replies of the node's earlier sessions while this number is open.
 const EARLIER_SESSIONS: u64 = 0;
@@ -59,7 +59,8 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
 
 /// Returns the most pushes that can be needed to undo these steps.
 pub(crate) fn spares_for(steps: &[Step]) -> u64 {
-    steps.iter().map(|it| it.commands().len() as u64).sum()
+    let commands = steps.iter().flat_map(Step::commands);
+    (commands.filter(|it| it.spec().pops()).count() * MAX_PUSHES_FOR_POP) as u64
 }
 
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {

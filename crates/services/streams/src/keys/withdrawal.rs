@@ -170,15 +170,15 @@ fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
     let mut pushes = Vec::new();
     for (step, reply) in steps.iter().zip(replies) {
         match (step, reply) {
-            (Step::Command(command), reply) => pushes.extend(command.give_back(reply)),
+            (Step::Command(command), reply) => pushes.push(command.give_back(reply)),
             (Step::Transaction(commands, _), Reply::Array(replies)) if can_undo(step) => {
                 let pairs = commands.iter().zip(replies);
-                pushes.extend(pairs.filter_map(|(command, reply)| command.give_back(reply)));
+                pushes.extend(pairs.map(|(command, reply)| command.give_back(reply)));
             }
             _ => {}
         }
     }
-    pushes.into_iter().rev().map(Step::Command).collect()
+    Vec::from_iter(pushes.into_iter().rev().flatten().map(Step::Command))
 }
 
 #[cfg(test)]
