@@ -163,6 +163,20 @@ impl Command {
         Vec::from_iter(pushes.flatten().into_iter().flatten().map(push))
     }
 
+    /// Returns a push of [`Command::give_back`] with the key for the elements that its own key has
+    /// refused. The name keeps its prefix, so that the same ACLs match it.
+    pub fn set_aside(&self) -> Self {
+        let suffix: &[u8] = match self.spec.name {
+            "zadd" => b":unreturned-zset",
+            "sadd" => b":unreturned-set",
+            _ => b":unreturned-list",
+        };
+        let (key, mut push) = (&self.words[1], self.clone());
+        let kept = key.len().min(MAX_KEY_BYTES - suffix.len());
+        push.words[1] = [&key[..kept], suffix].concat().into();
+        push
+    }
+
     /// Returns the units of work that the words cause.
     pub(crate) fn work(&self) -> usize {
         self.words.iter().map(|it| 8 + it.len() / 256).sum()

@@ -180,6 +180,33 @@ fn each_pop_can_be_given_back_to_a_full_keyspace() {
 }
 
 #[test]
+fn push_that_its_key_refuses_can_be_set_aside() {
+    let cases = [
+        (
+            "rpush q a b; lpop q 2",
+            "lrange q:unreturned-list 0 -1",
+            "a b",
+        ),
+        ("zadd q 1 a; zpopmin q", "zscore q:unreturned-zset a", ",1"),
+        ("sadd q a; spop q", "smembers q:unreturned-set", "a"),
+        ("rpush <1024> a; lpop <1024>", "dbsize", ":2"),
+    ];
+    for (lines, read, expected) in cases {
+        let (mut leader, (fill, pop)) = (Leader::new(), lines.split_once(';').unwrap());
+        leader.run(fill);
+        let reply = leader.perform(step(0, pop));
+        leader.run(&format!("set {} text", pop.split(' ').nth(2).unwrap()));
+        leader.keyspace.set_max_bytes(0);
+        for push in command(0, pop).give_back(&reply) {
+            let refusal = leader.perform(Step::Command(push.clone()));
+            assert!(text(&refusal).starts_with("-WRONGTYPE"));
+            leader.perform(Step::Command(push.set_aside()));
+        }
+        assert_eq!(leader.run(read), expected);
+    }
+}
+
+#[test]
 fn largest_pop_can_be_given_back() {
     let (mut leader, pop) = (Leader::new(), command(0, "lpop q 12380"));
     for number in 0..12_380 {

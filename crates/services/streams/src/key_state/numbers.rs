@@ -57,10 +57,10 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
     origin
 }
 
-/// Returns the most pushes that can be needed to undo these steps.
+/// Returns the most pushes that can be needed to undo these steps. Each can be refused once.
 pub(crate) fn spares_for(steps: &[Step]) -> u64 {
     let commands = steps.iter().flat_map(Step::commands);
-    (commands.filter(|it| it.spec().pops()).count() * MAX_PUSHES_FOR_POP) as u64
+    (commands.filter(|it| it.spec().pops()).count() * MAX_PUSHES_FOR_POP * 2) as u64
 }
 
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {

@@ -103,16 +103,40 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
     let outcome = insist(streams, request.origin, Vec::new()).await?;
     let pushes = pushes_for(&request.steps, &outcome.replies);
     assert!(
-        pushes.len() as u64 <= spares_for(&request.steps),
+        pushes.len() as u64 * 2 <= spares_for(&request.steps),
         "a push would take the number of another request"
     );
-    for (index, push) in (0..).zip(pushes) {
-        let outcome = insist(streams, spare(request.origin, index), vec![push]).await?;
-        if let Some(Reply::Error(error)) = outcome.replies.first() {
-            tracing::warn!(%error, "a job is lost: a Redis client has left during a pop, and the key does not take it back");
+    for (index, push) in (0..).step_by(2).zip(pushes) {
+        let Some(error) = refusal(streams, spare(request.origin, index), &push).await? else {
+            continue;
+        };
+        let aside = push.set_aside();
+        let (database, key) = (aside.database(), &aside.words()[1]);
+        match refusal(streams, spare(request.origin, index + 1), &aside).await? {
+            None => tracing::warn!(
+                database, ?key, %error,
+                "a Redis client has left during a pop, and its key does not take the jobs back: move them from this key to a queue"
+            ),
+            Some(error) => tracing::error!(
+                database, ?key, %error,
+                "jobs are lost: a Redis client has left during a pop, and neither its key nor this one takes them back"
+            ),
         }
     }
     Ok(())
+}
+
+/// Runs a push, and returns the error with which the keyspace has answered.
+async fn refusal(
+    streams: &Arc<Streams>,
+    origin: Origin,
+    push: &Command,
+) -> Result<Option<String>, BrokerError> {
+    let mut outcome = insist(streams, origin, vec![Step::Command(push.clone())]).await?;
+    Ok(match outcome.replies.pop() {
+        Some(Reply::Error(error)) => Some(error),
+        _ => None,
+    })
 }
 
 /// Runs a request. It fails only if the node stops.
@@ -166,7 +190,7 @@ fn only_pops(steps: &[Step]) -> Vec<Step> {
 }
 
 /// Returns the commands that undo the pops, the last one first.
-fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
+fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Command> {
     let mut pushes = Vec::new();
     for (step, reply) in steps.iter().zip(replies) {
         match (step, reply) {
@@ -178,7 +202,7 @@ fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Step> {
             _ => {}
         }
     }
-    Vec::from_iter(pushes.into_iter().rev().flatten().map(Step::Command))
+    pushes.into_iter().rev().flatten().collect()
 }
 
 #[cfg(test)]
@@ -211,7 +235,8 @@ mod tests {
         let bulk = |it: &'static str| Reply::Bulk(it.into());
         let pair = |a, b| Reply::Array(vec![bulk(a), bulk(b)]);
         let replies = [bulk("x"), pair("y", "z"), bulk("job"), pair("0", "last")];
-        let pushes = words(&pushes_for(&steps, &replies)).join(&b' ');
+        let pushes = Step::Transaction(pushes_for(&steps, &replies), Vec::new());
+        let pushes = words(&[pushes]).join(&b' ');
         assert_eq!(pushes.to_ascii_lowercase(), b"rpush c last lpush b job");
     }
 }

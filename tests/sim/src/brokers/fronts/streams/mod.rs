@@ -9,7 +9,7 @@
 //! | `settled` | An entry cannot be claimed after its acknowledgement was confirmed |
 //! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
-//! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start |
+//! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type |
 
 mod account;
 mod commands;

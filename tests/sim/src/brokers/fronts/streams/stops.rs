@@ -39,14 +39,21 @@ pub(super) async fn check(client: &mut Client) -> Check {
     cluster.stop(node).await;
     cluster.free_disk_space(node);
     cluster.network.heal();
-    read(client).await;
+    let left = read(client, "stop").await;
     if client.rng.per_mille(250) {
         note!(cluster.trace, "node {node} stays away");
         // A run without events would count as stalled on a busy machine.
         for _ in 0..60 {
             sleep(LONG_ABSENCE / 60).await;
-            read(client).await;
+            read(client, "stop").await;
         }
+    }
+    let is_replaced = client.rng.per_mille(300);
+    if is_replaced {
+        insist(client, "SET stop", |it| {
+            execute(it, vec!["SET stop x".into()])
+        })
+        .await;
     }
     cluster.start(node).await;
     // The crash comes before, during or after the pushes.
@@ -56,7 +63,11 @@ pub(super) async fn check(client: &mut Client) -> Check {
         .crash_and_restart(node, CrashKind::PowerLoss, Duration::ZERO)
         .await;
     sleep(RETURN_TIMEOUT).await;
-    match &read(client).await[..] {
+    let jobs = match is_replaced {
+        true => [read(client, "stop:unreturned-list").await, left].concat(),
+        false => read(client, "stop").await,
+    };
+    match &jobs[..] {
         [1, 2, 3] => Ok(()),
         jobs => violated(
             "returned",
@@ -65,9 +76,9 @@ pub(super) async fn check(client: &mut Client) -> Check {
     }
 }
 
-async fn read(client: &mut Client) -> Vec<usize> {
-    let read = |it| execute(it, vec!["LRANGE stop 0 -1".into()]);
+async fn read(client: &mut Client, key: &'static str) -> Vec<usize> {
+    let read = move |it| execute(it, vec![format!("LRANGE {key} 0 -1")]);
     let jobs = numbers(&insist(client, "LRANGE stop", read).await.1);
-    note!(client.cluster.trace, "the list stop has {jobs:?}");
+    note!(client.cluster.trace, "the list {key} has {jobs:?}");
     jobs
 }
