@@ -148,4 +148,13 @@ mod tests {
             assert!(parse(&changed).or(parse(&line[..at])).is_none(), "{at}");
         }
     }
+
+    #[test]
+    fn byte_that_is_no_text_names_its_line() {
+        let invalid = String::from_utf8(b"\n\xff\n".into()).unwrap_err();
+        let text = lossy(io::Error::other(invalid)).unwrap().unwrap();
+        let refusal = parse_all(&text).err().unwrap();
+        assert_eq!(refusal.to_string(), "line 2 is damaged");
+        assert!(lossy(io::ErrorKind::PermissionDenied.into()).is_err());
+    }
 }
