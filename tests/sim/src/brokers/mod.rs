@@ -33,6 +33,7 @@ mod operator;
 mod queues;
 mod recovery;
 mod transactions;
+mod unseen_target;
 
 use std::{sync::Arc, time::Duration};
 
@@ -160,6 +161,9 @@ impl Load {
     /// Lets a cluster without faults finish its work, and checks the results.
     pub(crate) async fn finish(&mut self) -> Check {
         self.stop().await?;
+        // Among random faults, this step rarely reaches its end.
+        self.client.until("progress", unseen_target::change).await?;
+        self.operator.check(&mut self.client).await?;
         healing::check(&mut self.client).await?;
         self.operator.check(&mut self.client).await?;
         self.ledger.check(&mut self.client).await?;

@@ -25,7 +25,7 @@ use crate::{
     workloads::mirror::Sources,
 };
 
-const INITIAL_VOTERS: u64 = 3;
+pub(super) const INITIAL_VOTERS: u64 = 3;
 /// The cache then holds only a part of the objects.
 const BUCKET_MEMORY_BYTES: usize = 8 << 20;
 

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{
     bucket::PointTimes,
     client::{Client, Result, error},
+    unseen_target,
 };
 use crate::{
     invariants::{Check, violated},
@@ -94,7 +95,7 @@ impl Operator {
                         .await
                 }
                 2 | 3 => self.reserve_id(&mut client).await,
-                4 => change_target_unseen(&mut client).await,
+                4 => unseen_target::change(&mut client).await,
                 _ => move_partition(&mut client).await,
             };
             note!(client.cluster.trace, "operator: {done:?}");
@@ -174,33 +175,11 @@ impl Operator {
 async fn move_partition(client: &mut Client) -> Result<()> {
     let (topic, partition) = any_partition(client)?;
     let nodes = shuffled_nodes(client);
-    reassign(client, topic, partition, &nodes[..3]).await
+    let node = client.any_node();
+    reassign(client, node, topic, partition, &nodes[..3]).await
 }
 
-/// Gives a moving partition a second target, while two nodes of the first one receive no metadata.
-/// One of them is the preferred leader of the second target.
-async fn change_target_unseen(client: &mut Client) -> Result<()> {
-    let (topic, partition) = any_partition(client)?;
-    let [leading, leaving, staying, arriving, ..] = shuffled_nodes(client)[..] else {
-        return Ok(());
-    };
-    reassign(client, topic, partition, &[leading, leaving, staying]).await?;
-    client.pause(5..50).await;
-    note!(
-        client.cluster.trace,
-        "NO METADATA for {leading} and {leaving}"
-    );
-    client
-        .cluster
-        .network
-        .withhold_metadata(&[leading, leaving]);
-    let changed = reassign(client, topic, partition, &[leading, staying, arriving]).await;
-    client.pause(5000..25_000).await;
-    client.cluster.network.withhold_metadata(&[]);
-    changed
-}
-
-fn any_partition(client: &mut Client) -> Result<(&'static str, PartitionId)> {
+pub(super) fn any_partition(client: &mut Client) -> Result<(&'static str, PartitionId)> {
     let topics = moved_topics(client);
     let (topic, node) = (*client.rng.pick(&topics), client.any_node());
     let (_, partitions) = client.session(node)?.topics().describe_topic(topic)?;
@@ -215,13 +194,14 @@ pub(super) fn shuffled_nodes(client: &mut Client) -> Vec<NodeId> {
     (0..count).map(choose).collect()
 }
 
-async fn reassign(
-    client: &mut Client,
+pub(super) async fn reassign(
+    client: &Client,
+    node: NodeId,
     topic: &'static str,
     partition: PartitionId,
     replicas: &[NodeId],
 ) -> Result<()> {
-    let (node, replicas) = (client.any_node(), replicas.to_vec());
+    let replicas = replicas.to_vec();
     note!(
         client.cluster.trace,
         "MOVE {topic} p{partition} to {replicas:?}"
