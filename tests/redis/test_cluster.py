@@ -218,6 +218,45 @@ def test_node_that_stops_without_a_majority_returns_popped_jobs_once(server, con
     assert [file.read_text() for file in nodes[leader].data.rglob("withdrawals")] == [""]
 
 
+def fill_beyond_the_buffers(wire, key):
+    """Stores more jobs than the sockets of a connection hold, and returns them."""
+    jobs = [b"%d" % number + b"." * 1_000_000 for number in range(12)]
+    for job in jobs:
+        assert isinstance(wire.call("RPUSH", key, job), int)
+    return jobs
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_client_that_leaves_during_the_reply_of_a_pop_loses_no_job(server, connect, key, in_transaction):
+    wire, leaving = connect(1), connect(2)
+    jobs = fill_beyond_the_buffers(wire, key)
+    pops = [("MULTI",), *[("LPOP", key)] * 12, ("EXEC",)] if in_transaction else [("LPOP", key, 12)]
+    leaving.send(*pops)
+    while leaving.file.readline() != b"*12\r\n":
+        pass
+    leaving.close()
+    eventually(lambda: wire.call("LLEN", key) == 12, "the jobs do not return", 30)
+    assert wire.call("LPOP", key, 12) == jobs
+
+
+def test_stop_returns_exactly_the_jobs_whose_replies_are_not_sent(server, connect, key):
+    wire, slow, process = connect(1), connect(2), server.cluster.nodes[2].process
+    jobs = fill_beyond_the_buffers(wire, key)
+    slow.send(*[("LPOP", key)] * 12)
+    eventually(lambda: wire.call("LLEN", key) == 0, "the pops do not run", 30)
+    process.terminate()
+    assert process.wait(60) == 0
+    received = []
+    with pytest.raises(ConnectionError):
+        while True:
+            received.append(slow.read())
+    received = [job for job in received if job in jobs]
+    assert 0 < len(received) < 12
+    server.cluster.wait_until_healthy()
+    eventually(lambda: connect(1).call("LLEN", key) == 12 - len(received), "the jobs do not return", 30)
+    assert received + connect(1).call("LPOP", key, 12) == jobs
+
+
 class Load:
     """Clients that move to another node when theirs is killed."""
 

@@ -202,6 +202,12 @@ impl BrokerApi {
         &self.services.streams.drain
     }
 
+    /// Returns the jobs that a Redis client has popped and not received. This needs no session,
+    /// because the client's login may have ended.
+    pub fn give_back_to_redis(&self, pops: Vec<redis::Popped>) {
+        self.services.streams.give_back(pops);
+    }
+
     /// Returns the metrics that the server for Redis clients keeps.
     pub fn redis_metrics(&self) -> &redis::RedisMetrics {
         &self.services.redis_metrics

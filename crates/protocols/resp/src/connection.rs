@@ -68,11 +68,18 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
             api.stopping().await;
             sleep(STOP_TIMEOUT).await;
         };
-        tokio::select! {
+        let running = async {
+            let result = connection.run().await;
+            connection.pipeline.socket.send_popped().await;
+            result
+        };
+        let result = tokio::select! {
             biased;
-            result = connection.run() => result,
+            result = running => result,
             () = ending => Ok(()),
-        }
+        };
+        connection.pipeline.give_back();
+        result
     };
     api.redis_metrics().connections.dec();
     let Connection {

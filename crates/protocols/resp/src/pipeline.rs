@@ -6,7 +6,10 @@
 mod subscriptions;
 mod transaction;
 
-use std::pin::{Pin, pin};
+use std::{
+    iter::from_fn,
+    pin::{Pin, pin},
+};
 
 use futures::future::join_all;
 use quipu_broker::api::redis::Subscriber;
@@ -78,6 +81,20 @@ impl Pipeline {
         value.encode(self.client.protocol, &mut self.socket.output);
     }
 
+    /// Passes on the pops among the first steps of the last call, whose replies are in the output.
+    fn keep_popped(&mut self, steps: usize) {
+        while let Some(popped) = self.client.keys.take_popped(steps) {
+            self.socket.keep(popped);
+        }
+    }
+
+    /// Returns the jobs whose replies an ended connection has not sent.
+    pub(crate) fn give_back(&mut self) {
+        let mut unsent = self.socket.take_unsent();
+        unsent.extend(from_fn(|| self.client.keys.take_popped(usize::MAX)));
+        self.client.shared.api.give_back_to_redis(unsent);
+    }
+
     /// Answers the commands, and empties the list.
     pub(crate) async fn serve(&mut self, commands: &mut Vec<Result<Command, Error>>) {
         if commands.is_empty() {
@@ -117,6 +134,7 @@ impl Pipeline {
                     if let Some(reply) = self.control(command).await.transpose() {
                         self.reply(reply);
                     }
+                    self.keep_popped(usize::MAX);
                     self.socket.limit_output(self.client.user.as_ref()).await;
                     if self.client.is_leaving {
                         return;
@@ -193,7 +211,13 @@ impl Pipeline {
                 *is_abandoned |= commands.iter().zip(&replies).any(is_refused_write);
             }
             commands = &commands[replies.len()..];
-            replies.into_iter().for_each(|it| self.reply(it));
+            for (steps, reply) in (1..).zip(replies) {
+                self.reply(reply);
+                // A client uses only the whole reply of a transaction.
+                if is_abandoned.is_none() {
+                    self.keep_popped(steps);
+                }
+            }
             self.socket.limit_output(self.client.user.as_ref()).await;
         }
     }

@@ -3,6 +3,7 @@
 //! Many clients send a whole pipeline before they read a reply, so writing must not block reading.
 
 use std::{
+    collections::VecDeque,
     future::poll_fn,
     io,
     pin::{Pin, pin},
@@ -11,7 +12,7 @@ use std::{
 };
 
 use bytes::{Buf, BytesMut};
-use quipu_broker::api::MemoryPermit;
+use quipu_broker::api::{MemoryPermit, redis::Popped};
 use quipu_transport::Stream;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -42,6 +43,9 @@ pub(crate) struct Socket {
     /// Later replies are discarded.
     pub(crate) is_write_closed: bool,
     needs_flush: bool,
+    written_bytes: u64,
+    /// The pops whose replies are not sent, each with the written bytes at the end of its reply.
+    unsent: VecDeque<(u64, Popped)>,
     stall: Option<Pin<Box<Sleep>>>,
     /// The memory of the output, with its size.
     reserved: (MemoryPermit, usize),
@@ -59,6 +63,8 @@ impl Socket {
             is_read_closed: false,
             is_write_closed: false,
             needs_flush: false,
+            written_bytes: 0,
+            unsent: VecDeque::new(),
             stall: None,
             reserved: Default::default(),
             left,
@@ -93,19 +99,29 @@ impl Socket {
     }
 
     fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.output.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.output.advance(written),
+        loop {
+            // TLS buffers what it has accepted.
+            let is_written = |it: &(u64, Popped)| it.0 <= self.written_bytes;
+            if self.output.is_empty() || self.unsent.front().is_some_and(is_written) {
+                ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
+                while self.unsent.pop_front_if(|it| is_written(it)).is_some() {}
             }
+            if self.output.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            self.output.advance(written);
+            self.written_bytes += written as u64;
             (self.stall, self.needs_flush) = (None, true);
         }
-        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     /// Is ready when all replies are written or discarded.
     fn poll_output(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.output.is_empty() && !self.needs_flush {
+        if self.output.is_empty() && !self.needs_flush && self.unsent.is_empty() {
             return Poll::Ready(());
         }
         let is_large = self.output.len() > FREE_BYTES || self.reserved.1 > 0;
@@ -122,7 +138,7 @@ impl Socket {
                     false
                 }
             };
-        if !is_written {
+        if !is_written && !self.is_write_closed {
             (self.is_write_closed, self.is_read_closed) = (true, true);
             self.left.cancel();
         }
@@ -190,10 +206,31 @@ impl Socket {
         }
     }
 
+    /// Keeps a pop until the output so far is sent.
+    pub(crate) fn keep(&mut self, popped: Popped) {
+        let end = self.written_bytes + self.output.len() as u64;
+        self.unsent.push_back((end, popped));
+    }
+
+    /// Writes the output if it has jobs, for as long as the client reads.
+    pub(crate) async fn send_popped(&mut self) {
+        if !self.unsent.is_empty() {
+            poll_fn(|cx| self.poll_output(cx)).await;
+        }
+    }
+
+    /// Returns the pops whose replies are not sent. They never will be.
+    pub(crate) fn take_unsent(&mut self) -> Vec<Popped> {
+        self.is_write_closed |= !self.unsent.is_empty();
+        self.unsent.drain(..).map(|it| it.1).collect()
+    }
+
     pub(crate) async fn close(mut self) {
         let closing = async {
             poll_fn(|cx| self.poll_output(cx)).await;
-            let _ = self.stream.shutdown().await;
+            if !self.is_write_closed {
+                let _ = self.stream.shutdown().await;
+            }
         };
         let _ = timeout(LINGER_TIMEOUT, closing).await;
         // A socket that closes with unread bytes resets the connection, and hides the last error.

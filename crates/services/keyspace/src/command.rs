@@ -76,6 +76,11 @@ impl Command {
         &self.words
     }
 
+    /// Returns whether the command stems from [`Command::give_back`].
+    pub fn gives_back(&self) -> bool {
+        self.gives_back
+    }
+
     pub(crate) fn call(&self) -> Call<'_> {
         Call {
             name: self.spec.name,

@@ -3,6 +3,7 @@
 pub(crate) mod audience;
 pub(crate) mod client;
 pub(crate) mod numbers;
+pub(crate) mod popped;
 pub(crate) mod replica;
 pub(crate) mod subscriptions;
 pub(crate) mod withdrawals;

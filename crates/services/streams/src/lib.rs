@@ -42,6 +42,7 @@ pub use self::{
     key_state::{
         audience::Interest,
         client::{KeyClient, KeyUser, KeyUsers},
+        popped::Popped,
         subscriptions::Delivery,
     },
     keys::Subscriber,

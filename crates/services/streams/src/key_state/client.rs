@@ -1,6 +1,7 @@
 //! The client for which commands run: its rights, and whether it still waits.
 
 use std::{
+    collections::VecDeque,
     fmt::Debug,
     future::pending,
     sync::{
@@ -16,6 +17,8 @@ use quipu_metadata::BrokerError;
 use quipu_proto::peer::v1::KeyspaceUser;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+
+use super::popped::Popped;
 
 /// A client may close its connection without waiting for the reply to a write. After this time, it
 /// has more likely given up, and sends the write again.
@@ -65,6 +68,7 @@ pub struct KeyClient {
     ending: CancellationToken,
     has_given_up: AtomicBool,
     last_pop: Mutex<Option<(Instant, DueJobs)>>,
+    pub(crate) popped: Mutex<VecDeque<Popped>>,
 }
 
 impl KeyClient {
@@ -75,12 +79,19 @@ impl KeyClient {
             left,
             has_given_up: AtomicBool::new(false),
             last_pop: Mutex::default(),
+            popped: Mutex::default(),
         }
     }
 
     /// Returns a token that ends blocking pops. Unlike `left`, it lets a begun pop be answered.
     pub fn ending(&self) -> &CancellationToken {
         &self.ending
+    }
+
+    /// Takes the next pop, if it is among the first `steps` of its call. The caller keeps it until
+    /// the reply is sent, or gives it back.
+    pub fn take_popped(&mut self, steps: usize) -> Option<Popped> {
+        self.popped.get_mut().pop_front_if(|it| it.index < steps)
     }
 
     pub(crate) fn may_start(&self, step: &Step) -> bool {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
-use quipu_keyspace::{MAX_PUSHES_FOR_POP, Origin, Step};
+use quipu_keyspace::{Command, MAX_PUSHES_FOR_POP, Origin, Step};
 
 /// The leader keeps the replies of the node's earlier sessions while this number is open.
 const EARLIER_SESSIONS: u64 = 0;
@@ -59,8 +59,12 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
 
 /// Returns the most pushes that can be needed to undo these steps. Each can be refused once.
 pub(crate) fn spares_for(steps: &[Step]) -> u64 {
+    let pushes = |it: &Command| match it.spec().pops() {
+        true => MAX_PUSHES_FOR_POP,
+        false => it.gives_back().into(),
+    };
     let commands = steps.iter().flat_map(Step::commands);
-    (commands.filter(|it| it.spec().pops()).count() * MAX_PUSHES_FOR_POP * 2) as u64
+    2 * commands.map(pushes).sum::<usize>() as u64
 }
 
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {

@@ -11,7 +11,7 @@ use quipu_proto::peer::v1::{
 };
 use tokio::time::{Instant, timeout};
 
-use super::flight::Flight;
+use super::{flight::Flight, withdrawal};
 use crate::{
     key_state::client::{KeyClient, KeyUser, User, writes},
     operations::{MAX_WAIT, Subject},
@@ -160,6 +160,7 @@ impl Streams {
             return Err(BrokerError::indefinite(Reason::Internal, message));
         }
         client.observe(&outcome);
+        withdrawal::keep_popped(flight.steps(), &outcome, client);
         Ok(outcome)
     }
 

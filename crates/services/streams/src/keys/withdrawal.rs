@@ -11,7 +11,9 @@ use tokio::time::Instant;
 use super::attempts::Attempts;
 use crate::{
     key_state::{
+        client::KeyClient,
         numbers::{repeated, spare, spares_for},
+        popped::Popped,
         withdrawals::Entry,
     },
     streams::{KEYS, Streams},
@@ -52,14 +54,49 @@ impl Streams {
             self.keys.withdrawals.save(store).await
         })
     }
+
+    /// Returns the jobs of a connection that has ended before it has sent their replies.
+    pub fn give_back(self: &Arc<Self>, pops: Vec<Popped>) {
+        let (steps, replies): (Vec<_>, Vec<_>) =
+            pops.into_iter().map(|it| (it.step, it.reply)).unzip();
+        let steps = Vec::from_iter(pushes_for(&steps, &replies).into_iter().map(Step::Command));
+        if !steps.is_empty() {
+            let request = Request {
+                origin: self.keys.numbers.take(spares_for(&steps)),
+                steps,
+                is_worker: true,
+                due: DueJobs::default(),
+            };
+            begin(self, request);
+        }
+    }
 }
 
+/// Lets the client's connection return the jobs of an outcome.
+pub(super) fn keep_popped(steps: &[Step], outcome: &Outcome, client: &KeyClient) {
+    for (index, (step, reply)) in steps.iter().zip(&outcome.replies).enumerate() {
+        if can_undo(step) && !matches!(reply, Reply::Null | Reply::NullArray) {
+            client.popped.lock().push_back(Popped {
+                index,
+                step: only_pops(step),
+                reply: reply.clone(),
+            });
+        }
+    }
+}
+
+/// Withdraws a request whose outcome is unknown.
 pub(super) fn start(streams: &Arc<Streams>, request: &Request) {
     let pops = Request {
-        steps: only_pops(&request.steps),
+        steps: request.steps.iter().map(only_pops).collect(),
         ..*request
     };
-    let entry = streams.keys.withdrawals.add(Arc::new(pops));
+    begin(streams, pops);
+}
+
+/// The request has either pops, or the pushes that undo some.
+fn begin(streams: &Arc<Streams>, request: Request) {
+    let entry = streams.keys.withdrawals.add(Arc::new(request));
     let own = Arc::clone(streams);
     spawn(streams, Box::pin(async move { finish(&own, entry).await }));
 }
@@ -100,8 +137,12 @@ async fn finish(streams: &Arc<Streams>, (id, request): Entry) {
 /// Makes sure that a request never runs, or returns what it has popped. The pushes use the spare
 /// numbers of the request, so a second withdrawal has no effect.
 async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), BrokerError> {
-    let outcome = insist(streams, request.origin, Vec::new()).await?;
-    let pushes = pushes_for(&request.steps, &outcome.replies);
+    let commands = request.steps.iter().flat_map(Step::commands);
+    let mut pushes = Vec::from_iter(commands.filter(|it| it.gives_back()).cloned());
+    if pushes.is_empty() {
+        let outcome = insist(streams, request.origin, Vec::new()).await?;
+        pushes = pushes_for(&request.steps, &outcome.replies);
+    }
     assert!(
         pushes.len() as u64 * 2 <= spares_for(&request.steps),
         "a push would take the number of another request"
@@ -174,19 +215,18 @@ fn can_undo(step: &Step) -> bool {
 
 /// Replaces all other commands, whose arguments could exceed the reserved space of a full disk.
 /// Each pop keeps the position of its reply.
-fn only_pops(steps: &[Step]) -> Vec<Step> {
+fn only_pops(step: &Step) -> Step {
     let pop_or_ping = |command: &Command| match command.spec().pops() {
         true => command.clone(),
         false => Command::new(0, vec!["ping".into()]).expect("PING needs no argument"),
     };
-    let keep = |step: &Step| match step {
+    match step {
         _ if !can_undo(step) => Step::Transaction(Vec::new(), Vec::new()),
         Step::Transaction(commands, _) => {
             Step::Transaction(commands.iter().map(pop_or_ping).collect(), Vec::new())
         }
         Step::Command(_) => step.clone(),
-    };
-    steps.iter().map(keep).collect()
+    }
 }
 
 /// Returns the commands that undo the pops, the last one first.
@@ -222,7 +262,7 @@ mod tests {
         let command = |line: &'static str| {
             Command::new(0, line.split(' ').map(Into::into).collect()).unwrap()
         };
-        let steps = only_pops(&[
+        let steps = [
             Step::Command(command("eval large 0")),
             Step::Transaction(vec![command("lpop a"), command("set k large")], Vec::new()),
             Step::Command(command("lpop b")),
@@ -230,7 +270,8 @@ mod tests {
                 vec![command("sismember s large"), command("rpop c")],
                 Vec::new(),
             ),
-        ]);
+        ];
+        let steps = steps.each_ref().map(only_pops);
         assert_eq!(words(&steps).join(&b' '), b"lpop b ping rpop c");
         let bulk = |it: &'static str| Reply::Bulk(it.into());
         let pair = |a, b| Reply::Array(vec![bulk(a), bulk(b)]);

@@ -6,7 +6,7 @@ use quipu_broker::{
     api::{
         Session,
         redis::{
-            KeyClient,
+            KeyClient, Popped,
             keyspace::{Command, Reply, Step},
         },
     },
@@ -26,6 +26,24 @@ pub(super) async fn execute_until(
     lines: Vec<String>,
     gone: CancellationToken,
 ) -> Result<Reply, BrokerError> {
+    execute_for(session, lines, &KeyClient::new(gone)).await
+}
+
+/// Runs pops for a connection that cannot send their reply.
+pub(crate) async fn pop_unsent(
+    session: Session,
+    lines: Vec<String>,
+) -> Result<Option<Popped>, BrokerError> {
+    let mut client = KeyClient::new(CancellationToken::new());
+    execute_for(session, lines, &client).await?;
+    Ok(client.take_popped(1))
+}
+
+async fn execute_for(
+    session: Session,
+    lines: Vec<String>,
+    client: &KeyClient,
+) -> Result<Reply, BrokerError> {
     let mut commands = Vec::new();
     for line in lines {
         let words = line.split(' ').map(|it| Bytes::from(it.to_owned()));
@@ -35,8 +53,7 @@ pub(super) async fn execute_until(
         1 => Step::Command(commands.remove(0)),
         _ => Step::Transaction(commands, Vec::new()),
     };
-    let client = KeyClient::new(gone);
-    let mut replies = session.redis().execute(vec![step], &client).await;
+    let mut replies = session.redis().execute(vec![step], client).await;
     match replies.remove(0)? {
         Reply::Error(message) => Err(failure(Outcome::Definite, message)),
         reply => Ok(reply),

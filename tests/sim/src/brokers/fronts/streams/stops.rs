@@ -1,4 +1,4 @@
-//! Stops a node that cannot learn what its client has popped.
+//! Stops a node that cannot learn what its client has popped, or cannot send it.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     cluster::CrashKind,
     invariants::{Check, violated},
     trace::note,
-    workloads::keyspace::commands::{execute, numbers},
+    workloads::keyspace::commands::{execute, numbers, pop_unsent},
 };
 
 /// The time in which a node starts and withdraws its pops.
@@ -22,13 +22,26 @@ pub(super) async fn check(client: &mut Client) -> Check {
     let cluster = client.cluster.clone();
     let fill = |it| execute(it, vec!["DEL stop".into(), "RPUSH stop 1 2 3".into()]);
     let (node, _) = insist(client, "RPUSH stop", fill).await;
+    let pops = vec!["LPOP stop".to_owned(); 2];
+    let mut unsent = None;
+    if client.rng.per_mille(400) {
+        let session = client.until("progress", async |it: &mut Client| it.session(node));
+        unsent = pop_unsent(session.await?, pops.clone())
+            .await
+            .unwrap_or(None);
+    }
     // The messages of the node still arrive, but it gets no answers.
     for other in cluster.nodes.iter().filter(|it| **it != node) {
         cluster.network.block(*other, node);
     }
-    let popping = client.on(node, |it| execute(it, vec!["LPOP stop".into(); 2]));
-    let popped = timeout(Duration::from_secs(1), popping).await;
-    note!(cluster.trace, "LPOP stop on node {node}: {popped:?}");
+    if let Some((popped, broker)) = unsent.zip(cluster.broker(node)) {
+        note!(cluster.trace, "LPOP stop on node {node} is not sent");
+        broker.parts.api().give_back_to_redis(vec![popped]);
+    } else {
+        let popping = client.on(node, |it| execute(it, pops));
+        let popped = timeout(Duration::from_secs(1), popping).await;
+        note!(cluster.trace, "LPOP stop on node {node}: {popped:?}");
+    }
     if client.rng.per_mille(500)
         && let Some(disk) = cluster.faulty_disk(node)
         && let Ok(free) = disk.free_bytes()
@@ -39,7 +52,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
     cluster.stop(node).await;
     cluster.free_disk_space(node);
     cluster.network.heal();
-    let left = read(client, "stop").await;
+    read(client, "stop").await;
     if client.rng.per_mille(250) {
         note!(cluster.trace, "node {node} stays away");
         // A run without events would count as stalled on a busy machine.
@@ -48,6 +61,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
             read(client, "stop").await;
         }
     }
+    let left = read(client, "stop").await;
     let is_replaced = client.rng.per_mille(300);
     if is_replaced {
         insist(client, "SET stop", |it| {

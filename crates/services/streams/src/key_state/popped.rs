@@ -1,0 +1,15 @@
+//! The jobs that have left the keyspace, and whose reply has not left the node.
+
+use quipu_keyspace::{Reply, Step};
+
+/// A pop with its reply. Dropping it says that the client has got the reply.
+///
+/// The leader has forgotten that reply. It would otherwise have to keep all later ones of the node
+/// for as long as one client reads slowly.
+#[derive(Debug)]
+pub struct Popped {
+    /// The position of the step in its call.
+    pub(crate) index: usize,
+    pub(crate) step: Step,
+    pub(crate) reply: Reply,
+}
