@@ -101,7 +101,7 @@ impl Streams {
 
     fn keys_replica(&self) -> Result<Arc<KeysReplica>, BrokerError> {
         self.keys.replica.read().upgrade().ok_or_else(|| {
-            let message = "the keyspace is starting: retry shortly";
+            let message = "the keyspace is starting or stopping on its leader: retry shortly";
             BrokerError::new(Reason::CoordinatorLoading, message)
         })
     }
