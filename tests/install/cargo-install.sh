@@ -11,11 +11,15 @@ try_cargo_install() {
 
 # A copy of the checkout's build saves compiling the dependencies. Cargo would also accept Quipu's
 # own crates from that copy, so remove their fingerprints to compile them from the clone.
+# They are not optimized, which would take most of this suite's time. The other ways test that.
 install_from_git() {
   local built=${CARGO_TARGET_DIR:-$repository/target}/release
+  sed -n 's/^name = "\(quipu.*\)"$/profile.release.package.\1.opt-level = 0/p' \
+    "$repository/Cargo.lock" >unoptimized.toml
   mkdir target
   [ ! -d "$built" ] || cp -a --reflink=auto "$built" target/
   rm -rf target/release/.fingerprint/quipu-*
   make_clone &&
-    CARGO_TARGET_DIR=$PWD/target cargo install --root "$PWD" --locked --git "file://$clone" quipu quipu-export
+    CARGO_TARGET_DIR=$PWD/target cargo install --root "$PWD" --locked --git "file://$clone" \
+      --config "$PWD/unoptimized.toml" quipu quipu-export
 }
