@@ -14,9 +14,11 @@ def encode(*words):
 
 
 class Raw:
-    def __init__(self, port, protocol=2):
+    def __init__(self, port, protocol=2, tls=None):
         self.socket = socket.create_connection(("127.0.0.1", port), 60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname="127.0.0.1")
         self.file = self.socket.makefile("rb")
         if protocol == 3:
             self.call("HELLO", 3)

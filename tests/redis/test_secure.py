@@ -3,6 +3,7 @@
 import contextlib
 import os
 import secrets
+import ssl
 import time
 
 import pytest
@@ -173,3 +174,25 @@ def test_script_has_the_rights_of_its_user_on_each_node():
                 assert push(args=["own"]) == number
                 with pytest.raises(redis.ResponseError, match="worker is not authorized"):
                     push(args=["other"])
+
+
+def test_stop_gives_no_job_to_both_a_slow_reader_and_its_list(cluster, owner, log_in):
+    jobs = [b"%d" % number + b"." * 10_000 for number in range(1200)]
+    for first in range(0, len(jobs), 100):
+        owner.rpush("slow", *jobs[first : first + 100])
+    with contextlib.closing(Raw(PORT, tls=ssl.create_default_context(cafile=cluster.certs / "ca.crt"))) as slow:
+        assert slow.call("AUTH", USER, PASSWORD) == "+OK"
+        slow.send(*[("LPOP", "slow")] * len(jobs))
+        servers.eventually(lambda: owner.llen("slow") == 0, "the pops do not run", 30)
+        cluster.nodes[1].process.terminate()
+        assert cluster.nodes[1].process.wait(60) == 0
+        received = []
+        with pytest.raises(OSError):
+            while (job := slow.read()) == jobs[len(received)]:
+                received.append(job)
+            slow.read()
+    assert 0 < len(received) < len(jobs)
+    cluster.restart_node(1)
+    reader = log_in(username=USER, password=PASSWORD)
+    servers.eventually(lambda: reader.lindex("slow", 0) == jobs[len(received)], "the jobs do not return", 60)
+    assert received + reader.lrange("slow", 0, -1) == jobs

@@ -42,12 +42,12 @@ struct Connection {
 }
 
 pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
-    let (api, address) = (shared.api.clone(), origin.address);
+    let (api, address, is_encrypted) = (shared.api.clone(), origin.address, origin.is_encrypted);
     let left = CancellationToken::new();
     let client = Client::new(shared, origin, left.clone());
     let gone = client.gone.clone();
     let mut connection = Connection {
-        pipeline: Pipeline::new(Socket::new(stream, left), client),
+        pipeline: Pipeline::new(Socket::new(stream, is_encrypted, left), client),
         decoder: Decoder::default(),
         slot: None,
         address,

@@ -33,6 +33,7 @@ const MIN_READ_BYTES: usize = 1 << 10;
 
 pub(crate) struct Socket {
     pub(crate) stream: Stream,
+    is_encrypted: bool,
     pub(crate) input: BytesMut,
     pub(crate) output: BytesMut,
     /// The size of the input at which reading pauses.
@@ -53,9 +54,10 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub(crate) fn new(stream: Stream, left: CancellationToken) -> Self {
+    pub(crate) fn new(stream: Stream, is_encrypted: bool, left: CancellationToken) -> Self {
         Self {
             stream,
+            is_encrypted,
             input: BytesMut::new(),
             output: BytesMut::new(),
             input_limit: FREE_BYTES,
@@ -109,7 +111,13 @@ impl Socket {
             if self.output.is_empty() {
                 return Poll::Ready(Ok(()));
             }
-            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output))?;
+            // A flush that is cut short would not tell which of several replies it has sent.
+            let length = match self.unsent.front() {
+                Some((end, _)) if self.is_encrypted => (end - self.written_bytes) as usize,
+                _ => self.output.len(),
+            };
+            let written =
+                ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output[..length]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
