@@ -56,8 +56,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         ending_since: None,
     };
     api.redis_metrics().connections.inc();
+    let hold = api.redis_drain().hold();
     let result = {
-        let _hold = api.redis_drain().hold();
         let ending = async {
             tokio::select! {
                 () = api.redis_drain().begun() => {}
@@ -73,14 +73,13 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
             connection.pipeline.socket.send_popped().await;
             result
         };
-        let result = tokio::select! {
+        tokio::select! {
             biased;
             result = running => result,
             () = ending => Ok(()),
-        };
-        connection.pipeline.give_back();
-        result
+        }
     };
+    connection.pipeline.give_back();
     api.redis_metrics().connections.dec();
     let Connection {
         mut pipeline,
@@ -91,7 +90,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         tracing::debug!(%address, error = ?error.0, "a Redis connection was closed");
         pipeline.reply(Err(error));
     }
-    pipeline.socket.close().await;
+    pipeline.socket.close(hold, api.stopping()).await;
 }
 
 impl Connection {

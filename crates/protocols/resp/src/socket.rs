@@ -16,9 +16,9 @@ use quipu_broker::api::{MemoryPermit, redis::Popped};
 use quipu_transport::Stream;
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
-    time::{Sleep, sleep, timeout},
+    time::{Instant, Sleep, sleep, timeout},
 };
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
 
 use crate::client::{FREE_BYTES, User};
 
@@ -47,6 +47,8 @@ pub(crate) struct Socket {
     written_bytes: u64,
     /// The pops whose replies are not sent, each with the written bytes at the end of its reply.
     unsent: VecDeque<(u64, Popped)>,
+    /// The last write of so many jobs that the client may not have had room for them.
+    last_backlog: Option<Instant>,
     stall: Option<Pin<Box<Sleep>>>,
     /// The memory of the output, with its size.
     reserved: (MemoryPermit, usize),
@@ -67,6 +69,7 @@ impl Socket {
             needs_flush: false,
             written_bytes: 0,
             unsent: VecDeque::new(),
+            last_backlog: None,
             stall: None,
             reserved: Default::default(),
             left,
@@ -120,6 +123,9 @@ impl Socket {
                 ready!(Pin::new(&mut self.stream).poll_write(cx, &self.output[..length]))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            if self.output.len() > FREE_BYTES && !self.unsent.is_empty() {
+                self.last_backlog = Some(Instant::now());
             }
             self.output.advance(written);
             self.written_bytes += written as u64;
@@ -233,7 +239,14 @@ impl Socket {
         self.unsent.drain(..).map(|it| it.1).collect()
     }
 
-    pub(crate) async fn close(mut self) {
+    /// Keeps `hold` while the kernel may still have jobs for the client, until the node is `stopping`.
+    pub(crate) async fn close(
+        mut self,
+        hold: TaskTrackerToken,
+        stopping: impl Future<Output = ()>,
+    ) {
+        let is_recent = |it: Instant| it.elapsed() < STALL_TIMEOUT;
+        let hold = self.last_backlog.is_some_and(is_recent).then_some(hold);
         let closing = async {
             poll_fn(|cx| self.poll_output(cx)).await;
             if !self.is_write_closed {
@@ -241,13 +254,21 @@ impl Socket {
             }
         };
         let _ = timeout(LINGER_TIMEOUT, closing).await;
-        // A socket that closes with unread bytes resets the connection, and hides the last error.
-        let discarding = async {
-            while !self.is_read_closed {
-                self.input.clear();
-                self.receive().await;
+        if let Some(_hold) = hold {
+            tokio::select! {
+                _ = timeout(STALL_TIMEOUT, self.discard_input()) => {}
+                () = stopping => {}
             }
-        };
-        let _ = timeout(LINGER_TIMEOUT, discarding).await;
+        }
+        let _ = timeout(LINGER_TIMEOUT, self.discard_input()).await;
+    }
+
+    /// Waits until the client closes. A closed socket answers input with a reset, which discards
+    /// the replies that the kernel still has.
+    async fn discard_input(&mut self) {
+        while !self.is_read_closed {
+            self.input.clear();
+            self.receive().await;
+        }
     }
 }
