@@ -1,14 +1,21 @@
 //! The requests that a node still has to withdraw, and the file that keeps them during a restart.
 
-use std::{collections::BTreeMap, io, string::FromUtf8Error, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    io,
+    string::FromUtf8Error,
+    sync::{Arc, Weak},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
 use quipu_keyspace::Request;
 use quipu_replication::blocking;
-use quipu_storage::{StorageFailure, Store};
+use quipu_storage::{StorageFailure, Store, io::is_disk_full};
 
 const FILE: &str = "withdrawals";
+/// This fits into the space that a store reserves.
+const RESERVED_BYTES: usize = 3 << 20;
 
 #[derive(Default)]
 pub(crate) struct Withdrawals(Mutex<Table>);
@@ -16,8 +23,8 @@ pub(crate) struct Withdrawals(Mutex<Table>);
 #[derive(Default)]
 struct Table {
     requests: BTreeMap<u64, Arc<Request>>,
-    /// Whether the file has lines, which the next stop must replace.
-    was_loaded: bool,
+    /// The lines of the file, which the next stop must replace.
+    loaded: Vec<Weak<Request>>,
 }
 
 /// A request with its id for [`Withdrawals::remove`].
@@ -50,24 +57,25 @@ impl Withdrawals {
             ))
         })?;
         let mut table = self.0.lock();
-        table.was_loaded = !requests.is_empty();
-        Ok(requests
-            .into_iter()
-            .map(|it| table.add(Arc::new(it)))
-            .collect())
+        let entries = Vec::from_iter(requests.into_iter().map(|it| table.add(Arc::new(it))));
+        table.loaded = entries.iter().map(|it| Arc::downgrade(&it.1)).collect();
+        Ok(entries)
     }
 
     pub(crate) async fn save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
-        let lines: Vec<_> = {
+        let (lines, is_file_needed): (Vec<_>, _) = {
             let table = self.0.lock();
-            if table.requests.is_empty() && !table.was_loaded {
+            if table.requests.is_empty() && table.loaded.is_empty() {
                 return Ok(());
             }
-            table.requests.values().map(|it| line(it)).collect()
+            let lines = table.requests.values().map(|it| line(it)).collect();
+            (lines, table.loaded.iter().any(|it| it.strong_count() > 0))
         };
         let (requests, shared) = (lines.len(), Arc::clone(store));
         let written = blocking(store, move || {
-            shared.write_vital_note(FILE, &lines.concat())
+            write_most(lines, is_file_needed, |it| {
+                shared.write_vital_note(FILE, it)
+            })
         })
         .await;
         // Finished withdrawals that stay in the file have no effect.
@@ -87,6 +95,26 @@ impl Withdrawals {
         );
         Ok(())
     }
+}
+
+/// Writes the shortest lines if the disk has no room for all, and still fails. They must not replace
+/// a file whose jobs have not returned.
+fn write_most(
+    mut lines: Vec<String>,
+    is_file_needed: bool,
+    mut write: impl FnMut(&str) -> io::Result<()>,
+) -> io::Result<()> {
+    let written = write(&lines.concat());
+    if !is_file_needed && written.as_ref().is_err_and(is_disk_full) {
+        lines.sort_by_key(String::len);
+        let mut bytes = 0;
+        lines.retain(|it| {
+            bytes += it.len();
+            bytes <= RESERVED_BYTES
+        });
+        write(&lines.concat())?;
+    }
+    written
 }
 
 fn line(request: &Request) -> String {
@@ -146,6 +174,23 @@ mod tests {
             let other = if &line[at..=at] == "1" { "2" } else { "1" };
             let changed = [&line[..at], other, &line[at + 1..]].concat();
             assert!(parse(&changed).or(parse(&line[..at])).is_none(), "{at}");
+        }
+    }
+
+    #[test]
+    fn large_reply_on_a_full_disk_loses_no_other_job() {
+        for (is_file_needed, expected) in [(false, "short\n"), (true, "old\n")] {
+            let mut file = "old\n".to_owned();
+            let lines = vec!["x".repeat(RESERVED_BYTES), "short\n".to_owned()];
+            let written = write_most(lines, is_file_needed, |text| {
+                if text.len() > RESERVED_BYTES {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                text.clone_into(&mut file);
+                Ok(())
+            });
+            assert!(written.is_err());
+            assert_eq!(file, expected);
         }
     }
 
