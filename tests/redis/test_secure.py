@@ -193,6 +193,6 @@ def test_stop_gives_no_job_to_both_a_slow_reader_and_its_list(cluster, owner, lo
             slow.read()
     assert 0 < len(received) < len(jobs)
     cluster.restart_node(1)
-    reader = log_in(username=USER, password=PASSWORD)
-    servers.eventually(lambda: reader.lindex("slow", 0) == jobs[len(received)], "the jobs do not return", 60)
-    assert received + reader.lrange("slow", 0, -1) == jobs
+    log = cluster.nodes[1].data / "log"
+    servers.eventually(lambda: "are withdrawn" in log.read_text(), "the withdrawal does not end", 50)
+    assert received + log_in(username=USER, password=PASSWORD).lrange("slow", 0, -1) == jobs
