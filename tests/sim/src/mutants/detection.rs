@@ -153,7 +153,8 @@ impl Mutant {
             Self::ReportsOutageAsOutOfRange => &["in-range"],
             Self::ForgetsEvictedProducers => &["duplicate"],
             Self::CountsBothTiers => &["retained", "in-range", "restored", "lookup"],
-            Self::RepeatsPoints => &["point", "named"],
+            // The earlier point also lacks the records that were acknowledged since.
+            Self::RepeatsPoints => &["point", "named", "cut"],
             Self::IgnoresOpenTransactions => &["cut"],
             Self::TrustsSurvivors => &["salvaged"],
             Self::RestoresOlderOutput => &["continued"],
