@@ -239,7 +239,7 @@ impl Socket {
         self.unsent.drain(..).map(|it| it.1).collect()
     }
 
-    /// Keeps `hold` while the kernel may still have jobs for the client, until the node is `stopping`.
+    /// Keeps `hold` while the kernel may have jobs for the client, until the node is `stopping`.
     pub(crate) async fn close(
         mut self,
         hold: TaskTrackerToken,

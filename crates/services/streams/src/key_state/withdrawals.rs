@@ -97,8 +97,8 @@ impl Withdrawals {
     }
 }
 
-/// Writes the shortest lines if the disk has no room for all, and still fails. They must not replace
-/// a file whose jobs have not returned.
+/// Writes the shortest lines if the disk has no room for all, and still fails. They must not
+/// replace a file whose jobs have not returned.
 fn write_most(
     mut lines: Vec<String>,
     is_file_needed: bool,
