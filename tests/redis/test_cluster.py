@@ -257,16 +257,17 @@ def test_stop_returns_exactly_the_jobs_whose_replies_are_not_sent(server, connec
     assert received + connect(1).call("LPOP", key, 12) == jobs
 
 
-def test_command_after_the_end_of_a_connection_does_not_discard_its_jobs(server, connect, key):
+@pytest.mark.parametrize(("pops", "count", "size"), [(1, 10, 100_000), (6000, 1, 100)])
+def test_command_after_the_end_of_a_connection_does_not_discard_its_jobs(server, connect, key, pops, count, size):
     wire, slow = connect(1), connect(2)
-    jobs = [b"%d" % number + b"." * 100_000 for number in range(10)]
-    assert wire.call("RPUSH", key, *jobs) == 10
-    slow.send(("LPOP", key, 10), ("QUIT",))
-    eventually(lambda: wire.call("LLEN", key) == 0, "the pop does not run", 30)
+    jobs = [(b"%d" % number).ljust(size) for number in range(pops * count)]
+    assert wire.call("RPUSH", key, *jobs) == len(jobs)
+    slow.send(*[("LPOP", key, count)] * pops, ("QUIT",))
+    eventually(lambda: wire.call("LLEN", key) == 0, "the pops do not run", 30)
     # The node closes a connection without jobs in this time.
     time.sleep(5)
     slow.send(("PING",))
-    assert slow.read() == jobs
+    assert [job for _ in range(pops) for job in slow.read()] == jobs
 
 
 class Load:

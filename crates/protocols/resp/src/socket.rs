@@ -47,6 +47,8 @@ pub(crate) struct Socket {
     written_bytes: u64,
     /// The pops whose replies are not sent, each with the written bytes at the end of its reply.
     unsent: VecDeque<(u64, Popped)>,
+    /// The bytes that were written for pops since the connection was last idle.
+    burst_bytes: usize,
     /// The last write of so many jobs that the client may not have had room for them.
     last_backlog: Option<Instant>,
     stall: Option<Pin<Box<Sleep>>>,
@@ -69,6 +71,7 @@ impl Socket {
             needs_flush: false,
             written_bytes: 0,
             unsent: VecDeque::new(),
+            burst_bytes: 0,
             last_backlog: None,
             stall: None,
             reserved: Default::default(),
@@ -124,8 +127,11 @@ impl Socket {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            if self.output.len() > FREE_BYTES && !self.unsent.is_empty() {
-                self.last_backlog = Some(Instant::now());
+            if !self.unsent.is_empty() {
+                self.burst_bytes += written;
+                if self.burst_bytes > FREE_BYTES {
+                    self.last_backlog = Some(Instant::now());
+                }
             }
             self.output.advance(written);
             self.written_bytes += written as u64;
@@ -166,8 +172,11 @@ impl Socket {
     /// Writes replies until there is more input, or until there will be none.
     pub(crate) async fn receive(&mut self) {
         poll_fn(|cx| {
-            let _ = self.poll_output(cx);
-            self.poll_input(cx)
+            let (output, input) = (self.poll_output(cx), self.poll_input(cx));
+            if output.is_ready() && input.is_pending() {
+                self.burst_bytes = 0;
+            }
+            input
         })
         .await;
     }
