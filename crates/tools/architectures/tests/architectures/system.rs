@@ -185,5 +185,6 @@ impl Drop for System {
         for role in self.seen.keys() {
             print!("{}", self.output(role));
         }
+        print!("{}", self.broker.log().unwrap_or_default());
     }
 }
