@@ -255,6 +255,8 @@ def test_stop_returns_exactly_the_jobs_whose_replies_are_not_sent(server, connec
     server.cluster.wait_until_healthy()
     eventually(lambda: connect(1).call("LLEN", key) == 12 - len(received), "the jobs do not return", 30)
     assert received + connect(1).call("LPOP", key, 12) == jobs
+    (stored,) = server.cluster.nodes[2].data.rglob("withdrawals")
+    eventually(lambda: stored.read_text() == "", "a crash could return the jobs again", 30)
 
 
 @pytest.mark.parametrize(("pops", "count", "size"), [(1, 10, 100_000), (6000, 1, 100)])

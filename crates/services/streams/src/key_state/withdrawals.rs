@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quipu_keyspace::Request;
 use quipu_replication::blocking;
 use quipu_storage::{StorageFailure, Store, io::is_disk_full};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 const FILE: &str = "withdrawals";
 /// This fits into the space that a store reserves.
@@ -60,6 +61,16 @@ impl Withdrawals {
         let entries = Vec::from_iter(requests.into_iter().map(|it| table.add(Arc::new(it))));
         table.loaded = entries.iter().map(|it| Arc::downgrade(&it.1)).collect();
         Ok(entries)
+    }
+
+    /// Empties the file. A stop waits for `hold`, so this write cannot replace that of the stop.
+    pub(crate) async fn clear_file(store: &Arc<Store>, hold: TaskTrackerToken) -> io::Result<()> {
+        let shared = Arc::clone(store);
+        let clearing = move || {
+            let _hold = hold;
+            shared.write_vital_note(FILE, "")
+        };
+        blocking(store, clearing).await?
     }
 
     pub(crate) async fn save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {

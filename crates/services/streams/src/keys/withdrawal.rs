@@ -6,7 +6,7 @@ use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Reply, Request, Step};
 use quipu_metadata::BrokerError;
 use quipu_storage::{StorageFailure, Store};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::attempts::Attempts;
 use crate::{
@@ -14,12 +14,13 @@ use crate::{
         client::KeyClient,
         numbers::{repeated, spare, spares_for},
         popped::Popped,
-        withdrawals::Entry,
+        withdrawals::{Entry, Withdrawals},
     },
     streams::{KEYS, Streams},
 };
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
+const CLEAR_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Streams {
     /// Continues the withdrawals that the last stop has stored.
@@ -34,7 +35,10 @@ impl Streams {
             let entries = self.keys.withdrawals.load(store).await?;
             match entries.is_empty() {
                 true => self.keys.numbers.confirm_earlier_sessions(),
-                false => spawn(self, Box::pin(resume(Arc::clone(self), entries))),
+                false => spawn(
+                    self,
+                    Box::pin(resume(Arc::clone(self), Arc::clone(store), entries)),
+                ),
             }
             Ok(())
         })
@@ -115,10 +119,15 @@ fn spawn(streams: &Streams, work: BoxFuture<'static, ()>) {
         .spawn("withdrawal of a pop", Box::pin(withdrawing));
 }
 
-async fn resume(streams: Arc<Streams>, entries: Vec<Entry>) {
+async fn resume(streams: Arc<Streams>, store: Arc<Store>, entries: Vec<Entry>) {
     let requests = entries.len();
     join_all(entries.into_iter().map(|it| finish(&streams, it))).await;
     if !streams.node.stop.is_cancelled() {
+        // A stored push would run again after a crash, once the leader has forgotten its session.
+        while let Err(error) = Withdrawals::clear_file(&store, streams.drain.hold()).await {
+            tracing::warn!(%error, "the file `withdrawals` cannot be emptied yet: free some space on its disk");
+            sleep(CLEAR_BACKOFF).await;
+        }
         streams.keys.numbers.confirm_earlier_sessions();
         tracing::info!(
             requests,
