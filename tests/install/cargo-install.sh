@@ -11,7 +11,7 @@ try_cargo_install() {
 
 # A copy of the checkout's build saves compiling the dependencies. Cargo would also accept Quipu's
 # own crates from that copy, so remove their fingerprints to compile them from the clone.
-# They are not optimized, which would take most of this suite's time. The other ways test that.
+# Optimizing them would take most of this suite's time, and the other ways test optimized programs.
 install_from_git() {
   local built=${CARGO_TARGET_DIR:-$repository/target}/release
   sed -n 's/^name = "\(quipu.*\)"$/profile.release.package.\1.opt-level = 0/p' \
