@@ -239,6 +239,17 @@ def test_client_that_leaves_during_the_reply_of_a_pop_loses_no_job(server, conne
     assert wire.call("LPOP", key, 12) == jobs
 
 
+def test_jobs_find_a_key_although_others_have_another_type(server, connect, key):
+    wire, leaving = connect(1), connect(2)
+    jobs = fill_beyond_the_buffers(wire, key)
+    leaving.send(("LPOP", key, 12))
+    assert leaving.file.readline() == b"*12\r\n"
+    assert wire.call("MSET", key, "text", f"{key}:unreturned-list", "text") == "+OK"
+    leaving.close()
+    eventually(lambda: wire.call("LLEN", f"{key}:unreturned-list-2") == 12, "the jobs are lost", 30)
+    assert wire.call("LPOP", f"{key}:unreturned-list-2", 12) == jobs
+
+
 def test_stop_returns_exactly_the_jobs_whose_replies_are_not_sent(server, connect, key):
     wire, slow, process = connect(1), connect(2), server.cluster.nodes[2].process
     jobs = fill_beyond_the_buffers(wire, key)

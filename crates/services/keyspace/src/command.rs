@@ -158,28 +158,19 @@ impl Command {
         pops::timeout(self.call())
     }
 
-    /// Returns the commands that undo a pop with this reply, in their order.
+    /// Returns the commands that undo a pop with this reply, in their order. If the key has another
+    /// type by then, such a command uses another key, and replies with its name.
     pub fn give_back(&self, reply: &Reply) -> Vec<Self> {
         let pushes = self.spec.pops().then(|| pops::inverse(self.call(), reply));
-        let push = |words| Self {
-            gives_back: true,
-            ..Self::new(self.database, words).expect("the keyspace has accepted these words")
-        };
+        let push = |words| Self::giving_back(self.database, words);
         Vec::from_iter(pushes.flatten().into_iter().flatten().map(push))
     }
 
-    /// Returns a push of [`Command::give_back`] with the key for the elements that its own key has
-    /// refused. The name keeps its prefix, so that the same ACLs match it.
-    pub fn set_aside(&self) -> Self {
-        let suffix: &[u8] = match self.spec.name {
-            "zadd" => b":unreturned-zset",
-            "sadd" => b":unreturned-set",
-            _ => b":unreturned-list",
-        };
-        let (key, mut push) = (&self.words[1], self.clone());
-        let kept = key.len().min(MAX_KEY_BYTES - suffix.len());
-        push.words[1] = [&key[..kept], suffix].concat().into();
-        push
+    pub(crate) fn giving_back(database: u8, words: Vec<Bytes>) -> Self {
+        Self {
+            gives_back: true,
+            ..Self::new(database, words).expect("the keyspace has accepted these words")
+        }
     }
 
     /// Returns the units of work that the words cause.

@@ -129,10 +129,19 @@ impl Event<'_> {
         self.check_limits()
     }
 
-    fn change(&mut self, key: &Key, change: Change) -> Result<(), Error> {
+    /// Returns whether a collection has expired only by this node's clock.
+    fn is_expiry_in_doubt(&self, key: &Key) -> bool {
         let is_hidden = |it: &Object| it.kind().is_some() && !it.is_live(self.now);
-        self.progress.needs_confirmed_time |=
-            !self.now.confirmed && self.store.stored(key).is_some_and(is_hidden);
+        !self.now.confirmed && self.store.stored(key).is_some_and(is_hidden)
+    }
+
+    /// Returns whether a key can get elements of a kind.
+    pub(crate) fn accepts(&self, key: &Key, kind: Kind) -> bool {
+        self.collection(key, kind).is_ok() && !self.is_expiry_in_doubt(key)
+    }
+
+    fn change(&mut self, key: &Key, change: Change) -> Result<(), Error> {
+        self.progress.needs_confirmed_time |= self.is_expiry_in_doubt(key);
         let (progress, size) = (&mut self.progress, size_of_change(&change));
         self.store
             .apply(key, change.clone(), Journal(Some(&mut progress.journal)));

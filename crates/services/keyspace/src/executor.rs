@@ -15,6 +15,7 @@ use crate::{
     scripts::Scripts,
     store::{DATABASES, Key},
     table::{REPEATS, Run, Spec},
+    unreturned::set_aside,
     watches::{Watch, Watches},
 };
 
@@ -80,6 +81,14 @@ impl Executor<'_> {
     }
 
     fn run(&mut self, command: &Command) -> Result<Reply, Abort> {
+        if command.gives_back
+            && let Some(push) = set_aside(command, &self.event)
+        {
+            return Ok(match self.run(&push)? {
+                Reply::Integer(_) => Reply::bulk(&push.words()[1]),
+                error => error,
+            });
+        }
         let call = command.call();
         self.event.spend(command.work()).map_err(Abort)?;
         let answer = match command.spec().run {

@@ -32,6 +32,7 @@ mod store;
 mod table;
 #[cfg(test)]
 mod tests;
+mod unreturned;
 mod waiters;
 mod watches;
 

@@ -180,7 +180,7 @@ fn each_pop_can_be_given_back_to_a_full_keyspace() {
 }
 
 #[test]
-fn push_that_its_key_refuses_can_be_set_aside() {
+fn push_that_its_key_refuses_is_set_aside() {
     let cases = [
         (
             "rpush q a b; lpop q 2",
@@ -198,12 +198,24 @@ fn push_that_its_key_refuses_can_be_set_aside() {
         leader.run(&format!("set {} text", pop.split(' ').nth(2).unwrap()));
         leader.keyspace.set_max_bytes(0);
         for push in command(0, pop).give_back(&reply) {
-            let refusal = leader.perform(Step::Command(push.clone()));
-            assert!(text(&refusal).starts_with("-WRONGTYPE"));
-            leader.perform(Step::Command(push.set_aside()));
+            assert!(text(&leader.perform(Step::Command(push))).contains(":unreturned-"));
         }
         assert_eq!(leader.run(read), expected);
     }
+}
+
+#[test]
+fn no_contents_of_the_keys_make_a_returned_job_fail() {
+    let (mut leader, pop) = (Leader::new(), command(0, "lpop q"));
+    leader.run("rpush q a b; pexpire q 5");
+    let reply = leader.perform(Step::Command(pop.clone()));
+    leader.run("set q:unreturned-list x; sadd q:unreturned-list-2 x");
+    leader.skip(10);
+    leader.now.confirmed = false;
+    let push = Step::Command(pop.give_back(&reply).remove(0));
+    assert_eq!(text(&leader.perform(push)), "q:unreturned-list-3");
+    leader.fail_over();
+    assert_eq!(leader.run("lrange q:unreturned-list-3 0 -1"), "a");
 }
 
 #[test]

@@ -57,14 +57,14 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
     origin
 }
 
-/// Returns the most pushes that can be needed to undo these steps. Each can be refused once.
+/// Returns the most pushes that can be needed to undo these steps.
 pub(crate) fn spares_for(steps: &[Step]) -> u64 {
     let pushes = |it: &Command| match it.spec().pops() {
         true => MAX_PUSHES_FOR_POP,
         false => it.gives_back().into(),
     };
     let commands = steps.iter().flat_map(Step::commands);
-    2 * commands.map(pushes).sum::<usize>() as u64
+    commands.map(pushes).sum::<usize>() as u64
 }
 
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {

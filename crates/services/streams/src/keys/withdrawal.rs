@@ -153,40 +153,32 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
         pushes = pushes_for(&request.steps, &outcome.replies);
     }
     assert!(
-        pushes.len() as u64 * 2 <= spares_for(&request.steps),
+        pushes.len() as u64 <= spares_for(&request.steps),
         "a push would take the number of another request"
     );
-    for (index, push) in (0..).step_by(2).zip(pushes) {
-        let Some(error) = refusal(streams, spare(request.origin, index), &push).await? else {
-            continue;
-        };
-        let aside = push.set_aside();
-        let (database, key) = (aside.database(), &aside.words()[1]);
-        match refusal(streams, spare(request.origin, index + 1), &aside).await? {
-            None => tracing::warn!(
-                database, ?key, %error,
-                "a Redis client has left during a pop, and its key does not take the jobs back: move them from this key to a queue"
-            ),
-            Some(error) => tracing::error!(
-                database, ?key, %error,
-                "jobs are lost: a Redis client has left during a pop, and neither its key nor this one takes them back"
-            ),
-        }
+    for (index, push) in (0..).zip(pushes) {
+        let steps = vec![Step::Command(push.clone())];
+        let outcome = insist(streams, spare(request.origin, index), steps).await?;
+        report(&push, outcome.replies.first());
     }
     Ok(())
 }
 
-/// Runs a push, and returns the error with which the keyspace has answered.
-async fn refusal(
-    streams: &Arc<Streams>,
-    origin: Origin,
-    push: &Command,
-) -> Result<Option<String>, BrokerError> {
-    let mut outcome = insist(streams, origin, vec![Step::Command(push.clone())]).await?;
-    Ok(match outcome.replies.pop() {
-        Some(Reply::Error(error)) => Some(error),
-        _ => None,
-    })
+/// Tells the operator of jobs that are not in their queue after a push.
+fn report(push: &Command, reply: Option<&Reply>) {
+    let (database, key) = (push.database(), &push.words()[1]);
+    match reply {
+        Some(Reply::Bulk(key)) => tracing::warn!(
+            database,
+            ?key,
+            "a Redis client has left during a pop, and its key does not take the jobs back: move them from this key to a queue"
+        ),
+        Some(Reply::Error(error)) => tracing::error!(
+            database, ?key, %error,
+            "jobs are lost, because the keyspace has refused their return: report this fault with the log"
+        ),
+        _ => {}
+    }
 }
 
 /// Runs a request. It fails only if the node stops.

@@ -65,7 +65,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
     let is_replaced = client.rng.per_mille(300);
     if is_replaced {
         insist(client, "SET stop", |it| {
-            execute(it, vec!["SET stop x".into()])
+            execute(it, vec!["MSET stop x stop:unreturned-list x".into()])
         })
         .await;
     }
@@ -78,7 +78,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
         .await;
     sleep(RETURN_TIMEOUT).await;
     let jobs = match is_replaced {
-        true => [read(client, "stop:unreturned-list").await, left].concat(),
+        true => [read(client, "stop:unreturned-list-2").await, left].concat(),
         false => read(client, "stop").await,
     };
     match &jobs[..] {
