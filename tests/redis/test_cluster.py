@@ -239,6 +239,23 @@ def test_client_that_leaves_during_the_reply_of_a_pop_loses_no_job(server, conne
     assert wire.call("LPOP", key, 12) == jobs
 
 
+@pytest.mark.parametrize("way", ["script", "pop and write", "range and trim"])
+def test_unsent_reply_that_cannot_be_undone_is_kept(server, connect, key, way):
+    wire, leaving, kept = connect(1), connect(2), f"{key}:unreturned-replies"
+    jobs = fill_beyond_the_buffers(wire, key)
+    ways = {
+        "script": [("EVAL", "return redis.call('LPOP', KEYS[1], 12)", 1, key)],
+        "pop and write": [("MULTI",), ("LPOP", key, 12), ("INCR", f"{key}:taken"), ("EXEC",)],
+        "range and trim": [("MULTI",), ("LRANGE", key, 0, 11), ("LTRIM", key, 12, -1), ("EXEC",)],
+    }
+    leaving.send(*ways[way])
+    while leaving.file.readline() != b"*12\r\n":
+        pass
+    leaving.close()
+    eventually(lambda: wire.call("LLEN", kept) == 12, "the jobs are lost", 30)
+    assert (wire.call("LLEN", key), wire.call("LPOP", kept, 12)) == (0, jobs)
+
+
 def test_jobs_find_a_key_although_others_have_another_type(server, connect, key):
     wire, leaving = connect(1), connect(2)
     jobs = fill_beyond_the_buffers(wire, key)

@@ -31,6 +31,8 @@ pub(crate) struct Progress {
     pub(crate) work: Cell<usize>,
     /// Whether an element has left a list or a sorted set.
     pub(crate) has_taken: bool,
+    /// The first key from which it has removed what can be a job.
+    pub(crate) removed_from: Option<Key>,
     /// The number of elements that have left sorted sets.
     pub(crate) taken_members: usize,
     /// Whether it has replaced a collection that has expired only by this node's clock.
@@ -175,9 +177,18 @@ impl Event<'_> {
 
     /// Returns whether the key has existed.
     pub(crate) fn delete(&mut self, key: &Key) -> Result<bool, Error> {
-        match self.get(key) {
-            Some(_) => self.change(key, Change::Delete).map(|()| true),
-            None => Ok(false),
+        let Some(object) = self.get(key) else {
+            return Ok(false);
+        };
+        self.note_removal(key, object.kind());
+        self.change(key, Change::Delete).map(|()| true)
+    }
+
+    fn note_removal(&mut self, key: &Key, kind: Option<Kind>) {
+        if matches!(kind, Some(Kind::List | Kind::Sorted | Kind::Set)) {
+            self.progress
+                .removed_from
+                .get_or_insert_with(|| key.clone());
         }
     }
 
@@ -205,6 +216,7 @@ impl Event<'_> {
             false => Change::Cut(places.0, places.1),
         };
         let kind = collection.kind;
+        self.note_removal(key, Some(kind));
         self.progress.has_taken |= kind.is_queue();
         if kind == Kind::Sorted {
             self.progress.taken_members += count;

@@ -50,5 +50,6 @@ pub use self::{
     request::{Origin, Outcome, Request, Step},
     store::{DATABASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
     table::Spec,
+    unreturned::Removal,
     watches::Watch,
 };

@@ -11,6 +11,7 @@ use crate::{
     record::unpack_database,
     reply::Reply,
     retries::holds_failed_jobs,
+    unreturned::Removal,
     watches::Watch,
 };
 
@@ -63,6 +64,7 @@ pub struct Outcome {
     /// Whether an element has left a list or a sorted set.
     pub has_taken: bool,
     pub due: DueJobs,
+    pub removals: Vec<Removal>,
 }
 
 fn pack_command<'a>(command: &Command, out: &'a mut Packer) -> &'a mut Packer {
@@ -93,6 +95,50 @@ fn unpack_watch(input: &mut Unpacker<'_>) -> Option<Watch> {
 }
 
 impl Step {
+    /// Returns whether the step can take a job from its queue.
+    pub fn takes(&self) -> bool {
+        self.commands()
+            .iter()
+            .map(Command::spec)
+            .any(|it| match it.name {
+                "eval" | "evalsha" | "lmove" | "rpoplpush" => true,
+                _ => it.pops() || it.blocks(),
+            })
+            || self.reads_elements() && self.commands().iter().any(|it| it.spec().writes())
+    }
+
+    /// Some workers take their jobs with a transaction, such as `LRANGE` with `LTRIM`.
+    fn reads_elements(&self) -> bool {
+        self.commands().iter().any(|it| {
+            matches!(
+                it.spec().name,
+                "lindex"
+                    | "lrange"
+                    | "smembers"
+                    | "zrange"
+                    | "zrangebylex"
+                    | "zrangebyscore"
+                    | "zrevrange"
+                    | "zrevrangebylex"
+                    | "zrevrangebyscore"
+            )
+        })
+    }
+
+    /// Returns whether all its writes are pops. A transaction with other writes stays whole.
+    pub fn can_be_undone(&self) -> bool {
+        let specs = || self.commands().iter().map(Command::spec);
+        specs().any(|it| it.pops()) && specs().all(|it| it.pops() || !it.writes())
+    }
+
+    /// Returns whether the step is a transaction or a script. Only those can be a [`Removal`].
+    pub fn is_compound(&self) -> bool {
+        match self {
+            Self::Command(command) => matches!(command.spec().name, "eval" | "evalsha"),
+            Self::Transaction(..) => true,
+        }
+    }
+
     /// Returns whether the step has the form in which Sidekiq stores a failed job, or returns a
     /// running one to `queue:NAME`. It uses any connection for that, and has no other copy.
     pub fn stores_taken_job(&self) -> bool {
@@ -190,7 +236,12 @@ impl Outcome {
         let mut out = Packer::default();
         out.byte(self.is_blocked.into()).byte(self.has_taken.into());
         self.due.pack(&mut out);
-        out.list(&self.replies, Reply::pack).finish()
+        out.list(&self.replies, Reply::pack);
+        // The log has an outcome for each write, and few of them have this field.
+        if !self.removals.is_empty() {
+            out.list(&self.removals, Removal::pack);
+        }
+        out.finish()
     }
 
     /// Returns `None` if the bytes are invalid.
@@ -201,6 +252,10 @@ impl Outcome {
             has_taken: input.flag()?,
             due: DueJobs::unpack(&mut input)?,
             replies: input.list(|it| Reply::unpack(it, &packed, 0))?,
+            removals: match input.0.is_empty() {
+                true => Vec::new(),
+                false => input.list(Removal::unpack)?,
+            },
         })
     }
 }

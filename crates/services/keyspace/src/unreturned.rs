@@ -4,9 +4,60 @@ use bytes::Bytes;
 
 use crate::{
     command::Command,
+    commands::pops::{flatten, split_push},
     event::Event,
-    store::{Key, Kind, MAX_KEY_BYTES},
+    packing::{Packer, Unpacker},
+    record::unpack_database,
+    reply::Reply,
+    store::{Key, Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES},
 };
+
+const REPLIES_SUFFIX: &str = ":unreturned-replies";
+
+/// A step that has removed elements, and cannot be undone. Its reply can be their only copy.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Removal {
+    /// The position of the step in its request.
+    pub step: usize,
+    /// The first key that has lost elements. The client may write to it, which is not known of the
+    /// keys that a script declares.
+    pub(crate) key: Key,
+}
+
+impl Removal {
+    /// Returns the commands that store the strings of a reply that the client has not received.
+    pub fn keep(&self, reply: &Reply) -> Vec<Command> {
+        let mut values = Vec::new();
+        for mut string in flatten(reply) {
+            // A script can build a string that is longer than a value.
+            while string.len() > MAX_VALUE_BYTES {
+                values.push(string.split_to(MAX_VALUE_BYTES));
+            }
+            values.push(string);
+        }
+        values.reverse();
+        let start = ["lpush".into(), with_suffix(&self.key.name, REPLIES_SUFFIX)];
+        let push = |words| Command::giving_back(self.key.database, words);
+        Vec::from_iter(split_push(&start, values.chunks(1)).into_iter().map(push))
+    }
+
+    /// Returns whether a push goes to a key of [`Removal::keep`].
+    pub fn is_kept_by(push: &Command) -> bool {
+        push.words()[1].ends_with(REPLIES_SUFFIX.as_bytes())
+    }
+
+    pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
+        out.number(self.step as u64).byte(self.key.database);
+        out.bytes(&self.key.name)
+    }
+
+    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        Some(Self {
+            step: input.number()?.try_into().ok()?,
+            key: Key::new(unpack_database(input)?, input.bytes()?),
+        })
+    }
+}
 
 /// The name keeps its prefix, so that the same ACLs match it.
 fn with_suffix(key: &[u8], suffix: &str) -> Bytes {

@@ -1,6 +1,6 @@
 //! The pops of lists and sorted sets. A blocking pop that finds nothing returns a null here.
 
-use std::{ops::Range, time::Duration};
+use std::{ops::Range, slice::Chunks, time::Duration};
 
 use bytes::Bytes;
 
@@ -126,12 +126,13 @@ pub(crate) fn timeout(call: Call<'_>) -> Result<Option<Duration>, Error> {
     Pop::parse(call).and_then(|_| call.timeout())
 }
 
-fn flatten(reply: &Reply) -> Vec<Bytes> {
+/// Returns the strings and the scores of a reply.
+pub(crate) fn flatten(reply: &Reply) -> Vec<Bytes> {
     match reply {
         Reply::Bulk(bytes) => vec![bytes.clone()],
         Reply::Double(score) => vec![format_double(*score).into()],
         Reply::Array(items) | Reply::Set(items) => items.iter().flat_map(flatten).collect(),
-        Reply::Pairs(pairs) => pairs
+        Reply::Map(pairs) | Reply::Pairs(pairs) => pairs
             .iter()
             .flat_map(|(a, b)| [a, b])
             .flat_map(flatten)
@@ -155,15 +156,23 @@ pub(crate) fn inverse(call: Call<'_>, reply: &Reply) -> Option<Vec<Vec<Bytes>>> 
         Kind::List => vec!["lpush".into(), key],
         Kind::Set | Kind::Hash => vec!["sadd".into(), key],
     };
-    let (mut pushes, mut room) = (Vec::new(), 0);
-    for element in taken.chunks(if pop.kind == Kind::Sorted { 2 } else { 1 }) {
+    let words = if pop.kind == Kind::Sorted { 2 } else { 1 };
+    Some(split_push(&start, taken.chunks(words)))
+}
+
+/// Distributes elements over commands that begin with `start`, and stay within the limit of a step.
+pub(crate) fn split_push(start: &[Bytes], elements: Chunks<'_, Bytes>) -> Vec<Vec<Bytes>> {
+    let (mut pushes, mut room) = (Vec::<Vec<Bytes>>::new(), 0);
+    for element in elements {
         let bytes: usize = element.iter().map(|it| WORD_BYTES + it.len()).sum();
-        if bytes > room {
-            pushes.push(start.clone());
-            room = MAX_PUSH_BYTES;
+        match pushes.last_mut() {
+            Some(push) if bytes <= room => push.extend_from_slice(element),
+            _ => {
+                pushes.push([start, element].concat());
+                room = MAX_PUSH_BYTES;
+            }
         }
         room -= bytes;
-        pushes.last_mut()?.extend_from_slice(element);
     }
-    Some(pushes)
+    pushes
 }

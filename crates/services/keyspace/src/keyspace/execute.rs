@@ -7,6 +7,7 @@ use quipu_coordinator::Now;
 use super::{Effects, Keyspace, Notice};
 use crate::{
     command::Command,
+    commands::pops::flatten,
     due::DueJobs,
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
@@ -16,6 +17,7 @@ use crate::{
     request::{Origin, Outcome, Request, Step},
     store::{Change, Key},
     table::{QUICK, SLOW},
+    unreturned::Removal,
 };
 
 /// A request starts no further step after this many bytes of records and replies.
@@ -32,6 +34,12 @@ struct Context<'a> {
     host: &'a dyn Host,
     now: Now,
     stores_replies: bool,
+}
+
+/// Returns whether the reply of a step that has removed elements can have jobs that no push would
+/// return.
+fn is_only_copy(step: &Step, reply: &Reply) -> bool {
+    step.is_compound() && step.takes() && !step.can_be_undone() && !flatten(reply).is_empty()
 }
 
 impl Keyspace {
@@ -142,6 +150,11 @@ impl Keyspace {
             bytes += progress.written_bytes + reply.size();
             work = work.saturating_add(progress.work.get());
             outcome.has_taken |= progress.has_taken;
+            if let Some(key) = progress.removed_from {
+                let step = outcome.replies.len();
+                bytes += key.name.len();
+                outcome.removals.push(Removal { step, key });
+            }
             outcome.replies.push(reply);
             self.commit(progress.entries, context.now, effects);
             if bytes >= REQUEST_BYTES || work >= REQUEST_WORK {
@@ -161,7 +174,12 @@ impl Keyspace {
     ) -> (Reply, Progress) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
+        let needs_no_copy = |_: &mut Key| !result.as_ref().is_ok_and(|it| is_only_copy(step, it));
+        progress.removed_from.take_if(needs_no_copy);
         let admit = |reply| {
+            if progress.removed_from.is_some() {
+                self.find_room_for_copy(&reply, bytes)?;
+            }
             self.admit(step, &progress, bytes, *due, context)
                 .map(|()| reply)
         };
@@ -177,7 +195,7 @@ impl Keyspace {
                 self.store.revert(std::mem::take(&mut progress.journal));
                 self.scripts.sources = sources;
                 progress.entries.clear();
-                progress.has_taken = false;
+                (progress.has_taken, progress.removed_from) = (false, None);
                 (error.into(), progress)
             }
         }

@@ -9,7 +9,7 @@ use crate::{
     due::{DueJobs, check_take, is_scheduler},
     event::Progress,
     memory::{Share, takes_lock},
-    reply::Error,
+    reply::{Error, Reply},
     request::Step,
     retries::is_retry,
     store::Kind,
@@ -81,6 +81,17 @@ impl Keyspace {
         }
         if adds_jobs && !self.fits(Share::Worker, used) {
             self.credit.let_drain(used, self.max_bytes);
+        }
+        Ok(())
+    }
+
+    /// No limit applies when a node stores a reply that its client has missed. Scripts could fill
+    /// the memory that way, if they return more than they remove.
+    pub(super) fn find_room_for_copy(&mut self, reply: &Reply, before: usize) -> Result<(), Error> {
+        let would_grow = self.store.bytes() + reply.size() > before;
+        if would_grow && self.used_bytes() / 2 > self.limit_for_returns() {
+            self.refusals += 1;
+            return Err(Share::All.refusal(self.max_bytes));
         }
         Ok(())
     }

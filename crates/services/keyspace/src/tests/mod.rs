@@ -2,6 +2,7 @@
 
 mod limits;
 mod properties;
+mod removals;
 mod requests;
 
 use std::time::Duration;

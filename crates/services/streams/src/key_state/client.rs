@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quipu_keyspace::{Command, DueJobs, Need, Outcome, Step};
+use quipu_keyspace::{DueJobs, Need, Outcome, Step};
 use quipu_metadata::BrokerError;
 use quipu_proto::peer::v1::KeyspaceUser;
 use tokio::time::{Instant, sleep_until};
@@ -53,14 +53,6 @@ pub(crate) fn writes(step: &Step) -> bool {
     step.commands().iter().any(|it| it.spec().writes())
 }
 
-/// Returns whether a step can take a job from its queue.
-pub(crate) fn takes(step: &Step) -> bool {
-    let mut specs = step.commands().iter().map(Command::spec);
-    specs.any(|it| {
-        it.pops() || it.blocks() || matches!(it.name, "eval" | "evalsha" | "lmove" | "rpoplpush")
-    })
-}
-
 /// What the keyspace knows about a connection.
 #[derive(Debug)]
 pub struct KeyClient {
@@ -95,7 +87,7 @@ impl KeyClient {
     }
 
     pub(crate) fn may_start(&self, step: &Step) -> bool {
-        !(self.has_given_up.load(Relaxed) || takes(step) && self.left.is_cancelled())
+        !(self.has_given_up.load(Relaxed) || step.takes() && self.left.is_cancelled())
     }
 
     /// Stops the later commands of the connection, which may depend on one that did not run.
@@ -107,7 +99,7 @@ impl KeyClient {
     pub(crate) async fn abandons(&self, steps: &[Step]) {
         let deadline = Instant::now() + UNAWAITED_TIMEOUT;
         self.left.cancelled().await;
-        if !steps.iter().any(takes) {
+        if !steps.iter().any(Step::takes) {
             // The client's repetition can duplicate such a job, but its failure would lose the job.
             if self.due_jobs().is_some_and(DueJobs::awaits_push)
                 || steps.iter().any(Step::stores_taken_job)
@@ -138,7 +130,7 @@ impl KeyClient {
 #[cfg(test)]
 mod tests {
     use quipu_coordinator::Now;
-    use quipu_keyspace::{Error, Host, Keyspace, Origin, Request};
+    use quipu_keyspace::{Command, Error, Host, Keyspace, Origin, Request};
     use quipu_model::TimestampMs;
     use tokio::time::timeout;
 

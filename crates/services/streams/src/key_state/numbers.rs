@@ -57,14 +57,15 @@ pub(crate) fn repeated(mut origin: Origin) -> Origin {
     origin
 }
 
-/// Returns the most pushes that can be needed to undo these steps.
+/// Returns the most pushes that can be needed to undo these steps, or to keep their replies.
 pub(crate) fn spares_for(steps: &[Step]) -> u64 {
     let pushes = |it: &Command| match it.spec().pops() {
         true => MAX_PUSHES_FOR_POP,
         false => it.gives_back().into(),
     };
     let commands = steps.iter().flat_map(Step::commands);
-    commands.map(pushes).sum::<usize>() as u64
+    let replies = steps.iter().filter(|it| it.is_compound()).count();
+    (commands.map(pushes).sum::<usize>() + replies * MAX_PUSHES_FOR_POP) as u64
 }
 
 pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {

@@ -1,6 +1,6 @@
 //! The jobs that have left the keyspace, and whose reply has not left the node.
 
-use quipu_keyspace::{Reply, Step};
+use quipu_keyspace::{Removal, Reply, Step};
 
 /// A pop with its reply. Dropping it says that the client has got the reply.
 ///
@@ -12,4 +12,6 @@ pub struct Popped {
     pub(crate) index: usize,
     pub(crate) step: Step,
     pub(crate) reply: Reply,
+    /// Set if the step cannot be undone.
+    pub(crate) removal: Option<Removal>,
 }

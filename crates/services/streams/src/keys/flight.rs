@@ -8,10 +8,7 @@ use tokio::time::Instant;
 
 use super::{attempts::Attempts, withdrawal};
 use crate::{
-    key_state::{
-        client::{User, takes},
-        numbers::spares_for,
-    },
+    key_state::{client::User, numbers::spares_for},
     peer::TIMEOUT,
     streams::{KEYS, Streams},
 };
@@ -58,7 +55,7 @@ impl Drop for Flight<'_> {
         let Attempts {
             streams, request, ..
         } = &self.0;
-        if self.0.is_in_doubt.load(Relaxed) && self.steps().iter().any(takes) {
+        if self.0.is_in_doubt.load(Relaxed) && self.steps().iter().any(Step::takes) {
             withdrawal::start(streams, request);
         } else {
             streams.keys.numbers.confirm(request.origin);

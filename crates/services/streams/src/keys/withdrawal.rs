@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Reply, Request, Step};
+use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Removal, Reply, Request, Step};
 use quipu_metadata::BrokerError;
 use quipu_storage::{StorageFailure, Store};
 use tokio::time::{Instant, sleep};
@@ -61,9 +61,7 @@ impl Streams {
 
     /// Returns the jobs of a connection that has ended before it has sent their replies.
     pub fn give_back(self: &Arc<Self>, pops: Vec<Popped>) {
-        let (steps, replies): (Vec<_>, Vec<_>) =
-            pops.into_iter().map(|it| (it.step, it.reply)).unzip();
-        let steps = Vec::from_iter(pushes_for(&steps, &replies).into_iter().map(Step::Command));
+        let steps = Vec::from_iter(pushes_for(&pops).into_iter().map(Step::Command));
         if !steps.is_empty() {
             let request = Request {
                 origin: self.keys.numbers.take(spares_for(&steps)),
@@ -78,15 +76,24 @@ impl Streams {
 
 /// Lets the client's connection return the jobs of an outcome.
 pub(super) fn keep_popped(steps: &[Step], outcome: &Outcome, client: &KeyClient) {
-    for (index, (step, reply)) in steps.iter().zip(&outcome.replies).enumerate() {
-        if can_undo(step) && !matches!(reply, Reply::Null | Reply::NullArray) {
-            client.popped.lock().push_back(Popped {
-                index,
-                step: only_pops(step),
-                reply: reply.clone(),
-            });
-        }
+    for popped in pops_of(steps, outcome) {
+        client.popped.lock().push_back(popped);
     }
+}
+
+fn pops_of<'a>(steps: &'a [Step], outcome: &'a Outcome) -> impl Iterator<Item = Popped> + 'a {
+    let mut removals = outcome.removals.iter().peekable();
+    let answered = steps.iter().zip(&outcome.replies).enumerate();
+    answered.filter_map(move |(index, (step, reply))| {
+        let removal = removals.next_if(|it| it.step == index).cloned();
+        let has_popped = step.can_be_undone() && !matches!(reply, Reply::Null | Reply::NullArray);
+        (has_popped || removal.is_some()).then(|| Popped {
+            index,
+            step: only_pops(step),
+            reply: reply.clone(),
+            removal,
+        })
+    })
 }
 
 /// Withdraws a request whose outcome is unknown.
@@ -150,7 +157,7 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
     let mut pushes = Vec::from_iter(commands.filter(|it| it.gives_back()).cloned());
     if pushes.is_empty() {
         let outcome = insist(streams, request.origin, Vec::new()).await?;
-        pushes = pushes_for(&request.steps, &outcome.replies);
+        pushes = pushes_for(&Vec::from_iter(pops_of(&request.steps, &outcome)));
     }
     assert!(
         pushes.len() as u64 <= spares_for(&request.steps),
@@ -176,6 +183,11 @@ fn report(push: &Command, reply: Option<&Reply>) {
         Some(Reply::Error(error)) => tracing::error!(
             database, ?key, %error,
             "jobs are lost, because the keyspace has refused their return: report this fault with the log"
+        ),
+        _ if Removal::is_kept_by(push) => tracing::warn!(
+            database,
+            ?key,
+            "a Redis client has missed the reply of a script or a transaction that has removed elements: move the jobs in this list to a queue, and delete the list"
         ),
         _ => {}
     }
@@ -208,12 +220,6 @@ async fn insist(
     }
 }
 
-/// A transaction that has also written something else stays whole.
-fn can_undo(step: &Step) -> bool {
-    let specs = || step.commands().iter().map(|it| it.spec());
-    specs().any(|it| it.pops()) && specs().all(|it| it.pops() || !it.writes())
-}
-
 /// Replaces all other commands, whose arguments could exceed the reserved space of a full disk.
 /// Each pop keeps the position of its reply.
 fn only_pops(step: &Step) -> Step {
@@ -222,7 +228,7 @@ fn only_pops(step: &Step) -> Step {
         false => Command::new(0, vec!["ping".into()]).expect("PING needs no argument"),
     };
     match step {
-        _ if !can_undo(step) => Step::Transaction(Vec::new(), Vec::new()),
+        _ if !step.can_be_undone() => Step::Transaction(Vec::new(), Vec::new()),
         Step::Transaction(commands, _) => {
             Step::Transaction(commands.iter().map(pop_or_ping).collect(), Vec::new())
         }
@@ -231,12 +237,13 @@ fn only_pops(step: &Step) -> Step {
 }
 
 /// Returns the commands that undo the pops, the last one first.
-fn pushes_for(steps: &[Step], replies: &[Reply]) -> Vec<Command> {
+fn pushes_for(pops: &[Popped]) -> Vec<Command> {
     let mut pushes = Vec::new();
-    for (step, reply) in steps.iter().zip(replies) {
-        match (step, reply) {
-            (Step::Command(command), reply) => pushes.push(command.give_back(reply)),
-            (Step::Transaction(commands, _), Reply::Array(replies)) if can_undo(step) => {
+    for popped in pops {
+        match (&popped.removal, &popped.step, &popped.reply) {
+            (Some(removal), _, reply) => pushes.push(removal.keep(reply)),
+            (None, Step::Command(command), reply) => pushes.push(command.give_back(reply)),
+            (None, Step::Transaction(commands, _), Reply::Array(replies)) => {
                 let pairs = commands.iter().zip(replies);
                 pushes.extend(pairs.map(|(command, reply)| command.give_back(reply)));
             }
@@ -276,8 +283,12 @@ mod tests {
         assert_eq!(words(&steps).join(&b' '), b"lpop b ping rpop c");
         let bulk = |it: &'static str| Reply::Bulk(it.into());
         let pair = |a, b| Reply::Array(vec![bulk(a), bulk(b)]);
-        let replies = [bulk("x"), pair("y", "z"), bulk("job"), pair("0", "last")];
-        let pushes = Step::Transaction(pushes_for(&steps, &replies), Vec::new());
+        let outcome = Outcome {
+            replies: vec![bulk("x"), pair("y", "z"), bulk("job"), pair("0", "last")],
+            ..Outcome::default()
+        };
+        let pops = Vec::from_iter(pops_of(&steps, &outcome));
+        let pushes = Step::Transaction(pushes_for(&pops), Vec::new());
         let pushes = words(&[pushes]).join(&b' ');
         assert_eq!(pushes.to_ascii_lowercase(), b"rpush c last lpush b job");
     }

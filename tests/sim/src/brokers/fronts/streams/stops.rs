@@ -18,11 +18,19 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longer than the timeout of a session of the keyspace.
 const LONG_ABSENCE: Duration = Duration::from_secs(610);
 
+/// The ways to take two jobs. Only the first two can be undone.
+const POPS: [&str; 4] = [
+    "LPOP stop;LPOP stop",
+    "LPOP stop 2",
+    "LRANGE stop 0 1;LTRIM stop 2 -1",
+    "EVAL return(redis.call('LPOP','stop',2)) 0",
+];
+
 pub(super) async fn check(client: &mut Client) -> Check {
     let cluster = client.cluster.clone();
     let fill = |it| execute(it, vec!["DEL stop".into(), "RPUSH stop 1 2 3".into()]);
     let (node, _) = insist(client, "RPUSH stop", fill).await;
-    let pops = vec!["LPOP stop".to_owned(); 2];
+    let pops = Vec::from_iter(client.rng.pick(&POPS).split(';').map(str::to_owned));
     let mut unsent = None;
     if client.rng.per_mille(400) {
         let session = client.until("progress", async |it: &mut Client| it.session(node));
@@ -81,7 +89,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
         true => [read(client, "stop:unreturned-list-2").await, left].concat(),
         false => read(client, "stop").await,
     };
-    match &jobs[..] {
+    match &[read(client, "stop:unreturned-replies").await, jobs].concat()[..] {
         [1, 2, 3] => Ok(()),
         jobs => violated(
             "returned",

@@ -1,0 +1,77 @@
+//! The replies of scripts and transactions that a client has missed.
+
+use super::{Leader, step, text};
+use crate::{MAX_PUSHES_FOR_POP, Origin, Reply, Step};
+
+/// Runs a step whose client leaves, and returns its reply. Its node learns the outcome later.
+fn miss(leader: &mut Leader, line: &str, meanwhile: fn(&mut Leader)) -> String {
+    leader.number += 1;
+    let origin = Origin::Numbered {
+        session: 1,
+        number: leader.number,
+        confirmed_below: leader.number,
+        is_repeat: true,
+    };
+    leader.send(origin, vec![step(0, "ping"), step(0, line)]);
+    meanwhile(leader);
+    let outcome = leader.send(origin, Vec::new());
+    for removal in &outcome.removals {
+        let pushes = removal.keep(&outcome.replies[removal.step]);
+        assert!(pushes.len() <= MAX_PUSHES_FOR_POP);
+        for push in pushes {
+            let reply = leader.perform(Step::Command(push));
+            assert!(matches!(reply, Reply::Integer(_)), "{reply:?}");
+        }
+    }
+    text(&outcome.replies[1])
+}
+
+#[test]
+fn reply_is_kept_if_it_can_be_the_only_copy_of_a_job() {
+    let list = "rpush q a b c";
+    for (fill, line, kept) in [
+        (list, "eval return~redis.call('lpop','q',2) 0", "a b"),
+        (list, "eval return~redis.call('rpop','q') 1 secret", "c"),
+        (list, "lpop q; incr taken", "a"),
+        (list, "lrange q 0 1; ltrim q 2 -1", "a b"),
+        (list, "lrange q 0 -1; del q", "a b c"),
+        ("sadd q a", "eval return~redis.call('spop','q') 0", "a"),
+        ("zadd q 7 a", "zpopmin q; set k v", "a 7"),
+        (list, "eval return~redis.call('lrem','q',1,'a') 0", ""),
+        (list, "eval return~redis.call('lindex','q',0) 0", ""),
+        (list, "lpop q; lpop q", ""),
+        (list, "lmove q other left left", ""),
+    ] {
+        let mut leader = Leader::new();
+        leader.run(fill);
+        miss(&mut leader, line, |leader| {
+            leader.shorten_log(|_| {});
+            leader.fail_over();
+            leader.keyspace.set_max_bytes(0);
+        });
+        let stored = leader.run("lrange q:unreturned-replies 0 -1");
+        assert_eq!(stored, kept, "{line}");
+    }
+}
+
+#[test]
+fn string_that_exceeds_a_value_is_kept_in_parts() {
+    let mut leader = Leader::new();
+    leader.run("rpush q <700000> <700000>");
+    let joining = "eval return~table.concat(redis.call('lpop','q',2)) 0";
+    let reply = miss(&mut leader, joining, |_| {});
+    assert_eq!(leader.run("llen q:unreturned-replies"), ":2");
+    let parts = leader.run("lrange q:unreturned-replies 0 -1");
+    assert!(parts.replace(' ', "") == reply);
+}
+
+#[test]
+fn missed_replies_cannot_fill_the_memory() {
+    let mut leader = Leader::new();
+    leader.limit_to(1 << 20);
+    leader.run("rpush jobs a");
+    let inventing = "eval redis.call('sadd','q',1)redis.call('spop','q')return~ARGV 0 <100000>";
+    let is_refused = |_: &usize| miss(&mut leader, inventing, |_| {}).starts_with("-OOM");
+    assert!(matches!((0..30).find(is_refused), Some(15..)));
+    assert_eq!(leader.run("eval return~redis.call('lpop','jobs') 0"), "a");
+}
