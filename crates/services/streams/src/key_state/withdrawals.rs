@@ -5,6 +5,7 @@ use std::{
     io,
     string::FromUtf8Error,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -12,11 +13,13 @@ use parking_lot::Mutex;
 use quipu_keyspace::Request;
 use quipu_replication::blocking;
 use quipu_storage::{StorageFailure, Store, io::is_disk_full};
+use tokio::time::sleep;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 const FILE: &str = "withdrawals";
 /// This fits into the space that a store reserves.
 const RESERVED_BYTES: usize = 3 << 20;
+const FULL_DISK_BACKOFF: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Withdrawals(Mutex<Table>);
@@ -36,6 +39,10 @@ impl Table {
         let id = self.requests.last_key_value().map_or(0, |(it, _)| it + 1);
         self.requests.insert(id, Arc::clone(&request));
         (id, request)
+    }
+
+    fn lines(&self) -> Vec<String> {
+        self.requests.values().map(|it| line(it)).collect()
     }
 }
 
@@ -73,14 +80,30 @@ impl Withdrawals {
         blocking(store, clearing).await?
     }
 
+    /// Waits for room on a full disk, because this process can have the only copy of a job.
     pub(crate) async fn save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
-        let (lines, is_file_needed): (Vec<_>, _) = {
+        loop {
+            match self.try_to_save(store).await {
+                Err(failure) if is_disk_full(&failure.error) => tracing::error!(
+                    needed_bytes = self.0.lock().lines().iter().map(String::len).sum::<usize>(),
+                    "the stop waits, because the disk has no room for jobs that Redis clients were popping: free some space in the first data directory; a kill or a second signal loses these jobs"
+                ),
+                saved => return saved,
+            }
+            sleep(FULL_DISK_BACKOFF).await;
+        }
+    }
+
+    async fn try_to_save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
+        let (lines, is_file_needed) = {
             let table = self.0.lock();
             if table.requests.is_empty() && table.loaded.is_empty() {
                 return Ok(());
             }
-            let lines = table.requests.values().map(|it| line(it)).collect();
-            (lines, table.loaded.iter().any(|it| it.strong_count() > 0))
+            (
+                table.lines(),
+                table.loaded.iter().any(|it| it.strong_count() > 0),
+            )
         };
         let (requests, shared) = (lines.len(), Arc::clone(store));
         let written = blocking(store, move || {

@@ -1,6 +1,6 @@
 //! Stops a node that cannot learn what its client has popped, or cannot send it.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use quipu_storage::io::Disk as _;
 use tokio::time::{sleep, timeout};
@@ -15,6 +15,8 @@ use crate::{
 
 /// The time in which a node starts and withdraws its pops.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
+/// Only a stop that waits for disk space takes longer.
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the timeout of a session of the keyspace.
 const LONG_ABSENCE: Duration = Duration::from_secs(610);
 
@@ -55,9 +57,15 @@ pub(super) async fn check(client: &mut Client) -> Check {
         && let Ok(free) = disk.free_bytes()
     {
         note!(cluster.trace, "node {node} has no space for its stop");
-        disk.set_capacity(u64::MAX - free);
+        // Without any capacity, the reserve of the store does not help.
+        disk.set_capacity(*client.rng.pick(&[0, u64::MAX - free]));
     }
-    cluster.stop(node).await;
+    let mut stopping = pin!(cluster.stop(node));
+    if timeout(STOP_TIMEOUT, &mut stopping).await.is_err() {
+        note!(cluster.trace, "node {node} gets space for its stop");
+        cluster.free_disk_space(node);
+        stopping.await;
+    }
     cluster.free_disk_space(node);
     cluster.network.heal();
     read(client, "stop").await;
