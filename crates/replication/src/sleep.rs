@@ -145,10 +145,9 @@ impl Drowsiness {
 
     /// Returns whether the replica has been idle for long enough.
     pub(crate) fn is_due(&mut self, inner: &Inner, view: &RaftView) -> bool {
-        let seen = activity(inner, view);
-        if std::mem::replace(&mut self.idle, seen) != seen {
-            self.idle_since = Instant::now();
-        }
+        let Some(idle_time) = self.observe(activity(inner, view)) else {
+            return false;
+        };
         let is_sole = view.leading().is_ok() && !view.leads_others();
         let mut level = inner.node_replicas.status().load.instances.level();
         let lacks_member = view.progress().iter().any(|it| it.matched != it.last);
@@ -162,7 +161,18 @@ impl Drowsiness {
             true => MIN_SOLE_IDLE_TIME,
             false => self.timeout(level, is_sole),
         };
-        seen.is_some() && self.idle_since.elapsed() >= timeout
+        idle_time >= timeout
+    }
+
+    /// Returns the time since an earlier call has seen the same state. The supervisor reports a
+    /// state between two calls, and nothing would report it during a sleep. So no pause of this
+    /// thread may count as idle time within one call.
+    fn observe(&mut self, seen: Option<Activity>) -> Option<Duration> {
+        if std::mem::replace(&mut self.idle, seen) != seen {
+            self.idle_since = Instant::now();
+            return None;
+        }
+        seen.map(|_| self.idle_since.elapsed())
     }
 
     fn timeout(&self, instances: Level, is_sole: bool) -> Duration {
@@ -228,6 +238,21 @@ mod tests {
         assert_eq!(drowsiness.timeout(Level::Many, false), USUAL);
         for instances in [Level::Crowded, Level::Full] {
             assert_eq!(drowsiness.timeout(instances, false), MIN_IDLE_TIME);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_state_has_no_idle_time_until_it_is_seen_again() {
+        let mut drowsiness = Drowsiness::new(USUAL);
+        for last_index in [Some(1), Some(2)] {
+            let seen = Some(Activity {
+                vote: VoteOf::<TypeConfig>::new(1, 1),
+                last_index,
+                woken_at: None,
+            });
+            assert_eq!(drowsiness.observe(seen), None);
+            tokio::time::advance(USUAL).await;
+            assert_eq!(drowsiness.observe(seen), Some(USUAL));
         }
     }
 
