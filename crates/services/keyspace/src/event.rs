@@ -144,6 +144,13 @@ impl Event<'_> {
 
     fn change(&mut self, key: &Key, change: Change) -> Result<(), Error> {
         self.progress.needs_confirmed_time |= self.is_expiry_in_doubt(key);
+        if self.progress.removed_from.is_none()
+            && matches!(change, Change::Cut(..) | Change::Delete | Change::Set(..))
+            && let Some(Kind::List | Kind::Sorted | Kind::Set) =
+                self.get(key).and_then(Object::kind)
+        {
+            self.progress.removed_from = Some(key.clone());
+        }
         let (progress, size) = (&mut self.progress, size_of_change(&change));
         self.store
             .apply(key, change.clone(), Journal(Some(&mut progress.journal)));
@@ -177,18 +184,9 @@ impl Event<'_> {
 
     /// Returns whether the key has existed.
     pub(crate) fn delete(&mut self, key: &Key) -> Result<bool, Error> {
-        let Some(object) = self.get(key) else {
-            return Ok(false);
-        };
-        self.note_removal(key, object.kind());
-        self.change(key, Change::Delete).map(|()| true)
-    }
-
-    fn note_removal(&mut self, key: &Key, kind: Option<Kind>) {
-        if matches!(kind, Some(Kind::List | Kind::Sorted | Kind::Set)) {
-            self.progress
-                .removed_from
-                .get_or_insert_with(|| key.clone());
+        match self.get(key) {
+            Some(_) => self.change(key, Change::Delete).map(|()| true),
+            None => Ok(false),
         }
     }
 
@@ -216,7 +214,6 @@ impl Event<'_> {
             false => Change::Cut(places.0, places.1),
         };
         let kind = collection.kind;
-        self.note_removal(key, Some(kind));
         self.progress.has_taken |= kind.is_queue();
         if kind == Kind::Sorted {
             self.progress.taken_members += count;

@@ -130,6 +130,7 @@ pub(crate) fn timeout(call: Call<'_>) -> Result<Option<Duration>, Error> {
 pub(crate) fn flatten(reply: &Reply) -> Vec<Bytes> {
     match reply {
         Reply::Bulk(bytes) => vec![bytes.clone()],
+        Reply::Status(text) if *reply != Reply::OK => vec![text.clone()],
         Reply::Double(score) => vec![format_double(*score).into()],
         Reply::Array(items) | Reply::Set(items) => items.iter().flat_map(flatten).collect(),
         Reply::Map(pairs) | Reply::Pairs(pairs) => pairs
