@@ -109,20 +109,7 @@ impl Step {
 
     /// Some workers take their jobs with a transaction, such as `LRANGE` with `LTRIM`.
     fn reads_elements(&self) -> bool {
-        self.commands().iter().any(|it| {
-            matches!(
-                it.spec().name,
-                "lindex"
-                    | "lrange"
-                    | "smembers"
-                    | "zrange"
-                    | "zrangebylex"
-                    | "zrangebyscore"
-                    | "zrevrange"
-                    | "zrevrangebylex"
-                    | "zrevrangebyscore"
-            )
-        })
+        self.commands().iter().any(|it| it.spec().reads_elements())
     }
 
     /// Returns whether all its writes are pops. A transaction with other writes stays whole.

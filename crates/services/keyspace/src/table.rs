@@ -98,6 +98,22 @@ impl Spec {
         self.has(POPS)
     }
 
+    /// Returns whether the command reads elements of its first key that can be jobs.
+    pub fn reads_elements(&self) -> bool {
+        matches!(
+            self.name,
+            "lindex"
+                | "lrange"
+                | "smembers"
+                | "zrange"
+                | "zrangebylex"
+                | "zrangebyscore"
+                | "zrevrange"
+                | "zrevrangebylex"
+                | "zrevrangebyscore"
+        )
+    }
+
     /// Returns the first key, the last key and the step, as `COMMAND` reports them.
     pub fn key_range(&self) -> (i8, i8, i8) {
         match self.keys {

@@ -3,9 +3,9 @@
 //! The commands before the first one for a stream are one atomic step of the keyspace. The others
 //! follow in order, because each stream has its own log.
 
-use std::{mem::take, pin::pin};
+use std::{collections::HashSet, mem::take, pin::pin};
 
-use quipu_broker::api::redis::keyspace::Watch;
+use quipu_broker::api::redis::keyspace::{Spec, Watch};
 
 use super::{Pipeline, metered};
 use crate::{
@@ -21,6 +21,7 @@ const MAX_WATCHED_BYTES: usize = 1 << 20;
 pub(super) const ABANDONED: &str =
     "not run, because an earlier write of the transaction has failed";
 const SPLIT_BY_STREAM: &str = "EXECABORT WATCH cannot protect a command for keys after one for a stream: send the commands for streams last";
+const SPLIT_TAKE: &str = "EXECABORT a command for a stream would make the read of elements and the write to their key separate steps, which can lose jobs: send the commands for streams last";
 
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
@@ -66,6 +67,26 @@ impl Transaction {
         }
         Ok(Value::Status("QUEUED"))
     }
+}
+
+/// Returns whether a transaction reads elements in one step, and writes to their key in a later
+/// one. Its first `atomic` commands are one step.
+fn splits_take(commands: &[Command], atomic: usize) -> bool {
+    let (mut in_step, mut earlier) = (Vec::new(), HashSet::new());
+    for (index, command) in commands.iter().enumerate() {
+        if index == atomic || index > atomic && !command.spec.kind.is_for_keyspace() {
+            earlier.extend(take(&mut in_step));
+        }
+        let Some(spec) = Spec::find(command.request.word(0)) else {
+            continue;
+        };
+        if spec.reads_elements() {
+            in_step.extend(command.request.words(1).next());
+        } else if spec.writes() && command.request.words(1).any(|it| earlier.contains(it)) {
+            return true;
+        }
+    }
+    false
 }
 
 impl Pipeline {
@@ -156,6 +177,9 @@ impl Pipeline {
         };
         if !watches.is_empty() && commands[replies.len()..].iter().any(is_unprotected) {
             return Err(Error(SPLIT_BY_STREAM.into()));
+        }
+        if replies.len() < commands.len() && splits_take(commands, replies.len()) {
+            return Err(Error(SPLIT_TAKE.into()));
         }
         let answers = if atomic.is_empty() && watches.is_empty() {
             Some(Vec::new())
