@@ -1,7 +1,7 @@
 //! The requests that a node still has to withdraw, and the file that keeps them during a restart.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     string::FromUtf8Error,
     sync::{Arc, Weak},
@@ -39,6 +39,13 @@ impl Table {
         let id = self.requests.last_key_value().map_or(0, |(it, _)| it + 1);
         self.requests.insert(id, Arc::clone(&request));
         (id, request)
+    }
+
+    /// Returns the number of unfinished requests that an earlier stop has stored.
+    fn count_in_file(&self) -> usize {
+        let loaded = BTreeSet::from_iter(self.loaded.iter().map(Weak::as_ptr));
+        let requests = self.requests.values().map(Arc::as_ptr);
+        requests.filter(|it| loaded.contains(it)).count()
     }
 
     fn lines(&self) -> Vec<String> {
@@ -95,34 +102,30 @@ impl Withdrawals {
     }
 
     async fn try_to_save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
-        let (lines, is_file_needed) = {
+        let (lines, in_file) = {
             let table = self.0.lock();
             if table.requests.is_empty() && table.loaded.is_empty() {
                 return Ok(());
             }
-            (
-                table.lines(),
-                table.loaded.iter().any(|it| it.strong_count() > 0),
-            )
+            (table.lines(), table.count_in_file())
         };
         let (requests, shared) = (lines.len(), Arc::clone(store));
         let written = blocking(store, move || {
-            write_most(lines, is_file_needed, |it| {
-                shared.write_vital_note(FILE, it)
-            })
+            write_most(lines, in_file > 0, |it| shared.write_vital_note(FILE, it))
         })
         .await;
-        // Finished withdrawals that stay in the file have no effect.
-        if requests == 0 {
-            return Ok(());
-        }
         written
             .unwrap_or_else(|it| Err(it.into()))
+            // Finished withdrawals that stay in the file have no effect.
+            .or_else(|error| (requests == in_file).then_some(()).ok_or(error))
             .map_err(|error| StorageFailure {
                 operation: "jobs that Redis clients were popping may be lost: storing their pops",
                 path: FILE.into(),
                 error: Arc::new(error),
             })?;
+        if requests == 0 {
+            return Ok(());
+        }
         tracing::warn!(
             requests,
             "pops of Redis clients are unanswered, and the next start of this node returns their jobs: start it again before you remove or replace it"
