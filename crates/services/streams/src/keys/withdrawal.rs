@@ -187,7 +187,7 @@ fn report(push: &Command, reply: Option<&Reply>) {
         _ if Removal::is_kept_by(push) => tracing::warn!(
             database,
             ?key,
-            "a Redis client has missed the reply of a script or a transaction that has removed elements: move the jobs in this list to a queue, and delete the list"
+            "a Redis client has missed the reply of a script or a transaction that has removed elements: this list has its strings; move only those jobs to a queue that exist nowhere else"
         ),
         _ => {}
     }
