@@ -259,11 +259,13 @@ def test_unsent_reply_that_cannot_be_undone_is_kept(server, connect, key, way):
 def test_stream_command_must_not_separate_a_read_from_its_trim(connect, key):
     wire, read, trim, add = connect(1), ("LRANGE", key, 0, 0), ("LTRIM", key, 1, -1), ("XADD", "audit", "*", "a", 1)
     assert wire.call("RPUSH", key, "a", "b") == 2
-    for commands in [read, add, trim], [add, read, add, trim]:
+    script = ("EVAL", "return redis.call('LRANGE', KEYS[1], 0, 0)", 1, key)
+    for commands in [read, add, trim], [add, read, add, trim], [script, add, trim]:
         assert isinstance(wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], Error)
     assert (wire.call("LLEN", key), wire.call("XLEN", "audit")) == (2, 0)
     assert wire.pipeline([("MULTI",), read, trim, add, ("EXEC",)])[-1][0] == [b"a"]
     assert wire.pipeline([("MULTI",), add, read, trim, ("EXEC",)])[-1][1] == [b"b"]
+    assert wire.pipeline([("MULTI",), read, add, ("RPUSH", key, "c"), ("EXEC",)])[-1][2] == 1
 
 
 def test_jobs_find_a_key_although_others_have_another_type(server, connect, key):

@@ -21,7 +21,7 @@ const MAX_WATCHED_BYTES: usize = 1 << 20;
 pub(super) const ABANDONED: &str =
     "not run, because an earlier write of the transaction has failed";
 const SPLIT_BY_STREAM: &str = "EXECABORT WATCH cannot protect a command for keys after one for a stream: send the commands for streams last";
-const SPLIT_TAKE: &str = "EXECABORT a command for a stream would make the read of elements and the write to their key separate steps, which can lose jobs: send the commands for streams last";
+const SPLIT_TAKE: &str = "EXECABORT a command for a stream would make the read of elements and the write to their key separate steps, which can lose jobs: name streams only in commands of their own, and send those last";
 
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
@@ -80,10 +80,18 @@ fn splits_take(commands: &[Command], atomic: usize) -> bool {
         let Some(spec) = Spec::find(command.request.word(0)) else {
             continue;
         };
+        let only_adds = matches!(spec.name, "lpush" | "rpush" | "sadd" | "zadd" | "persist");
+        if spec.writes() && !only_adds && command.request.words(1).any(|it| earlier.contains(it)) {
+            return true;
+        }
         if spec.reads_elements() {
             in_step.extend(command.request.words(1).next());
-        } else if spec.writes() && command.request.words(1).any(|it| earlier.contains(it)) {
-            return true;
+        } else if spec.name.starts_with("eval") {
+            let mut words = command.request.words(2);
+            let count = words
+                .next()
+                .and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+            in_step.extend(words.take(count.unwrap_or(0)));
         }
     }
     false
