@@ -33,6 +33,7 @@ pub(crate) struct Progress {
     pub(crate) has_taken: bool,
     /// The first key from which it has removed what can be a job.
     pub(crate) removed_from: Option<Key>,
+    pub(crate) has_script_read_elements: bool,
     /// The number of elements that have left sorted sets.
     pub(crate) taken_members: usize,
     /// Whether it has replaced a collection that has expired only by this node's clock.
@@ -142,12 +143,16 @@ impl Event<'_> {
         self.collection(key, kind).is_ok() && !self.is_expiry_in_doubt(key)
     }
 
+    fn can_have_jobs(&self, key: &Key) -> bool {
+        let kind = self.get(key).and_then(Object::kind);
+        matches!(kind, Some(Kind::List | Kind::Sorted | Kind::Set))
+    }
+
     fn change(&mut self, key: &Key, change: Change) -> Result<(), Error> {
         self.progress.needs_confirmed_time |= self.is_expiry_in_doubt(key);
         if self.progress.removed_from.is_none()
             && matches!(change, Change::Cut(..) | Change::Delete | Change::Set(..))
-            && let Some(Kind::List | Kind::Sorted | Kind::Set) =
-                self.get(key).and_then(Object::kind)
+            && self.can_have_jobs(key)
         {
             self.progress.removed_from = Some(key.clone());
         }
@@ -256,6 +261,13 @@ impl Event<'_> {
     }
 
     pub(crate) fn flush(&mut self, database: u8) -> Result<(), Error> {
+        if self.progress.removed_from.is_none() {
+            let keys = self.store.database(database).objects.keys();
+            let first = keys
+                .filter(|it| self.can_have_jobs(it))
+                .min_by_key(|it| &it.name);
+            self.progress.removed_from = first.cloned();
+        }
         self.progress.journal.push(self.store.flush(database));
         self.log(Entry::Flush(database))
     }

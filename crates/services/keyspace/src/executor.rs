@@ -144,6 +144,8 @@ impl Executor<'_> {
         }
         let command = caller.command(words)?;
         self.authorize(&command)?;
+        let spec = command.spec();
+        self.event.progress.has_script_read_elements |= spec.pops() || spec.reads_elements();
         self.run(&command).map_err(|it| it.0)
     }
 }

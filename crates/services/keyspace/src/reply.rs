@@ -1,6 +1,6 @@
 //! The replies and errors of commands. Programs compare the errors' texts with those of Redis.
 
-use std::fmt::Display;
+use std::{fmt::Display, iter::once};
 
 use bytes::{BufMut, Bytes};
 
@@ -114,6 +114,17 @@ impl Reply {
 
     pub(crate) fn optional(bytes: Option<Bytes>) -> Self {
         bytes.map_or(Self::Null, Self::Bulk)
+    }
+
+    /// Returns the parts that have no parts, in order.
+    pub(crate) fn leaves(&self) -> Box<dyn Iterator<Item = &Self> + '_> {
+        match self {
+            Self::Array(items) | Self::Set(items) => Box::new(items.iter().flat_map(Self::leaves)),
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                Box::new(pairs.iter().flat_map(|(a, b)| a.leaves().chain(b.leaves())))
+            }
+            _ => Box::new(once(self)),
+        }
     }
 
     /// Returns an upper bound for the bytes of the reply, written or packed.

@@ -95,21 +95,11 @@ fn unpack_watch(input: &mut Unpacker<'_>) -> Option<Watch> {
 }
 
 impl Step {
-    /// Returns whether the step can take a job from its queue.
+    /// Returns whether the step can take a job from its queue. Some workers do that with a read and
+    /// a write, such as `LRANGE` with `LTRIM`.
     pub fn takes(&self) -> bool {
-        self.commands()
-            .iter()
-            .map(Command::spec)
-            .any(|it| match it.name {
-                "eval" | "evalsha" | "lmove" | "rpoplpush" => true,
-                _ => it.pops() || it.blocks(),
-            })
-            || self.reads_elements() && self.commands().iter().any(|it| it.spec().writes())
-    }
-
-    /// Some workers take their jobs with a transaction, such as `LRANGE` with `LTRIM`.
-    fn reads_elements(&self) -> bool {
-        self.commands().iter().any(|it| it.spec().reads_elements())
+        let specs = || self.commands().iter().map(Command::spec);
+        specs().any(|it| it.pops() || it.reads_elements()) && specs().any(|it| it.writes())
     }
 
     /// Returns whether all its writes are pops. A transaction with other writes stays whole.

@@ -98,19 +98,37 @@ impl Spec {
         self.has(POPS)
     }
 
-    /// Returns whether the command reads elements of its first key that can be jobs.
+    /// Returns whether the reply can have elements that stay in a list, a set or a sorted set.
     pub fn reads_elements(&self) -> bool {
         matches!(
             self.name,
-            "lindex"
+            "blmove"
+                | "brpoplpush"
+                | "eval"
+                | "eval_ro"
+                | "evalsha"
+                | "evalsha_ro"
+                | "lindex"
+                | "lmove"
                 | "lrange"
+                | "rpoplpush"
+                | "sdiff"
+                | "sinter"
                 | "smembers"
+                | "srandmember"
+                | "sscan"
+                | "sunion"
+                | "zdiff"
+                | "zinter"
+                | "zrandmember"
                 | "zrange"
                 | "zrangebylex"
                 | "zrangebyscore"
                 | "zrevrange"
                 | "zrevrangebylex"
                 | "zrevrangebyscore"
+                | "zscan"
+                | "zunion"
         )
     }
 

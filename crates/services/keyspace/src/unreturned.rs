@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{
     command::Command,
-    commands::pops::{flatten, split_push},
+    commands::pops::{split_push, string_of},
     event::Event,
     packing::{Packer, Unpacker},
     record::unpack_database,
@@ -22,13 +22,24 @@ pub struct Removal {
     /// The first key that has lost elements. The client may write to it, which is not known of the
     /// keys that a script declares.
     pub(crate) key: Key,
+    /// Whether a script has read elements. It can return them as integers or errors.
+    pub(crate) has_any_type: bool,
 }
 
 impl Removal {
-    /// Returns the commands that store the strings of a reply that the client has not received.
+    /// Returns the parts of a reply that can be jobs.
+    pub(crate) fn jobs(&self, reply: &Reply) -> impl Iterator<Item = Bytes> {
+        reply.leaves().filter_map(|leaf| match leaf {
+            Reply::Integer(number) if self.has_any_type => Some(number.to_string().into()),
+            Reply::Error(text) if self.has_any_type => Some(text.clone().into()),
+            _ => string_of(leaf),
+        })
+    }
+
+    /// Returns the commands that store the jobs of a reply that the client has not received.
     pub fn keep(&self, reply: &Reply) -> Vec<Command> {
         let mut values = Vec::new();
-        for mut string in flatten(reply) {
+        for mut string in self.jobs(reply) {
             // A script can build a string that is longer than a value.
             while string.len() > MAX_VALUE_BYTES {
                 values.push(string.split_to(MAX_VALUE_BYTES));
@@ -48,13 +59,14 @@ impl Removal {
 
     pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
         out.number(self.step as u64).byte(self.key.database);
-        out.bytes(&self.key.name)
+        out.bytes(&self.key.name).byte(self.has_any_type.into())
     }
 
     pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
         Some(Self {
             step: input.number()?.try_into().ok()?,
             key: Key::new(unpack_database(input)?, input.bytes()?),
+            has_any_type: input.byte()? != 0,
         })
     }
 }

@@ -126,25 +126,20 @@ pub(crate) fn timeout(call: Call<'_>) -> Result<Option<Duration>, Error> {
     Pop::parse(call).and_then(|_| call.timeout())
 }
 
-/// Returns the strings and the scores of a reply.
-pub(crate) fn flatten(reply: &Reply) -> Vec<Bytes> {
+/// Returns the text of a reply that is a string or a score.
+pub(crate) fn string_of(reply: &Reply) -> Option<Bytes> {
     match reply {
-        Reply::Bulk(bytes) => vec![bytes.clone()],
-        Reply::Status(text) if *reply != Reply::OK => vec![text.clone()],
-        Reply::Double(score) => vec![format_double(*score).into()],
-        Reply::Array(items) | Reply::Set(items) => items.iter().flat_map(flatten).collect(),
-        Reply::Map(pairs) | Reply::Pairs(pairs) => pairs
-            .iter()
-            .flat_map(|(a, b)| [a, b])
-            .flat_map(flatten)
-            .collect(),
-        _ => Vec::new(),
+        Reply::Bulk(bytes) => Some(bytes.clone()),
+        Reply::Status(text) if *reply != Reply::OK => Some(text.clone()),
+        Reply::Double(score) => Some(format_double(*score).into()),
+        _ => None,
     }
 }
 
 /// Returns the words of the commands that restore the elements in the reply of a pop.
 pub(crate) fn inverse(call: Call<'_>, reply: &Reply) -> Option<Vec<Vec<Bytes>>> {
-    let (pop, mut taken) = (Pop::parse(call).ok()?, flatten(reply));
+    let pop = Pop::parse(call).ok()?;
+    let mut taken = Vec::from_iter(reply.leaves().filter_map(string_of));
     // This also puts each score before its member.
     taken.reverse();
     let key = match call.name.starts_with('b') || call.name.ends_with("mpop") {

@@ -7,7 +7,6 @@ use quipu_coordinator::Now;
 use super::{Effects, Keyspace, Notice};
 use crate::{
     command::Command,
-    commands::pops::flatten,
     due::DueJobs,
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
@@ -36,10 +35,21 @@ struct Context<'a> {
     stores_replies: bool,
 }
 
-/// Returns whether the reply of a step that has removed elements can have jobs that no push would
-/// return.
-fn is_only_copy(step: &Step, reply: &Reply) -> bool {
-    step.is_compound() && step.takes() && !step.can_be_undone() && !flatten(reply).is_empty()
+/// Returns a removal if the reply of a step can have jobs that no push would return.
+fn removal_of(
+    step: &Step,
+    position: usize,
+    progress: &mut Progress,
+    reply: &Reply,
+) -> Option<Removal> {
+    let removal = Removal {
+        step: position,
+        key: progress.removed_from.take()?,
+        has_any_type: progress.has_script_read_elements,
+    };
+    let is_final = step.is_compound() && step.takes() && !step.can_be_undone();
+    let has_jobs = is_final && removal.jobs(reply).next().is_some();
+    has_jobs.then_some(removal)
 }
 
 impl Keyspace {
@@ -141,7 +151,9 @@ impl Keyspace {
         let (mut outcome, mut bytes, mut work) = (Outcome::default(), 0, 0_usize);
         outcome.due = context.request.due;
         for step in &context.request.steps {
-            let (reply, progress) = self.run_atomically(step, &mut outcome.due, context);
+            let position = outcome.replies.len();
+            let (reply, progress, removal) =
+                self.run_atomically(step, position, &mut outcome.due, context);
             outcome.is_blocked = matches!(step, Step::Command(it) if it.spec().blocks())
                 && matches!(reply, Reply::Null | Reply::NullArray);
             if outcome.is_blocked {
@@ -150,10 +162,9 @@ impl Keyspace {
             bytes += progress.written_bytes + reply.size();
             work = work.saturating_add(progress.work.get());
             outcome.has_taken |= progress.has_taken;
-            if let Some(key) = progress.removed_from {
-                let step = outcome.replies.len();
-                bytes += key.name.len();
-                outcome.removals.push(Removal { step, key });
+            if let Some(removal) = removal {
+                bytes += removal.key.name.len();
+                outcome.removals.push(removal);
             }
             outcome.replies.push(reply);
             self.commit(progress.entries, context.now, effects);
@@ -169,15 +180,16 @@ impl Keyspace {
     fn run_atomically(
         &mut self,
         step: &Step,
+        position: usize,
         due: &mut DueJobs,
         context: Context<'_>,
-    ) -> (Reply, Progress) {
+    ) -> (Reply, Progress, Option<Removal>) {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
-        let needs_no_copy = |_: &mut Key| !result.as_ref().is_ok_and(|it| is_only_copy(step, it));
-        progress.removed_from.take_if(needs_no_copy);
+        let reply = result.as_ref().ok();
+        let removal = reply.and_then(|it| removal_of(step, position, &mut progress, it));
         let admit = |reply| {
-            if progress.removed_from.is_some() {
+            if removal.is_some() {
                 self.find_room_for_copy(&reply, bytes)?;
             }
             self.admit(step, &progress, bytes, *due, context)
@@ -189,14 +201,14 @@ impl Keyspace {
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
                 }
-                (reply, progress)
+                (reply, progress, removal)
             }
             Err(error) => {
                 self.store.revert(std::mem::take(&mut progress.journal));
                 self.scripts.sources = sources;
                 progress.entries.clear();
-                (progress.has_taken, progress.removed_from) = (false, None);
-                (error.into(), progress)
+                progress.has_taken = false;
+                (error.into(), progress, None)
             }
         }
     }
