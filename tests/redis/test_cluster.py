@@ -260,11 +260,20 @@ def test_stream_command_must_not_separate_a_read_from_its_trim(connect, key):
     wire, read, trim, add = connect(1), ("LRANGE", key, 0, 0), ("LTRIM", key, 1, -1), ("XADD", "audit", "*", "a", 1)
     assert wire.call("RPUSH", key, "a", "b") == 2
     script = ("EVAL", "return redis.call('LRANGE', KEYS[1], 0, 0)", 1, key)
-    for commands in [read, add, trim], [add, read, add, trim], [script, add, trim]:
+    for commands in (
+        [read, add, trim],
+        [add, read, trim],
+        [add, read, add, trim],
+        [add, read, *[("LLEN", key)] * 512, trim],
+        [add, read, ("DEL", "audit"), trim],
+        [script, add, trim],
+        [read, add, ("FLUSHDB",)],
+        [("SUNION", "other", f"{key}:set"), add, ("DEL", f"{key}:set")],
+    ):
         assert isinstance(wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], Error)
     assert (wire.call("LLEN", key), wire.call("XLEN", "audit")) == (2, 0)
     assert wire.pipeline([("MULTI",), read, trim, add, ("EXEC",)])[-1][0] == [b"a"]
-    assert wire.pipeline([("MULTI",), add, read, trim, ("EXEC",)])[-1][1] == [b"b"]
+    assert wire.pipeline([("MULTI",), add, ("LPOP", key, 1), ("EXEC",)])[-1][1] == [b"b"]
     assert wire.pipeline([("MULTI",), read, add, ("RPUSH", key, "c"), ("EXEC",)])[-1][2] == 1
 
 

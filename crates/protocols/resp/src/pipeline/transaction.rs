@@ -5,7 +5,8 @@
 
 use std::{collections::HashSet, mem::take, pin::pin};
 
-use quipu_broker::api::redis::keyspace::{Spec, Watch};
+use bytes::Bytes;
+use quipu_broker::api::redis::keyspace::{Command as KeyCommand, Spec, Watch};
 
 use super::{Pipeline, metered};
 use crate::{
@@ -69,29 +70,28 @@ impl Transaction {
     }
 }
 
-/// Returns whether a transaction reads elements in one step, and writes to their key in a later
-/// one. Its first `atomic` commands are one step.
+/// Returns whether a transaction can read elements in one step, and remove them in a later one.
+/// Only its first `atomic` commands are sure to be one step.
 fn splits_take(commands: &[Command], atomic: usize) -> bool {
-    let (mut in_step, mut earlier) = (Vec::new(), HashSet::new());
+    let mut read = HashSet::<Bytes>::new();
     for (index, command) in commands.iter().enumerate() {
-        if index == atomic || index > atomic && !command.spec.kind.is_for_keyspace() {
-            earlier.extend(take(&mut in_step));
-        }
         let Some(spec) = Spec::find(command.request.word(0)) else {
             continue;
         };
-        let only_adds = matches!(spec.name, "lpush" | "rpush" | "sadd" | "zadd" | "persist");
-        if spec.writes() && !only_adds && command.request.words(1).any(|it| earlier.contains(it)) {
+        let removes = || match spec.name {
+            "lpush" | "rpush" | "sadd" | "zadd" | "persist" => false,
+            "flushdb" | "flushall" => !read.is_empty(),
+            // A script can also get its key as an argument.
+            _ => spec.writes() && command.request.words(1).any(|it| read.contains(it)),
+        };
+        if index >= atomic && removes() {
             return true;
         }
-        if spec.reads_elements() {
-            in_step.extend(command.request.words(1).next());
-        } else if spec.name.starts_with("eval") {
-            let mut words = command.request.words(2);
-            let count = words
-                .next()
-                .and_then(|it| str::from_utf8(it).ok()?.parse().ok());
-            in_step.extend(words.take(count.unwrap_or(0)));
+        let words = command.request.words(0).map(Bytes::copy_from_slice);
+        if spec.reads_elements()
+            && let Ok(parsed) = KeyCommand::new(0, words.collect())
+        {
+            read.extend(parsed.keys().into_iter().cloned());
         }
     }
     false
