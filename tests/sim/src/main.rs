@@ -52,6 +52,10 @@ use clap::{Parser, ValueEnum as _};
 
 use crate::{brokers::fronts::Front, mutants::Mutant, run::Plan};
 
+/// The allocator of the broker. A simulation spends much of its time on small allocations.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// The number of additional nodes to which partitions can move.
 const SPARE_NODES: u64 = 2;
 /// Seeds that are a multiple of this number use compacted partitions.
