@@ -43,7 +43,7 @@ fn reply_is_kept_if_it_can_be_the_only_copy_of_a_job() {
         (
             list,
             "eval_ro return~redis.call('lindex','q',0) 0; del q",
-            "a",
+            "a 1",
         ),
         (list, "lrange q 0 -1; flushdb", "a b c"),
         (list, "lrange q 0 -1; flushall", "a b c"),
