@@ -33,7 +33,7 @@ pub(crate) struct Progress {
     pub(crate) has_taken: bool,
     /// The first key from which it has removed what can be a job.
     pub(crate) removed_from: Option<Key>,
-    pub(crate) has_script_read_elements: bool,
+    pub(crate) has_script_read_values: bool,
     /// The number of elements that have left sorted sets.
     pub(crate) taken_members: usize,
     /// Whether it has replaced a collection that has expired only by this node's clock.

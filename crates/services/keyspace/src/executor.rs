@@ -14,7 +14,7 @@ use crate::{
     request::Step,
     scripts::Scripts,
     store::{DATABASES, Key},
-    table::{REPEATS, Run, Spec},
+    table::{READS, REPEATS, Run, Spec},
     unreturned::set_aside,
     watches::{Watch, Watches},
 };
@@ -144,9 +144,14 @@ impl Executor<'_> {
         }
         let command = caller.command(words)?;
         self.authorize(&command)?;
-        let spec = command.spec();
-        self.event.progress.has_script_read_elements |= spec.pops() || spec.reads_elements();
-        self.run(&command).map_err(|it| it.0)
+        let reply = self.run(&command).map_err(|it| it.0)?;
+        let has_read = &mut self.event.progress.has_script_read_values;
+        if !*has_read && command.spec().has(READS) {
+            *has_read = reply
+                .leaves()
+                .any(|it| matches!(it, Reply::Bulk(_) | Reply::Double(_)));
+        }
+        Ok(reply)
     }
 }
 

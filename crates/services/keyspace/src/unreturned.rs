@@ -22,7 +22,7 @@ pub struct Removal {
     /// The first key that has lost elements. The client may write to it, which is not known of the
     /// keys that a script declares.
     pub(crate) key: Key,
-    /// Whether a script has read elements. It can return them as integers or errors.
+    /// Whether a script has read values. It can return them as integers or errors.
     pub(crate) has_any_type: bool,
 }
 

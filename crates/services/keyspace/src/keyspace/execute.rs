@@ -45,7 +45,7 @@ fn removal_of(
     let removal = Removal {
         step: position,
         key: progress.removed_from.take()?,
-        has_any_type: progress.has_script_read_elements,
+        has_any_type: progress.has_script_read_values,
     };
     let is_final = step.is_compound() && step.takes() && !step.can_be_undone();
     let has_jobs = is_final && removal.jobs(reply).next().is_some();

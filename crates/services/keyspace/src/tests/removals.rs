@@ -48,6 +48,11 @@ fn reply_is_kept_if_it_can_be_the_only_copy_of_a_job() {
         (list, "lrange q 0 -1; flushdb", "a b c"),
         (list, "lrange q 0 -1; flushall", "a b c"),
         ("rpush q 17", "eval return~0+redis.call('lpop','q') 0", "17"),
+        (
+            "sadd q 17; hset h id 17",
+            "eval redis.call('del','q')return~0+redis.call('hget','h','id') 0",
+            "17",
+        ),
         ("sadd q a", "sunion other q; del q", "a"),
         ("sadd q a", "srandmember q 9; del q", "a"),
         ("zadd q 7 a", "zscan q 0; del q", "0 a 7"),
