@@ -31,6 +31,8 @@ use crate::{
 const MAX_SETTLEMENTS: usize = 512;
 const MAX_KEY_COMMANDS: usize = 512;
 
+const DROPPED: &str = "not run, because the client has closed its side of the connection during an earlier command: keep it open for the replies";
+
 pub(crate) struct Pipeline {
     pub(crate) socket: Socket,
     pub(crate) client: Client,
@@ -189,6 +191,12 @@ impl Pipeline {
         self.waiting = commands;
     }
 
+    /// Returns whether a command follows one that may not have run because its client has left.
+    /// An `XACK` could then lose a message, and so could a missing `XADD`.
+    fn is_dropped(&self, command: &Command) -> bool {
+        self.client.keys.has_given_up() && !matches!(command.spec.kind, Kind::Add | Kind::Server)
+    }
+
     /// `is_abandoned` is `None` outside a transaction.
     async fn run(&mut self, mut commands: &[Command], mut is_abandoned: Option<bool>) {
         while let Some(first) = commands.first() {
@@ -199,6 +207,7 @@ impl Pipeline {
             let replies = match self.client.context(is_abandoned.is_none()) {
                 Err(error) => vec![Err(error)],
                 Ok(_) if is_abandoned == Some(true) => vec![Err(Error::new(ABANDONED))],
+                Ok(_) if self.is_dropped(first) => vec![Err(Error::new(DROPPED))],
                 Ok(_) if first.spec.kind == Kind::Server => {
                     vec![commands::server::perform(&mut self.client, first)]
                 }

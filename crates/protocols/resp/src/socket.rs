@@ -231,6 +231,8 @@ impl Socket {
 
     /// Keeps a pop until the output so far is sent.
     pub(crate) fn keep(&mut self, popped: Popped) {
+        // The kernel accepts a first write after the client has left, which would count as sent.
+        self.is_write_closed |= self.is_read_closed && !self.output.is_empty();
         let end = self.written_bytes + self.output.len() as u64;
         self.unsent.push_back((end, popped));
     }

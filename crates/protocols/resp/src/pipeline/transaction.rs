@@ -8,7 +8,7 @@ use std::{collections::HashSet, mem::take, pin::pin};
 use bytes::Bytes;
 use quipu_broker::api::redis::keyspace::{Command as KeyCommand, Spec, Watch};
 
-use super::{Pipeline, metered};
+use super::{DROPPED, Pipeline, metered};
 use crate::{
     commands::{keys, keyspace, report, server},
     error::{Error, Reply},
@@ -112,11 +112,20 @@ impl Pipeline {
 
     /// Sends the reply of `EXEC`, unless that is an error.
     pub(super) async fn execute(&mut self, open: Transaction) -> Result<(), Error> {
+        let result = self.run_transaction(open).await;
+        self.client.keys.must_finish = false;
+        result
+    }
+
+    async fn run_transaction(&mut self, open: Transaction) -> Result<(), Error> {
         let (watches, mut commands) = (take(&mut self.client.watches), open.commands);
         if open.is_aborted {
             return Err(Error(
                 "EXECABORT Transaction discarded because of previous errors.".into(),
             ));
+        }
+        if commands.iter().any(|it| self.is_dropped(it)) {
+            return Err(Error::new(DROPPED));
         }
         let database = self.client.database;
         let replies = match self.run_atomic_part(&commands, watches).await {
@@ -148,6 +157,7 @@ impl Pipeline {
     ) -> Result<Option<Vec<Reply>>, Error> {
         let context = self.client.context(false)?;
         if watches.is_empty() && !context.calls().supports_keyspace() {
+            self.client.keys.must_finish = true;
             return Ok(Some(Vec::new()));
         }
         // Sidekiq's `UNLINK retry` beside a `ZADD` does not mean a Kafka topic of that name.
@@ -179,6 +189,8 @@ impl Pipeline {
                 _ => break,
             });
         }
+        let has_more_steps = replies.len() < commands.len();
+        self.client.keys.must_finish = has_more_steps;
         let context = self.client.context(false)?;
         let is_unprotected = |it: &Command| {
             it.spec.kind.is_for_keyspace() && !keys::names_stream(context, it, false)
@@ -186,7 +198,7 @@ impl Pipeline {
         if !watches.is_empty() && commands[replies.len()..].iter().any(is_unprotected) {
             return Err(Error(SPLIT_BY_STREAM.into()));
         }
-        if replies.len() < commands.len() && splits_take(commands, replies.len()) {
+        if has_more_steps && splits_take(commands, replies.len()) {
             return Err(Error(SPLIT_TAKE.into()));
         }
         let answers = if atomic.is_empty() && watches.is_empty() {

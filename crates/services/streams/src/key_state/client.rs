@@ -59,6 +59,8 @@ pub struct KeyClient {
     left: CancellationToken,
     ending: CancellationToken,
     has_given_up: AtomicBool,
+    /// Set during a transaction with several steps. It must not end halfway if its client leaves.
+    pub must_finish: bool,
     last_pop: Mutex<Option<(Instant, DueJobs)>>,
     pub(crate) popped: Mutex<VecDeque<Popped>>,
 }
@@ -70,6 +72,7 @@ impl KeyClient {
             ending: left.child_token(),
             left,
             has_given_up: AtomicBool::new(false),
+            must_finish: false,
             last_pop: Mutex::default(),
             popped: Mutex::default(),
         }
@@ -87,7 +90,12 @@ impl KeyClient {
     }
 
     pub(crate) fn may_start(&self, step: &Step) -> bool {
-        !(self.has_given_up.load(Relaxed) || step.takes() && self.left.is_cancelled())
+        self.must_finish || !(self.has_given_up() || step.takes() && self.left.is_cancelled())
+    }
+
+    /// Returns whether a step may not have run because the client has left.
+    pub fn has_given_up(&self) -> bool {
+        self.has_given_up.load(Relaxed)
     }
 
     /// Stops the later commands of the connection, which may depend on one that did not run.
@@ -97,6 +105,9 @@ impl KeyClient {
 
     /// Resolves when a request that starts now must not go on.
     pub(crate) async fn abandons(&self, steps: &[Step]) {
+        if self.must_finish {
+            return pending().await;
+        }
         let deadline = Instant::now() + UNAWAITED_TIMEOUT;
         self.left.cancelled().await;
         if !steps.iter().any(Step::takes) {

@@ -1,0 +1,78 @@
+"""Clients that leave while their commands for keys and streams wait for a majority."""
+
+import contextlib
+import signal
+import socket
+import time
+
+import pytest
+
+import servers
+from raw import Raw
+from servers import eventually
+
+pytestmark = pytest.mark.timeout(240)
+# A node sends the write of a client that has left for one second.
+PAUSE_SECONDS = 2
+
+
+@pytest.fixture(scope="module")
+def server():
+    with servers.quipu(3) as started:
+        yield started
+
+
+@pytest.fixture
+def wire(server):
+    server.cluster.wait_until_healthy()
+    with contextlib.closing(Raw(server.ports[1])) as opened:
+        yield opened
+
+
+def send_and_leave(server, *commands):
+    """Returns the bytes that the node writes until it closes the connection."""
+    leader = server.settled_leader("__redis_keys")
+    followers = [node.process for number, node in server.cluster.nodes.items() if number != leader]
+    with contextlib.closing(Raw(server.ports[leader])) as leaving:
+        assert leaving.call("SET", "warm", 1) == "+OK"
+        try:
+            for process in followers:
+                process.send_signal(signal.SIGSTOP)
+            leaving.send(*commands)
+            leaving.socket.shutdown(socket.SHUT_WR)
+            time.sleep(PAUSE_SECONDS)
+        finally:
+            for process in followers:
+                process.send_signal(signal.SIGCONT)
+        return leaving.file.read()
+
+
+@pytest.mark.parametrize("order", ["remove add", "script add", "add script", "pop add", "add pop"])
+def test_transaction_with_a_stream_runs_to_its_end(server, wire, key, order):
+    stream = f"{key}:stream"
+    commands = {
+        "add": ("XADD", stream, "*", "job", "payload"),
+        "remove": ("LREM", key, 1, "payload"),
+        "script": ("EVAL", "return redis.call('LREM', KEYS[1], 1, 'payload')", 1, key),
+        "pop": ("LPOP", key),
+    }
+    assert wire.pipeline([commands["add"], ("RPUSH", key, "payload")])[1] == 1
+    output = send_and_leave(server, ("MULTI",), *map(commands.get, order.split()), ("EXEC",))
+    assert wire.call("XLEN", stream) == 2
+    if "pop" in order:
+        assert output.count(b"$") < 2, "the client has the whole reply"
+        eventually(lambda: wire.call("LRANGE", key, 0, -1) == [b"payload"], "the job does not return", 30)
+    else:
+        assert wire.call("LLEN", key) == 0
+
+
+@pytest.mark.parametrize("in_transaction", [False, True])
+def test_entry_stays_pending_after_a_write_that_was_given_up(server, wire, key, in_transaction):
+    stream = f"{key}:stream"
+    entry = wire.call("XADD", stream, "*", "job", "payload")
+    group = [("XGROUP", "CREATE", stream, "g", 0), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", stream, ">")]
+    assert wire.pipeline([("RPUSH", key, "first"), *group])[0] == 1
+    acknowledge = ("XACK", stream, "g", entry)
+    rest = [("MULTI",), acknowledge, ("EXEC",)] if in_transaction else [acknowledge]
+    send_and_leave(server, ("EVAL", "redis.call('RPUSH', KEYS[1], 'payload')", 1, key), *rest)
+    assert wire.call("XPENDING", stream, "g")[0] == 1
