@@ -5,7 +5,8 @@
 //! Each step ends on all nodes before the next one begins:
 //!
 //! 1. The nodes defer deletions.
-//! 2. The leaders upload the positions.
+//! 2. The leaders upload the positions. The keyspace follows, because it can have the output of a
+//!    position, and is a position itself.
 //! 3. The transactions that are decided get their markers. No position and no acknowledgement from
 //!    before this step depends on a transaction that is open after it.
 //! 4. The leaders upload all records up to the end of each log, without the open transactions.
@@ -15,7 +16,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_metadata::{
-    BrokerError, CLAIMS_LEVEL, MetadataImage, Reason, SCHEMAS_LEVEL, Topic, state_data_key,
+    BrokerError, CLAIMS_LEVEL, KEYSPACE_LEVEL, MetadataImage, Reason, SCHEMAS_LEVEL, Topic,
+    state_data_key,
 };
 use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs};
 use quipu_proto::{
@@ -33,6 +35,7 @@ use super::{
 
 const ELECTION_PAUSE: Duration = Duration::from_secs(3);
 const REPEAT_WITHIN: Duration = Duration::from_secs(20);
+const MAX_KEYSPACE_UPLOADS: usize = 5;
 
 /// The part of a restore point that comes from the leaders.
 #[derive(Debug, Default)]
@@ -62,10 +65,10 @@ impl Tiering {
             true => Some(self.ask_all(step(UploadScope::Hold)).await),
             false => None,
         };
-        let state = self.ask_leaders(before, step(UploadScope::State)).await;
+        let mut state = self.ask_leaders(before, step(UploadScope::State)).await;
+        let uploading = self.upload_keyspace(step(UploadScope::Keys), &mut state);
+        let image = Box::pin(uploading).await?;
         let mut state = state.partitions;
-        self.confirm_image().await?;
-        let image = self.node.metadata.image();
         for (topic, key, _) in image.partitions() {
             if is_in_scope(topic, UploadScope::State) && before.assignment(key).is_none() {
                 state.entry(key).or_insert_with(|| PartitionTiers {
@@ -103,6 +106,44 @@ impl Tiering {
             }
         }
         Ok((image, reports))
+    }
+
+    /// Replaces the report of the keyspace. Returns an image that has each topic to which a job has
+    /// moved before the upload, and each from which one can have moved after it.
+    async fn upload_keyspace(
+        &self,
+        request: ReportTiersRequest,
+        state: &mut Reports,
+    ) -> Result<Arc<MetadataImage>, BrokerError> {
+        self.confirm_image().await?;
+        let mut image = self.node.metadata.image();
+        let key = PartitionKey {
+            topic: MetadataImage::KEYS_TOPIC_ID,
+            partition: PartitionId::new(0),
+        };
+        if !image.supports(KEYSPACE_LEVEL) || image.assignment(key).is_none() {
+            return Ok(image);
+        }
+        let mut report = None;
+        for _ in 0..MAX_KEYSPACE_UPLOADS {
+            let mut reports = self.ask_leaders(&image, request).await;
+            self.confirm_image().await?;
+            let earlier = std::mem::replace(&mut image, self.node.metadata.image());
+            if earlier
+                .topics()
+                .all(|it| image.topic_by_id(it.id).is_some())
+                || !reports.has_all(&image, UploadScope::Keys)
+            {
+                report = reports.partitions.remove(&key);
+                break;
+            }
+        }
+        let behind = PartitionTiers {
+            is_behind: true,
+            ..PartitionTiers::default()
+        };
+        state.partitions.insert(key, report.unwrap_or(behind));
+        Ok(image)
     }
 
     /// Asks a second time if that may help, because an election would otherwise cost its partition

@@ -62,6 +62,7 @@ pub(super) fn is_in_scope(topic: &Topic, scope: UploadScope) -> bool {
     match scope {
         UploadScope::Nothing => true,
         UploadScope::State => topic.name.is_internal() && !is_in_scope(topic, UploadScope::Schemas),
+        UploadScope::Keys => topic.id == MetadataImage::KEYS_TOPIC_ID,
         UploadScope::Schemas => topic.id == MetadataImage::SCHEMAS_TOPIC_ID,
         UploadScope::Markers => topic.id == MetadataImage::TRANSACTIONS_TOPIC_ID,
         UploadScope::Hold | UploadScope::Records => !topic.name.is_internal(),
@@ -75,7 +76,7 @@ impl Tiering {
         // With old settings, a node would take a partition without uploads for complete.
         let is_current = !matches!(
             scope,
-            UploadScope::State | UploadScope::Records | UploadScope::Schemas
+            UploadScope::State | UploadScope::Keys | UploadScope::Records | UploadScope::Schemas
         ) || matches!(
             timeout(CALL_TIMEOUT, self.confirm_image()).await,
             Ok(Ok(()))
@@ -89,9 +90,10 @@ impl Tiering {
                 let keys = Vec::from_iter(led.iter().map(|it| it.1.key()));
                 join_all(keys.into_iter().map(|key| self.report_markers(key))).await
             }
-            UploadScope::State | UploadScope::Records | UploadScope::Schemas => {
-                self.report_uploads(&led, request).await
-            }
+            UploadScope::State
+            | UploadScope::Keys
+            | UploadScope::Records
+            | UploadScope::Schemas => self.report_uploads(&led, request).await,
         };
         if scope == UploadScope::Records {
             self.replicator.remote().release_deletions(point);
@@ -281,7 +283,10 @@ impl Tiering {
             UploadScope::Nothing => Duration::ZERO,
             UploadScope::Hold => DELETION_TIMEOUT,
             UploadScope::Markers => COMMIT_TIMEOUT,
-            UploadScope::State | UploadScope::Records | UploadScope::Schemas => UPLOAD_TIMEOUT,
+            UploadScope::State
+            | UploadScope::Keys
+            | UploadScope::Records
+            | UploadScope::Schemas => UPLOAD_TIMEOUT,
         };
         let mut client = self.connect(node).await?;
         let asking = client.report_tiers(request);

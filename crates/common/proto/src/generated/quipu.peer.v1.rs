@@ -3201,6 +3201,8 @@ pub enum UploadScope {
     Markers = 4,
     /// The schema registry. From feature level 11.
     Schemas = 5,
+    /// The keyspace, which is also part of the scope `STATE`. From feature level 11.
+    Keys = 6,
 }
 impl UploadScope {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -3215,6 +3217,7 @@ impl UploadScope {
             Self::Hold => "UPLOAD_SCOPE_HOLD",
             Self::Markers => "UPLOAD_SCOPE_MARKERS",
             Self::Schemas => "UPLOAD_SCOPE_SCHEMAS",
+            Self::Keys => "UPLOAD_SCOPE_KEYS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -3226,6 +3229,7 @@ impl UploadScope {
             "UPLOAD_SCOPE_HOLD" => Some(Self::Hold),
             "UPLOAD_SCOPE_MARKERS" => Some(Self::Markers),
             "UPLOAD_SCOPE_SCHEMAS" => Some(Self::Schemas),
+            "UPLOAD_SCOPE_KEYS" => Some(Self::Keys),
             _ => None,
         }
     }

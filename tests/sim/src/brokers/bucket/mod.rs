@@ -179,6 +179,9 @@ impl BucketLoad {
         }
         self.writers
             .spawn(load().produce(client.fork(), Log::ARCHIVE, true));
+        if client.cluster.mutant.is_none() {
+            self.writers.spawn(load().write_keys(client.fork()));
+        }
         for number in 0..2 {
             self.writers.spawn(load().transact(client.fork(), number));
             self.others.spawn(load().read_anywhere(client.fork()));

@@ -6,8 +6,10 @@ use quipu_broker::api::{
     Acks, Appended, OffsetQuery, Payload, Produce, Session, TransactionVersion,
     TransactionalProducer,
 };
+use quipu_metadata::MetadataImage;
 use quipu_model::{
-    Decision, Isolation, Offset, ProducerEpoch, ProducerId, RecordBatch, Sequence, TransactionalId,
+    Decision, Isolation, Offset, PartitionKey, ProducerEpoch, ProducerId, RecordBatch, Sequence,
+    TransactionalId,
 };
 
 use super::{Log, Workload, history::Transaction};
@@ -19,6 +21,7 @@ use crate::{
     invariants::violated,
     mutants::Mutant,
     trace::note,
+    workloads::keyspace::commands::execute,
 };
 
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
@@ -28,6 +31,26 @@ const MAX_EVICTION_POLLS: u32 = 30;
 impl Workload {
     fn is_writing(&self) -> bool {
         !self.stops_writers.load(Relaxed)
+    }
+
+    /// A position can also depend on a write to the keyspace.
+    pub(super) async fn write_keys(self, mut client: Client) {
+        let log = Log::new("__redis_keys", 0);
+        let key = PartitionKey {
+            topic: MetadataImage::KEYS_TOPIC_ID,
+            partition: log.partition,
+        };
+        while self.is_writing() {
+            client.pause(20..200).await;
+            let node = client.any_node();
+            let write = |it| execute(it, vec!["INCR outputs".to_owned()]);
+            if client.on(node, write).await.is_ok()
+                && let Some(replica) = client.cluster.network.partition(node, key)
+            {
+                let end = *replica.high_watermark().borrow();
+                client.cluster.bucket.contents().note_acknowledged(log, end);
+            }
+        }
     }
 
     /// Repeats each batch until it is acknowledged, and once more after its eviction if asked to.
