@@ -441,3 +441,23 @@ def test_failover_is_invisible_to_clients_of_other_nodes(server, connect):
             worker.result()
     stored = [it for it, _ in connect(leader % 3 + 1).call("XRANGE", "hidden", "-", "+")]
     assert collections.Counter(added) == collections.Counter(delivered) == collections.Counter(stored)
+
+
+@pytest.mark.parametrize("removal", [("DEL",), ("XTRIM", "MAXLEN", 0)], ids=["DEL", "XTRIM"])
+def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, removal):
+    wire, other = connect(1), connect(2)
+    read, remove = ("XRANGE", key, "-", "+"), (removal[0], key, *removal[1:])
+    first = wire.call("XADD", key, "*", "n", 1)
+    assert other.call("XLEN", key) == 1
+    # Each of these steps takes as long as the other client's entry, or longer.
+    steps = [("XADD", f"{key}:steps", "*", "n", 1), ("INCR", f"{key}:count")] * 300
+    wire.send(("MULTI",), read, *steps, remove, ("EXEC",))
+    while not wire.file.readline().startswith(b"*"):
+        pass
+    assert [it[0] for it in wire.read()] == [first]
+    second = other.call("XADD", key, "*", "n", 2)
+    assert [wire.read() for _ in [*steps, remove]][-1] == 1
+    wire.pipeline([("MULTI",), ("XRANGE", key, "wrong", "+"), remove, ("EXEC",)])
+    entries, *_ = wire.pipeline([("MULTI",), read, ("XADD", key, "*", "n", 3), remove, ("EXEC",)])[-1]
+    assert [it[0] for it in entries] == [second]
+    assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(removal != ("DEL",))]

@@ -18,7 +18,7 @@ use quipu_transport::ConnectionSlots;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::{error::Error, wire::Protocol};
+use crate::{error::Error, seen::Seen, wire::Protocol};
 
 /// The size of a reply that needs no memory from the node's budget.
 pub(crate) const FREE_BYTES: usize = 64 << 10;
@@ -76,6 +76,7 @@ pub(crate) struct Client {
     pub(crate) database: u8,
     pub(crate) watches: Vec<Watch>,
     pub(crate) keys: KeyClient,
+    pub(crate) seen: Seen,
     pub(crate) is_leaving: bool,
     /// Cancelled when the client has closed its side of the connection, or the node stops.
     pub(crate) gone: CancellationToken,
@@ -103,6 +104,7 @@ impl Client {
             database: 0,
             watches: Vec::new(),
             keys,
+            seen: Seen::default(),
             shared,
         }
     }

@@ -9,6 +9,7 @@ mod commands;
 mod connection;
 mod error;
 mod pipeline;
+mod seen;
 mod server;
 mod socket;
 mod table;

@@ -273,6 +273,10 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             let run = run(MAX_SETTLEMENTS, &settles);
             join_all(run.iter().map(|it| commands::perform(context, it))).await
         }
+        Kind::Range | Kind::Read => {
+            let reply = commands::perform(context, first).await;
+            vec![reply.inspect_err(|_| context.client.seen.forget(first))]
+        }
         _ => vec![commands::perform(context, first).await],
     }
 }

@@ -7,7 +7,7 @@ use quipu_metadata::{
     BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE, validate_change,
 };
 use quipu_proto::{
-    internal::v1::topic_role::Kind,
+    internal::v1::{EntryId, topic_role::Kind},
     peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
 };
 
@@ -73,18 +73,39 @@ impl Operation for End {
     type Reply = ();
 
     async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        at.streams.led_even_if_due(at.topic).await?.end().await
+    }
+}
+
+/// Like [`End`], unless the stream has an entry after this id. The reply is whether it has ended.
+#[derive(Clone, Debug)]
+pub(crate) struct EndAt(pub(crate) EntryId);
+
+impl Operation for EndAt {
+    type Reply = bool;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
         let led = at.streams.led_even_if_due(at.topic).await?;
-        // A full disk takes no entries, and the deletion is the way to free it.
-        if led.check_space().is_ok() {
-            let handle = &led.state.ledger.handle;
-            handle.call_confirmed(Ledger::end).await?;
+        let _alone = led.state.appends.write().await;
+        led.confirm_log().await?;
+        let end = led.log.end();
+        if led.log.partition.end_offset().get() > end || led.last_id(end).await? > self.0 {
+            return Ok(false);
         }
-        // Each later leader reads the ledger before its first entry.
-        led.confirm_log().await
+        led.end().await.map(|()| true)
     }
 }
 
 impl Streams {
+    /// Like [`Streams::end_before_deletion`], but returns `false` if the stream has an entry
+    /// after `last`.
+    ///
+    /// # Errors
+    /// Returns an error if the stream is gone, or has no leader for 15 seconds.
+    pub async fn end_at(&self, topic: &Topic, last: EntryId) -> Result<bool, BrokerError> {
+        self.call(topic.id, Subject::default(), EndAt(last)).await
+    }
+
     /// Ends a stream whose topic the caller is about to delete. If the caller fails, the leader
     /// deletes the topic.
     ///
@@ -103,6 +124,16 @@ impl Streams {
 }
 
 impl Led {
+    async fn end(&self) -> Result<(), BrokerError> {
+        // A full disk takes no entries, and the deletion is the way to free it.
+        if self.check_space().is_ok() {
+            let handle = &self.state.ledger.handle;
+            handle.call_confirmed(Ledger::end).await?;
+        }
+        // Each later leader reads the ledger before its first entry.
+        self.confirm_log().await
+    }
+
     /// Returns whether the stream may have expired.
     pub(crate) fn is_due(&self, streams: &Streams) -> bool {
         let deadline = self.state.deadline.get();

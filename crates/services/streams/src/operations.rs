@@ -96,7 +96,12 @@ impl Operation for Append {
     type Reply = EntryId;
 
     async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
-        let (led, streams) = (at.led().await?, at.streams);
+        let (led, streams) = (at.streams.led_even_if_due(at.topic).await?, at.streams);
+        // The stream can end while this waits.
+        let _appending = led.state.appends.read().await;
+        if led.is_due(streams) {
+            Box::pin(led.end_if_expired(streams)).await?;
+        }
         let (key, payload) = (led.log.partition.key(), Payload::Built(self.0));
         let appended = streams
             .appender

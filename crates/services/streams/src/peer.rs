@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    expiry::{End, TimeToLive},
+    expiry::{End, EndAt, TimeToLive},
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
         MoveGroup, RemoveConsumer, Timed, WaitForNew,
@@ -81,6 +81,7 @@ requests! {
     ExpireStream: [it] = [OnStream::Expire(it)];
     TimeToLive: [TimeToLive] = [OnStream::TimeToLive(true)];
     End: [End] = [OnStream::End(true)];
+    EndAt: [EndAt(id)] = [OnStream::EndAt(id)];
     KeyCall: [it] = [OnStream::Keys(it)];
     KeyspaceCall: [it] = [OnStream::Keyspace(it)];
 }

@@ -79,6 +79,8 @@ pub(crate) struct StreamState {
     /// known.
     pub(crate) prepared_in: Mutex<Option<LeaderEpoch>>,
     pub(crate) deadline: Deadline,
+    /// Appends share it. A deletion that must not remove new entries excludes them.
+    pub(crate) appends: tokio::sync::RwLock<()>,
     pub(crate) hidden: tokio::sync::Mutex<Hidden>,
     /// The consumers of a group read the log in turn. An entry ends with its last request.
     pub(crate) turns: Mutex<HashMap<Bytes, Weak<tokio::sync::Mutex<Turn>>>>,

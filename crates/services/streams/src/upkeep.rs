@@ -87,6 +87,7 @@ impl Streams {
             ledger: self.start_machine("__stream_state", running, move || {
                 Ledger::new(Arc::clone(&memory)).sharing(deadline.clone())
             }),
+            appends: tokio::sync::RwLock::default(),
             prepared_in: Mutex::default(),
             hidden: Default::default(),
             turns: Mutex::default(),

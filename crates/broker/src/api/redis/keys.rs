@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, Role, STREAM_EXPIRY_LEVEL, Topic, stream_state_key};
+use quipu_metadata::{BrokerError, Reason, Role, STREAM_EXPIRY_LEVEL, Topic, stream_state_key};
 use quipu_model::{PartitionId, acl::Operation as Right};
-use quipu_streams::{TimeToLive, key_of, topic_of};
+use quipu_streams::{EntryId, IdExt, Threshold, TimeToLive, TrimStream, key_of, topic_of};
 
 use super::{RedisCalls, Reply, StreamError};
 use crate::{access::key_resource, api::Resource};
@@ -86,8 +86,8 @@ impl<'a> RedisCalls<'a> {
             && topic_of(key).is_ok_and(|it| self.session.may(right, Resource::Topic(it.as_str())))
     }
 
-    /// Deletes a stream with its groups.
-    pub fn delete_stream(self, key: &'a [u8]) -> Reply<'a, ()> {
+    /// Deletes a stream with its groups. If it has entries after `last`, it only loses the others.
+    pub fn delete_stream(self, key: &'a [u8], last: Option<EntryId>) -> Reply<'a, ()> {
         Box::pin(async move {
             // This node can still know an earlier stream with this key.
             self.services().node.controller()?.catch_up().await?;
@@ -97,10 +97,29 @@ impl<'a> RedisCalls<'a> {
                 .authorize(Right::Delete, Resource::Topic(topic.name.as_str()))?;
             self.check_enabled(&topic)?;
             let author = self.session.author();
-            let ending = Box::pin(services.streams.end_before_deletion(&topic));
+            let mut first_kept = None;
+            let ending = Box::pin(async {
+                let Some(last) = last else {
+                    return services.streams.end_before_deletion(&topic).await;
+                };
+                if services.streams.end_at(&topic, last).await? {
+                    return Ok(());
+                }
+                first_kept = last.successor();
+                let message = format!("stream {} has new entries: read them first", topic.name);
+                Err(BrokerError::new(Reason::InvalidRequest, message))
+            });
             let stream = (&*topic, Role::RedisStream);
             let deleting = services.queues.delete_topic_after(stream, ending, author);
-            Ok(deleting.await?)
+            let deleted = deleting.await;
+            let Some(first_kept) = first_kept else {
+                return Ok(deleted?);
+            };
+            let trim = TrimStream {
+                threshold: Some(Threshold::MinId(first_kept)),
+                ..TrimStream::default()
+            };
+            self.call(key, trim).await.map(drop)
         })
     }
 

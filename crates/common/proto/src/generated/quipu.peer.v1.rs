@@ -5805,7 +5805,7 @@ pub struct StreamCall {
     pub token: u64,
     #[prost(
         oneof = "stream_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
     )]
     pub operation: ::core::option::Option<stream_call::Operation>,
 }
@@ -5846,6 +5846,10 @@ pub mod stream_call {
         Execute(super::ExecuteCommands),
         #[prost(message, tag = "16")]
         Keyspace(super::KeyspaceCall),
+        /// Like `end`, unless the stream has an entry after this id. The reply counts 1 if the stream
+        /// has ended. From feature level 11.
+        #[prost(message, tag = "17")]
+        EndAt(super::super::super::internal::v1::EntryId),
     }
 }
 /// The reply counts 1 if the conditions hold. A stream without an expiry has the latest one.

@@ -111,6 +111,9 @@ async fn add_to_stream(
                 )),
                 Err(error) => Err(error.clone().into()),
             };
+            if let Ok(Value::Id(id)) = result {
+                context.client.seen.note_added(addition.request.word(1), id);
+            }
             reply(addition.index, result);
         }
         rest = &rest[count..];

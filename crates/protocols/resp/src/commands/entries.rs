@@ -68,6 +68,8 @@ pub(super) async fn read_range(
     count: u64,
 ) -> Reply {
     let (mut encoded, mut length, mut memory) = (BytesMut::new(), 0, MemoryPermit::default());
+    let seen = &context.client.seen;
+    seen.before_read(context.calls(), key).await?;
     loop {
         let (page, permit) = context.page(count - length);
         let operation = ReadRange {
@@ -78,6 +80,7 @@ pub(super) async fn read_range(
         let Page {
             entries, is_full, ..
         } = reply.or_missing(|| Ok(Page::default()))?;
+        seen.note_read(key, &entries);
         let (last, before) = (entries.last().and_then(|it| it.id), encoded.len());
         length += entries.len() as u64;
         entries

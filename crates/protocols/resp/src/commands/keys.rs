@@ -235,7 +235,10 @@ async fn on_stream(
 ) -> Result<Option<Answer>, Error> {
     let calls = context.calls();
     let answer = match action {
-        Action::Delete => calls.delete_stream(key).await.map(|()| Answer::Integer(1)),
+        Action::Delete => {
+            let deleting = calls.delete_stream(key, context.client.seen.last(key));
+            deleting.await.map(|()| Answer::Integer(1))
+        }
         Action::Expire(change) => calls
             .call(key, change)
             .await

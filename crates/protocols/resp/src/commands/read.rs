@@ -289,6 +289,8 @@ impl Read {
             entries,
             ..Page::default()
         };
+        let seen = &context.client.seen;
+        seen.before_read(context.calls(), key).await?;
         let reply = match start {
             Start::New => {
                 let is_finished = self.is_finished;
@@ -310,6 +312,7 @@ impl Read {
                 context.calls().call(key, range).await
             }
         };
+        let reply = reply.inspect(|it| seen.note_read(key, &it.entries));
         reply.map(Some).or_missing(|| {
             self.reader
                 .as_ref()

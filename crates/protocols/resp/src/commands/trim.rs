@@ -61,9 +61,11 @@ fn not_negative(arguments: &mut Arguments<'_>, name: &str) -> Result<u64, Error>
 
 pub(super) async fn perform(context: Context<'_>, request: &Request) -> Reply {
     let mut arguments = Arguments::from(request, 2);
-    let ((Some(trim), false), 0) = (parse_options(&mut arguments)?, arguments.left()) else {
+    let ((Some(mut trim), false), 0) = (parse_options(&mut arguments)?, arguments.left()) else {
         return Err(Error::syntax());
     };
+    let last = context.client.seen.last(request.word(1));
+    trim.end = last.map(|it| it.sequence);
     let trimmed = context.calls().call(request.word(1), trim).await;
     trimmed.or_missing(|| Ok(0)).map(Value::count)
 }

@@ -12,6 +12,7 @@ use super::{DROPPED, Pipeline, metered};
 use crate::{
     commands::{keys, keyspace, report, server},
     error::{Error, Reply},
+    seen::Seen,
     table::{Command, Kind},
     wire::Value,
 };
@@ -114,6 +115,7 @@ impl Pipeline {
     pub(super) async fn execute(&mut self, open: Transaction) -> Result<(), Error> {
         let result = self.run_transaction(open).await;
         self.client.keys.must_finish = false;
+        self.client.seen = Seen::default();
         result
     }
 
@@ -191,6 +193,7 @@ impl Pipeline {
         }
         let has_more_steps = replies.len() < commands.len();
         self.client.keys.must_finish = has_more_steps;
+        self.client.seen = Seen::of(&commands[replies.len()..]);
         let context = self.client.context(false)?;
         let is_unprotected = |it: &Command| {
             it.spec.kind.is_for_keyspace() && !keys::names_stream(context, it, false)

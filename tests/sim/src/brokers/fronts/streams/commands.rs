@@ -198,7 +198,13 @@ pub(super) async fn expire(session: Session, key: &str, ms: Option<u64>) -> Resu
 
 /// `DEL` of a stream. It succeeds if the stream is gone.
 pub(super) async fn delete_stream(session: Session, key: &str) -> Result<()> {
-    match session.redis().delete_stream(key.as_bytes()).await {
+    delete_up_to(session, key, None).await
+}
+
+/// `DEL` in a transaction that has read the entries up to `last`.
+pub(super) async fn delete_up_to(session: Session, key: &str, last: Option<Id>) -> Result<()> {
+    let last = last.map(entry_id);
+    match session.redis().delete_stream(key.as_bytes(), last).await {
         Err(StreamError::NoStream) => Ok(()),
         deleted => deleted.map_err(failure),
     }

@@ -8,11 +8,13 @@
 //! | `once` | A group delivers an entry as a new one only once |
 //! | `settled` | An entry cannot be claimed after its acknowledgement was confirmed |
 //! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
+//! | `drained` | The `DEL` after an `XRANGE` removes no entry that was added in between |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
 //! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type |
 
 mod account;
 mod commands;
+mod drains;
 mod expiry;
 mod keys;
 mod stops;
@@ -88,7 +90,8 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
         in_time("the reading of a stream", work.finish(client)).await?;
     }
     in_time("the reading of the keys", keys.finish(client)).await?;
-    stops::check(client).await
+    stops::check(client).await?;
+    drains::check(client).await
 }
 
 impl Work {

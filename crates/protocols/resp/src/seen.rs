@@ -1,0 +1,76 @@
+//! Limits the removals of a transaction to the entries that it has seen.
+//!
+//! Other clients can add entries between an `XRANGE` and the `DEL` or `XTRIM` of one transaction.
+//! In Redis, those entries come after both, and stay.
+
+use std::collections::HashMap;
+
+use parking_lot::Mutex;
+use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry};
+
+use crate::{
+    error::{Error, OrMissing},
+    table::{Command, Kind},
+};
+
+/// Has each stream from which the running transaction removes entries. After the first read of a
+/// stream, it also has the id of the newest entry that the transaction may remove.
+#[derive(Debug, Default)]
+pub(crate) struct Seen(Option<Mutex<HashMap<Vec<u8>, Option<EntryId>>>>);
+
+impl Seen {
+    pub(crate) fn of(transaction: &[Command]) -> Self {
+        let reads = |it: &Command| matches!(it.spec.kind, Kind::Range | Kind::Read);
+        let later = transaction.iter().skip_while(|it| !reads(it));
+        let keys = later.flat_map(|it| {
+            let count = match it.spec.name {
+                "del" | "unlink" => usize::MAX,
+                name => usize::from(name == "xtrim"),
+            };
+            it.request.words(1).take(count)
+        });
+        let streams = HashMap::from_iter(keys.map(|it| (it.to_vec(), None)));
+        Self((!streams.is_empty()).then(|| Mutex::new(streams)))
+    }
+
+    fn with<T>(&self, key: &[u8], access: impl FnOnce(&mut Option<EntryId>) -> T) -> Option<T> {
+        self.0.as_ref()?.lock().get_mut(key).map(access)
+    }
+
+    /// Returns `None` if a removal has no limit.
+    pub(crate) fn last(&self, key: &[u8]) -> Option<EntryId> {
+        self.with(key, |it| *it)?
+    }
+
+    /// A transaction may also remove the earlier entries that its read does not ask for.
+    pub(crate) async fn before_read(&self, calls: RedisCalls<'_>, key: &[u8]) -> Result<(), Error> {
+        if self.with(key, |it| it.is_none()) == Some(true) {
+            let described = calls.call(key, DescribeStream::default()).await;
+            let last = described.map(|it| it.last_id).or_missing(|| Ok(None))?;
+            self.with(key, |it| *it = Some(last.unwrap_or_default()));
+        }
+        Ok(())
+    }
+
+    /// A read has failed, so the transaction must not remove what it should have returned.
+    pub(crate) fn forget(&self, read: &Command) {
+        for key in read.request.words(1) {
+            self.with(key, |it| *it = Some(EntryId::default()));
+        }
+    }
+
+    pub(crate) fn note_read(&self, key: &[u8], entries: &[StreamEntry]) {
+        self.with(key, |last| {
+            *last = entries.iter().map(|it| it.id).fold(*last, Ord::max);
+        });
+    }
+
+    /// Notes an entry of the transaction itself, unless one of another client precedes it.
+    pub(crate) fn note_added(&self, key: &[u8], id: EntryId) {
+        self.with(key, |last| {
+            if last.is_some_and(|it| [1, it.sequence + 1].contains(&id.sequence)) {
+                *last = Some(id);
+            }
+        });
+    }
+}
