@@ -451,6 +451,7 @@ def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, 
     assert other.call("XLEN", key) == 1
     # Each of these steps takes as long as the other client's entry, or longer.
     steps = [("XADD", f"{key}:steps", "*", "n", 1), ("INCR", f"{key}:count")] * 300
+    steps.append(("XREVRANGE", key, "+", "-", "COUNT", 1))
     wire.send(("MULTI",), read, *steps, remove, ("EXEC",))
     while not wire.file.readline().startswith(b"*"):
         pass
@@ -461,3 +462,26 @@ def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, 
     entries, *_ = wire.pipeline([("MULTI",), read, ("XADD", key, "*", "n", 3), remove, ("EXEC",)])[-1]
     assert [it[0] for it in entries] == [second]
     assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(removal != ("DEL",))]
+
+
+@pytest.mark.parametrize("way", ["XREAD", "new", "history", "XAUTOCLAIM", "XCLAIM"])
+def test_transaction_keeps_the_entries_that_do_not_fit_into_its_reply(connect, key, way):
+    wire, group = connect(1), ("XREADGROUP", "GROUP", "g", "c", "COUNT", 3, "STREAMS", key)
+    ids = wire.pipeline([("XADD", key, "*", "job", "." * 900_000)] * 3)
+    assert wire.call("XGROUP", "CREATE", key, "g", 0) == "+OK"
+    if way != "new":
+        wire.pipeline([(*group, ">")] * 3)
+    read = {
+        "XREAD": ("XREAD", "COUNT", 3, "STREAMS", key, 0),
+        "new": (*group, ">"),
+        "history": (*group, 0),
+        "XAUTOCLAIM": ("XAUTOCLAIM", key, "g", "d", 0, 0, "COUNT", 3),
+        "XCLAIM": ("XCLAIM", key, "g", "d", 0, *ids),
+    }[way]
+    for removal, returned, kept in (("XTRIM", key, "MAXLEN", 0), ids[:2], ids[2:]), (("DEL", key), ids[2:], []):
+        reply = repr(wire.pipeline([("MULTI",), read, removal, ("EXEC",)])[-1][0])
+        assert [it for it in ids if f"{it!r}, [b'job'" in reply] == returned
+        assert [it[0] for it in wire.call("XRANGE", key, "-", "+")] == kept
+        wire.call("XACK", key, "g", *returned)
+        if way == "XCLAIM":
+            read = (*read[:5], *kept)

@@ -273,9 +273,9 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             let run = run(MAX_SETTLEMENTS, &settles);
             join_all(run.iter().map(|it| commands::perform(context, it))).await
         }
-        Kind::Range | Kind::Read => {
+        kind if kind.reads_entries() => {
             let reply = commands::perform(context, first).await;
-            vec![reply.inspect_err(|_| context.client.seen.forget(first))]
+            vec![reply.inspect_err(|_| context.client.seen.note_failed(first))]
         }
         _ => vec![commands::perform(context, first).await],
     }

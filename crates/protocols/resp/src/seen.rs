@@ -10,7 +10,7 @@ use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry}
 
 use crate::{
     error::{Error, OrMissing},
-    table::{Command, Kind},
+    table::Command,
 };
 
 /// Has each stream from which the running transaction removes entries. After the first read of a
@@ -20,8 +20,9 @@ pub(crate) struct Seen(Option<Mutex<HashMap<Vec<u8>, Option<EntryId>>>>);
 
 impl Seen {
     pub(crate) fn of(transaction: &[Command]) -> Self {
-        let reads = |it: &Command| matches!(it.spec.kind, Kind::Range | Kind::Read);
-        let later = transaction.iter().skip_while(|it| !reads(it));
+        let later = transaction
+            .iter()
+            .skip_while(|it| !it.spec.kind.reads_entries());
         let keys = later.flat_map(|it| {
             let count = match it.spec.name {
                 "del" | "unlink" => usize::MAX,
@@ -42,27 +43,39 @@ impl Seen {
         self.with(key, |it| *it)?
     }
 
-    /// A transaction may also remove the earlier entries that its read does not ask for.
-    pub(crate) async fn before_read(&self, calls: RedisCalls<'_>, key: &[u8]) -> Result<(), Error> {
-        if self.with(key, |it| it.is_none()) == Some(true) {
+    /// Lets the transaction remove the existing entries, also those that its read does not ask for.
+    /// Returns whether this is its first read of the stream.
+    pub(crate) async fn before_read(
+        &self,
+        calls: RedisCalls<'_>,
+        key: &[u8],
+    ) -> Result<bool, Error> {
+        let is_first = self.with(key, |it| it.is_none()) == Some(true);
+        if is_first {
             let described = calls.call(key, DescribeStream::default()).await;
             let last = described.map(|it| it.last_id).or_missing(|| Ok(None))?;
             self.with(key, |it| *it = Some(last.unwrap_or_default()));
         }
-        Ok(())
+        Ok(is_first)
     }
 
-    /// A read has failed, so the transaction must not remove what it should have returned.
-    pub(crate) fn forget(&self, read: &Command) {
-        for key in read.request.words(1) {
-            self.with(key, |it| *it = Some(EntryId::default()));
-        }
-    }
-
-    pub(crate) fn note_read(&self, key: &[u8], entries: &[StreamEntry]) {
+    /// Only the first read raises the limit. It lacks the newer entries that a later one finds.
+    pub(crate) fn note_first_read(&self, key: &[u8], entries: &[StreamEntry]) {
         self.with(key, |last| {
             *last = entries.iter().map(|it| it.id).fold(*last, Ord::max);
         });
+    }
+
+    /// Keeps the entries after `last`, or all, because a reply can lack some that were asked for.
+    pub(crate) fn keep_after(&self, key: &[u8], last: Option<EntryId>) {
+        let last = last.unwrap_or_default();
+        self.with(key, |it| *it = Some(it.unwrap_or(last).min(last)));
+    }
+
+    pub(crate) fn note_failed(&self, read: &Command) {
+        for key in read.request.words(1) {
+            self.keep_after(key, None);
+        }
     }
 
     /// Notes an entry of the transaction itself, unless one of another client precedes it.

@@ -45,6 +45,13 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
+    pub(crate) fn reads_entries(self) -> bool {
+        matches!(
+            self,
+            Self::Range | Self::Read | Self::Claim | Self::AutoClaim | Self::Inspect
+        )
+    }
+
     pub(crate) fn is_for_keyspace(self) -> bool {
         matches!(
             self,

@@ -1,7 +1,9 @@
 //! `XCLAIM` and `XAUTOCLAIM`.
 
+use std::collections::BTreeSet;
+
 use quipu_broker::api::redis::{
-    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, StreamEntry,
+    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, IdExt, StreamEntry,
 };
 
 use super::group::{in_group, missing_key_or_group};
@@ -58,11 +60,18 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
         }
     }
     claim.terms = Some(terms);
+    let (seen, key) = (&context.client.seen, request.word(1));
+    seen.before_read(context.calls(), key).await?;
+    let mut missing = BTreeSet::from_iter(claim.ids.iter().copied());
     let reply = in_group(context, request, (1, Some(3)), claim).await;
-    Ok(claimed(
-        reply.or_missing(|| missing_key_or_group(request))?,
-        terms,
-    ))
+    let entries = reply.or_missing(|| missing_key_or_group(request))?;
+    for id in entries.iter().filter_map(|it| it.id) {
+        missing.remove(&id);
+    }
+    if let Some(id) = missing.first() {
+        seen.keep_after(key, id.predecessor());
+    }
+    Ok(claimed(entries, terms))
 }
 
 pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
@@ -89,8 +98,15 @@ pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
         terms: Some(terms),
         first,
     };
+    let (seen, key) = (&context.client.seen, request.word(1));
+    seen.before_read(context.calls(), key).await?;
     let reply = in_group(context, request, (1, Some(3)), operation).await;
     let reply = reply.or_missing(|| missing_key_or_group(request))?;
+    if let Some(last) = reply.next.and_then(IdExt::predecessor)
+        && (reply.entries.len() as u64) < count
+    {
+        seen.keep_after(key, Some(last));
+    }
     Ok(Value::Array(vec![
         reply.next.into(),
         claimed(reply.entries, terms),

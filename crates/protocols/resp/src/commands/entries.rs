@@ -69,7 +69,7 @@ pub(super) async fn read_range(
 ) -> Reply {
     let (mut encoded, mut length, mut memory) = (BytesMut::new(), 0, MemoryPermit::default());
     let seen = &context.client.seen;
-    seen.before_read(context.calls(), key).await?;
+    let is_first = seen.before_read(context.calls(), key).await?;
     loop {
         let (page, permit) = context.page(count - length);
         let operation = ReadRange {
@@ -80,7 +80,9 @@ pub(super) async fn read_range(
         let Page {
             entries, is_full, ..
         } = reply.or_missing(|| Ok(Page::default()))?;
-        seen.note_read(key, &entries);
+        if is_first {
+            seen.note_first_read(key, &entries);
+        }
         let (last, before) = (entries.last().and_then(|it| it.id), encoded.len());
         length += entries.len() as u64;
         entries

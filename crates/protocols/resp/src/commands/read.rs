@@ -211,6 +211,14 @@ impl Read {
         };
         let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
         for ((key, start), reply) in self.sources.iter().zip(replies) {
+            match &reply {
+                Ok(Some(it)) if self.can_be_shortened(it) => {
+                    let last = it.entries.last().and_then(|it| it.id);
+                    context.client.seen.keep_after(key, last);
+                }
+                Ok(_) => {}
+                Err(_) => context.client.seen.keep_after(key, None),
+            }
             let is_history = self.reader.is_some() && *start != Start::New;
             match reply {
                 Ok(Some(reply)) if is_history && !reply.is_full || !reply.entries.is_empty() => {
@@ -236,6 +244,13 @@ impl Read {
                 Ok(found)
             }),
         }
+    }
+
+    /// Returns whether a page can lack entries that were asked for. That of a group does not tell.
+    fn can_be_shortened(&self, page: &Page) -> bool {
+        let count = page.entries.len() as u64;
+        (self.count == 0 || count < self.count)
+            && (page.is_full || self.reader.is_some() && count > 0)
     }
 
     /// Each stream returns at least one entry, so large entries can fill the reply. The streams
@@ -290,7 +305,7 @@ impl Read {
             ..Page::default()
         };
         let seen = &context.client.seen;
-        seen.before_read(context.calls(), key).await?;
+        let is_first = seen.before_read(context.calls(), key).await?;
         let reply = match start {
             Start::New => {
                 let is_finished = self.is_finished;
@@ -312,7 +327,9 @@ impl Read {
                 context.calls().call(key, range).await
             }
         };
-        let reply = reply.inspect(|it| seen.note_read(key, &it.entries));
+        if is_first && let Ok(page) = &reply {
+            seen.note_first_read(key, &page.entries);
+        }
         reply.map(Some).or_missing(|| {
             self.reader
                 .as_ref()
