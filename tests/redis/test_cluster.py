@@ -458,7 +458,6 @@ def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, 
     assert [it[0] for it in wire.read()] == [first]
     second = other.call("XADD", key, "*", "n", 2)
     assert [wire.read() for _ in [*steps, remove]][-1] == 1
-    wire.pipeline([("MULTI",), ("XRANGE", key, "wrong", "+"), remove, ("EXEC",)])
     entries, *_ = wire.pipeline([("MULTI",), read, ("XADD", key, "*", "n", 3), remove, ("EXEC",)])[-1]
     assert [it[0] for it in entries] == [second]
     assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(removal != ("DEL",))]

@@ -275,7 +275,12 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
         }
         kind if kind.reads_entries() => {
             let reply = commands::perform(context, first).await;
-            vec![reply.inspect_err(|_| context.client.seen.note_failed(first))]
+            if let Err(error) = &reply {
+                for key in first.request.words(1) {
+                    context.client.seen.note_failed(key, error);
+                }
+            }
+            vec![reply]
         }
         _ => vec![commands::perform(context, first).await],
     }

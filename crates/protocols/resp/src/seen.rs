@@ -38,6 +38,10 @@ impl Seen {
         self.0.as_ref()?.lock().get_mut(key).map(access)
     }
 
+    pub(crate) fn watches(&self, key: &[u8]) -> bool {
+        self.with(key, |_| ()).is_some()
+    }
+
     /// Returns `None` if a removal has no limit.
     pub(crate) fn last(&self, key: &[u8]) -> Option<EntryId> {
         self.with(key, |it| *it)?
@@ -66,14 +70,16 @@ impl Seen {
         });
     }
 
-    /// Keeps the entries after `last`, or all, because a reply can lack some that were asked for.
+    /// Keeps the entries after `last`, or all, because a reply lacks some that were asked for.
     pub(crate) fn keep_after(&self, key: &[u8], last: Option<EntryId>) {
         let last = last.unwrap_or_default();
         self.with(key, |it| *it = Some(it.unwrap_or(last).min(last)));
     }
 
-    pub(crate) fn note_failed(&self, read: &Command) {
-        for key in read.request.words(1) {
+    /// An error that Redis has too does not stop a removal there either.
+    pub(crate) fn note_failed(&self, key: &[u8], error: &Error) {
+        let codes = ["TRYAGAIN", "OOM", "NOPERM"];
+        if error.is_indefinite() || codes.iter().any(|it| error.0.starts_with(it)) {
             self.keep_after(key, None);
         }
     }

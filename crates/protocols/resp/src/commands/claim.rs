@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use quipu_broker::api::redis::{
-    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, IdExt, StreamEntry,
+    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, IdExt, PageSize, StreamEntry,
+    page_bytes,
 };
 
 use super::group::{in_group, missing_key_or_group};
@@ -27,6 +28,12 @@ fn claimed(entries: Vec<StreamEntry>, terms: ClaimTerms) -> Value {
             Value::Entry,
         ),
     }
+}
+
+/// Returns whether a claim has ended at the size of its page. A removed entry takes room too.
+fn fills(page: PageSize, entries: &[StreamEntry], removed: usize) -> bool {
+    let removed = removed as u64 * page_bytes(&StreamEntry::default());
+    removed + entries.iter().map(page_bytes).sum::<u64>() >= page.bytes
 }
 
 pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
@@ -68,7 +75,9 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
     for id in entries.iter().filter_map(|it| it.id) {
         missing.remove(&id);
     }
-    if let Some(id) = missing.first() {
+    if let Some(id) = missing.first()
+        && fills(page, &entries, missing.len())
+    {
         seen.keep_after(key, id.predecessor());
     }
     Ok(claimed(entries, terms))
@@ -104,6 +113,7 @@ pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
     let reply = reply.or_missing(|| missing_key_or_group(request))?;
     if let Some(last) = reply.next.and_then(IdExt::predecessor)
         && (reply.entries.len() as u64) < count
+        && fills(page, &reply.entries, reply.removed.len())
     {
         seen.keep_after(key, Some(last));
     }

@@ -11,8 +11,8 @@ use std::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, select_all};
 use quipu_broker::api::redis::{
-    DescribeStream, EntryId, FindGroup, IdExt, MAX_ID, Page, PageSize, ReadNew, ReadPending,
-    ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew, page_bytes,
+    DescribeStream, EntryId, FindGroup, IdExt, ListPending, MAX_ID, Page, PageSize, ReadNew,
+    ReadPending, ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew, page_bytes,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -211,13 +211,16 @@ impl Read {
         };
         let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
         for ((key, start), reply) in self.sources.iter().zip(replies) {
+            let seen = &context.client.seen;
             match &reply {
-                Ok(Some(it)) if self.can_be_shortened(it) => {
-                    let last = it.entries.last().and_then(|it| it.id);
-                    context.client.seen.keep_after(key, last);
+                Ok(Some(page)) if seen.watches(key) => {
+                    let checking = Box::pin(self.is_shortened(context, (key, *start), page));
+                    if checking.await.unwrap_or(true) {
+                        seen.keep_after(key, page.entries.last().and_then(|it| it.id));
+                    }
                 }
                 Ok(_) => {}
-                Err(_) => context.client.seen.keep_after(key, None),
+                Err(error) => seen.note_failed(key, error),
             }
             let is_history = self.reader.is_some() && *start != Start::New;
             match reply {
@@ -246,11 +249,37 @@ impl Read {
         }
     }
 
-    /// Returns whether a page can lack entries that were asked for. That of a group does not tell.
-    fn can_be_shortened(&self, page: &Page) -> bool {
-        let count = page.entries.len() as u64;
-        (self.count == 0 || count < self.count)
-            && (page.is_full || self.reader.is_some() && count > 0)
+    /// Returns whether a page lacks entries that Redis would have returned.
+    async fn is_shortened(
+        &self,
+        context: Context<'_>,
+        (key, start): (&[u8], Start),
+        page: &Page,
+    ) -> Result<bool, StreamError> {
+        let Some(read) = page.entries.last().and_then(|it| it.id) else {
+            return Ok(page.is_full);
+        };
+        let (first, last) = (read.successor(), context.client.seen.last(key));
+        if page.entries.len() as u64 == self.count || first > last {
+            return Ok(false);
+        }
+        if self.reader.is_some() && start != Start::New {
+            let list = ListPending {
+                first,
+                last,
+                count: 1,
+                is_of_consumer: true,
+                min_idle_ms: 0,
+            };
+            return Ok(!self.in_group(context, key, list).await?.0.is_empty());
+        }
+        let range = ReadRange {
+            first,
+            last,
+            is_reversed: false,
+            page: Some(PageSize { count: 1, bytes: 1 }),
+        };
+        Ok(!context.calls().call(key, range).await?.entries.is_empty())
     }
 
     /// Each stream returns at least one entry, so large entries can fill the reply. The streams
