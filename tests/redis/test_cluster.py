@@ -452,12 +452,14 @@ def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, 
     # Each of these steps takes as long as the other client's entry, or longer.
     steps = [("XADD", f"{key}:steps", "*", "n", 1), ("INCR", f"{key}:count")] * 300
     steps.append(("XREVRANGE", key, "+", "-", "COUNT", 1))
+    steps.append(("XGROUP", "CREATE", key, "g", "$"))
     wire.send(("MULTI",), read, *steps, remove, ("EXEC",))
     while not wire.file.readline().startswith(b"*"):
         pass
     assert [it[0] for it in wire.read()] == [first]
     second = other.call("XADD", key, "*", "n", 2)
     assert [wire.read() for _ in [*steps, remove]][-1] == 1
+    assert ids_of(wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">")) == [second]
     entries, *_ = wire.pipeline([("MULTI",), read, ("XADD", key, "*", "n", 3), remove, ("EXEC",)])[-1]
     assert [it[0] for it in entries] == [second]
     assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(removal != ("DEL",))]
@@ -484,3 +486,13 @@ def test_transaction_keeps_the_entries_that_do_not_fit_into_its_reply(connect, k
         wire.call("XACK", key, "g", *returned)
         if way == "XCLAIM":
             read = (*read[:5], *kept)
+
+
+def test_transaction_does_not_settle_what_its_claim_has_left_out(connect, key):
+    wire = connect(1)
+    ids = wire.pipeline([("XADD", key, "*", "job", "." * 900_000)] * 3)
+    wire.pipeline([("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "dead", "STREAMS", key, ">")])
+    settlements = [("XACK", key, "g", *ids), ("XDEL", key, *ids), ("XGROUP", "DELCONSUMER", key, "g", "dead")]
+    claimed, *replies = wire.pipeline([("MULTI",), ("XCLAIM", key, "g", "c", 0, *ids), *settlements, ("EXEC",)])[-1]
+    assert len(claimed) == 2 and all(isinstance(it, Error) for it in replies)
+    assert (wire.call("XPENDING", key, "g")[0], wire.call("XLEN", key)) == (3, 3)

@@ -9,14 +9,20 @@ use parking_lot::Mutex;
 use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry};
 
 use crate::{
-    error::{Error, OrMissing},
+    error::{Error, OrMissing, shown},
     table::Command,
 };
 
-/// Has each stream from which the running transaction removes entries. After the first read of a
-/// stream, it also has the id of the newest entry that the transaction may remove.
 #[derive(Debug, Default)]
-pub(crate) struct Seen(Option<Mutex<HashMap<Vec<u8>, Option<EntryId>>>>);
+struct Mark {
+    /// The newest entry that the transaction may remove, once it has read the stream.
+    last: Option<EntryId>,
+    is_shortened: bool,
+}
+
+/// Has each stream whose entries the running transaction can remove or skip after a read.
+#[derive(Debug, Default)]
+pub(crate) struct Seen(Option<Mutex<HashMap<Vec<u8>, Mark>>>);
 
 impl Seen {
     pub(crate) fn of(transaction: &[Command]) -> Self {
@@ -24,17 +30,19 @@ impl Seen {
             .iter()
             .skip_while(|it| !it.spec.kind.reads_entries());
         let keys = later.flat_map(|it| {
-            let count = match it.spec.name {
-                "del" | "unlink" => usize::MAX,
-                name => usize::from(name == "xtrim"),
+            let (first, count) = match it.spec.name {
+                "del" | "unlink" => (1, usize::MAX),
+                "xtrim" | "xdel" | "xack" => (1, 1),
+                "xgroup" => (2, 1),
+                _ => (1, 0),
             };
-            it.request.words(1).take(count)
+            it.request.words(0).skip(first).take(count)
         });
-        let streams = HashMap::from_iter(keys.map(|it| (it.to_vec(), None)));
+        let streams = HashMap::from_iter(keys.map(|it| (it.to_vec(), Mark::default())));
         Self((!streams.is_empty()).then(|| Mutex::new(streams)))
     }
 
-    fn with<T>(&self, key: &[u8], access: impl FnOnce(&mut Option<EntryId>) -> T) -> Option<T> {
+    fn with<T>(&self, key: &[u8], access: impl FnOnce(&mut Mark) -> T) -> Option<T> {
         self.0.as_ref()?.lock().get_mut(key).map(access)
     }
 
@@ -44,7 +52,7 @@ impl Seen {
 
     /// Returns `None` if a removal has no limit.
     pub(crate) fn last(&self, key: &[u8]) -> Option<EntryId> {
-        self.with(key, |it| *it)?
+        self.with(key, |it| it.last)?
     }
 
     /// Lets the transaction remove the existing entries, also those that its read does not ask for.
@@ -54,18 +62,17 @@ impl Seen {
         calls: RedisCalls<'_>,
         key: &[u8],
     ) -> Result<bool, Error> {
-        let is_first = self.with(key, |it| it.is_none()) == Some(true);
+        let is_first = self.with(key, |it| it.last.is_none()) == Some(true);
         if is_first {
-            let described = calls.call(key, DescribeStream::default()).await;
-            let last = described.map(|it| it.last_id).or_missing(|| Ok(None))?;
-            self.with(key, |it| *it = Some(last.unwrap_or_default()));
+            let last = last_id(calls, key).await?;
+            self.with(key, |it| it.last = Some(last));
         }
         Ok(is_first)
     }
 
     /// Only the first read raises the limit. It lacks the newer entries that a later one finds.
     pub(crate) fn note_first_read(&self, key: &[u8], entries: &[StreamEntry]) {
-        self.with(key, |last| {
+        self.with(key, |Mark { last, .. }| {
             *last = entries.iter().map(|it| it.id).fold(*last, Ord::max);
         });
     }
@@ -73,7 +80,10 @@ impl Seen {
     /// Keeps the entries after `last`, or all, because a reply lacks some that were asked for.
     pub(crate) fn keep_after(&self, key: &[u8], last: Option<EntryId>) {
         let last = last.unwrap_or_default();
-        self.with(key, |it| *it = Some(it.unwrap_or(last).min(last)));
+        self.with(key, |it| {
+            it.last = Some(it.last.unwrap_or(last).min(last));
+            it.is_shortened = true;
+        });
     }
 
     /// An error that Redis has too does not stop a removal there either.
@@ -84,12 +94,42 @@ impl Seen {
         }
     }
 
+    /// Refuses to settle entries that a reply has left out.
+    pub(crate) fn check(&self, key: &[u8], ids: &[EntryId]) -> Result<(), Error> {
+        let skips = |it: &mut Mark| it.is_shortened && ids.iter().max() > it.last.as_ref();
+        match self.with(key, skips) {
+            Some(true) => Err(Error::new(format!(
+                "not run, because the transaction has not read all requested entries of '{}': read the rest first",
+                shown(key)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the id that `$` means after a read. The transaction can have deleted the stream.
+    pub(crate) async fn end(
+        &self,
+        calls: RedisCalls<'_>,
+        key: &[u8],
+    ) -> Result<Option<EntryId>, Error> {
+        match self.last(key) {
+            Some(last) => Ok(Some(last.min(last_id(calls, key).await?))),
+            None => Ok(None),
+        }
+    }
+
     /// Notes an entry of the transaction itself, unless one of another client precedes it.
     pub(crate) fn note_added(&self, key: &[u8], id: EntryId) {
-        self.with(key, |last| {
+        self.with(key, |Mark { last, .. }| {
             if last.is_some_and(|it| [1, it.sequence + 1].contains(&id.sequence)) {
                 *last = Some(id);
             }
         });
     }
+}
+
+async fn last_id(calls: RedisCalls<'_>, key: &[u8]) -> Result<EntryId, Error> {
+    let described = calls.call(key, DescribeStream::default()).await;
+    let last = described.map(|it| it.last_id).or_missing(|| Ok(None))?;
+    Ok(last.unwrap_or_default())
 }

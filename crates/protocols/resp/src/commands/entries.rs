@@ -22,6 +22,7 @@ pub(super) async fn length(context: Context<'_>, request: &Request) -> Reply {
 
 pub(super) async fn delete(context: Context<'_>, request: &Request) -> Reply {
     let operation = DeleteEntries(Arguments::from(request, 2).ids()?);
+    context.client.seen.check(request.word(1), &operation.0)?;
     let reply = context.calls().call(request.word(1), operation).await;
     reply.or_missing(|| Ok(0)).map(Value::count)
 }

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use quipu_broker::api::redis::{
-    Acknowledge, AddConsumer, CreateGroup, DestroyGroup, MoveGroup, RemoveConsumer, StreamError,
-    StreamPlace, StreamRequest,
+    Acknowledge, AddConsumer, CreateGroup, DestroyGroup, MAX_ID, MoveGroup, RemoveConsumer,
+    StreamError, StreamPlace, StreamRequest,
 };
 
 use crate::{
@@ -68,6 +68,7 @@ pub(super) fn missing_group(request: &Request) -> Error {
 
 pub(super) async fn acknowledge(context: Context<'_>, request: &Request) -> Reply {
     let operation = Acknowledge(Arguments::from(request, 3).ids()?);
+    context.client.seen.check(request.word(1), &operation.0)?;
     in_group(context, request, (1, None), operation)
         .await
         .or_missing(|| Ok(0))
@@ -75,7 +76,11 @@ pub(super) async fn acknowledge(context: Context<'_>, request: &Request) -> Repl
 }
 
 /// Also returns whether the command has `MKSTREAM`.
-fn parse_place(command: &Command, is_new: bool) -> Result<(StreamPlace, bool), Error> {
+async fn find_place(
+    context: Context<'_>,
+    command: &Command,
+    is_new: bool,
+) -> Result<(StreamPlace, bool), Error> {
     let (mut arguments, mut place, mut creates) = (
         Arguments::from(&command.request, 5),
         StreamPlace::default(),
@@ -92,7 +97,10 @@ fn parse_place(command: &Command, is_new: bool) -> Result<(StreamPlace, bool), E
         }
     }
     place.last_id = match command.request.word(4) {
-        b"$" => None,
+        b"$" => {
+            let key = command.request.word(2);
+            context.client.seen.end(context.calls(), key).await?
+        }
         id if is_new => Some(parse_id(id, 0)?),
         id => Some(parse_edge(id, 0)?),
     };
@@ -102,10 +110,15 @@ fn parse_place(command: &Command, is_new: bool) -> Result<(StreamPlace, bool), E
 pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
     let (name, request) = (command.subcommand(&SUBCOMMANDS)?, &command.request);
     let (group, consumer) = ((2, None), (2, Some(4)));
+    if matches!(name, "setid" | "destroy" | "delconsumer") {
+        context.client.seen.check(request.word(2), &[MAX_ID])?;
+    }
     let reply = match name {
         "create" => {
-            let ((place, creates), reader) =
-                (parse_place(command, true)?, reader_of(request, group));
+            let ((place, creates), reader) = (
+                find_place(context, command, true).await?,
+                reader_of(request, group),
+            );
             let creating =
                 context
                     .calls()
@@ -118,7 +131,7 @@ pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
             }
         }
         "setid" => {
-            let operation = MoveGroup(parse_place(command, false)?.0);
+            let operation = MoveGroup(find_place(context, command, false).await?.0);
             in_group(context, request, group, operation)
                 .await
                 .map(|()| Value::OK)
