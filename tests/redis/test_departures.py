@@ -76,3 +76,18 @@ def test_entry_stays_pending_after_a_write_that_was_given_up(server, wire, key, 
     rest = [("MULTI",), acknowledge, ("EXEC",)] if in_transaction else [acknowledge]
     send_and_leave(server, ("EVAL", "redis.call('RPUSH', KEYS[1], 'payload')", 1, key), *rest)
     assert wire.call("XPENDING", stream, "g")[0] == 1
+
+
+def test_stopping_node_waits_for_a_client_that_has_taken_entries(server, wire, key):
+    ids = wire.pipeline([("XADD", key, "*", "job", "." * 100_000)] * 10)
+    process = server.cluster.nodes[2].process
+    with contextlib.closing(Raw(server.ports[2])) as slow:
+        slow.send(("MULTI",), ("XRANGE", key, "-", "+"), ("XTRIM", key, "MAXLEN", 0), ("EXEC",))
+        eventually(lambda: wire.call("XLEN", key) == 0, "the transaction does not run", 30)
+        process.terminate()
+        # The node closes any other socket after two seconds.
+        time.sleep(4)
+        slow.send(("PING",))
+        entries, _ = [slow.read() for _ in range(4)][-1]
+    assert [it[0] for it in entries] == ids
+    assert process.wait(60) == 0

@@ -204,6 +204,9 @@ impl Pipeline {
             if self.has_given_up && is_abandoned.is_none() {
                 return;
             }
+            let is_noack = |it: &[u8]| it.eq_ignore_ascii_case(b"noack");
+            self.socket.takes_entries |= !self.client.seen.is_empty()
+                || first.spec.kind == Kind::Read && first.request.words(1).any(is_noack);
             let replies = match self.client.context(is_abandoned.is_none()) {
                 Err(error) => vec![Err(error)],
                 Ok(_) if is_abandoned == Some(true) => vec![Err(Error::new(ABANDONED))],

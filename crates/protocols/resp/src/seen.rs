@@ -46,6 +46,10 @@ impl Seen {
         self.0.as_ref()?.lock().get_mut(key).map(access)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
     pub(crate) fn watches(&self, key: &[u8]) -> bool {
         self.with(key, |_| ()).is_some()
     }

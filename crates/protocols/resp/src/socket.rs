@@ -47,7 +47,9 @@ pub(crate) struct Socket {
     written_bytes: u64,
     /// The pops whose replies are not sent, each with the written bytes at the end of its reply.
     unsent: VecDeque<(u64, Popped)>,
-    /// The bytes that were written for pops since the connection was last idle.
+    /// Whether a reply has had stream entries that no client can read again.
+    pub(crate) takes_entries: bool,
+    /// The bytes that were written for jobs since the connection was last idle.
     burst_bytes: usize,
     /// The last write of so many jobs that the client may not have had room for them.
     last_backlog: Option<Instant>,
@@ -71,6 +73,7 @@ impl Socket {
             needs_flush: false,
             written_bytes: 0,
             unsent: VecDeque::new(),
+            takes_entries: false,
             burst_bytes: 0,
             last_backlog: None,
             stall: None,
@@ -127,7 +130,7 @@ impl Socket {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            if !self.unsent.is_empty() {
+            if self.takes_entries || !self.unsent.is_empty() {
                 self.burst_bytes += written;
                 if self.burst_bytes > FREE_BYTES {
                     self.last_backlog = Some(Instant::now());
@@ -239,7 +242,7 @@ impl Socket {
 
     /// Writes the output if it has jobs, for as long as the client reads.
     pub(crate) async fn send_popped(&mut self) {
-        if !self.unsent.is_empty() {
+        if self.takes_entries || !self.unsent.is_empty() {
             poll_fn(|cx| self.poll_output(cx)).await;
         }
     }
