@@ -443,26 +443,75 @@ def test_failover_is_invisible_to_clients_of_other_nodes(server, connect):
     assert collections.Counter(added) == collections.Counter(delivered) == collections.Counter(stored)
 
 
-@pytest.mark.parametrize("removal", [("DEL",), ("XTRIM", "MAXLEN", 0)], ids=["DEL", "XTRIM"])
-def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, removal):
-    wire, other = connect(1), connect(2)
-    read, remove = ("XRANGE", key, "-", "+"), (removal[0], key, *removal[1:])
-    first = wire.call("XADD", key, "*", "n", 1)
-    assert other.call("XLEN", key) == 1
-    # Each of these steps takes as long as the other client's entry, or longer.
-    steps = [("XADD", f"{key}:steps", "*", "n", 1), ("INCR", f"{key}:count")] * 300
-    steps.append(("XREVRANGE", key, "+", "-", "COUNT", 1))
-    steps.append(("XGROUP", "CREATE", key, "g", "$"))
-    wire.send(("MULTI",), read, *steps, remove, ("EXEC",))
+def slow_steps(key):
+    """Each of these steps takes as long as the command of another client, or longer."""
+    return [("XADD", f"{key}:steps", "*", "n", 1), ("INCR", f"{key}:count")] * 300
+
+
+def start_transaction(wire, *commands):
+    """Returns the reply to the first command, while the others run."""
+    wire.send(("MULTI",), *commands, ("EXEC",))
     while not wire.file.readline().startswith(b"*"):
         pass
-    assert [it[0] for it in wire.read()] == [first]
+    return wire.read()
+
+
+@pytest.mark.parametrize("removal", ["DEL", "XTRIM MAXLEN 0", "EXPIRE 0", "PEXPIREAT 1 LT"])
+def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, removal):
+    wire, other, (name, *options) = connect(1), connect(2), removal.split()
+    read, remove = ("XRANGE", key, "-", "+"), (name, key, *options)
+    first = wire.call("XADD", key, "*", "n", 1)
+    assert other.call("XLEN", key) == 1
+    steps = [*slow_steps(key), ("XREVRANGE", key, "+", "-", "COUNT", 1), ("XGROUP", "CREATE", key, "g", "$")]
+    assert [it[0] for it in start_transaction(wire, read, *steps, remove)] == [first]
     second = other.call("XADD", key, "*", "n", 2)
     assert [wire.read() for _ in [*steps, remove]][-1] == 1
     assert ids_of(wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">")) == [second]
     entries, *_ = wire.pipeline([("MULTI",), read, ("XADD", key, "*", "n", 3), remove, ("EXEC",)])[-1]
     assert [it[0] for it in entries] == [second]
-    assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(removal != ("DEL",))]
+    assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(name == "XTRIM")]
+
+
+def test_trim_of_xadd_removes_no_entry_that_arrives_after_the_read(connect, key):
+    wire, other, steps = connect(1), connect(2), slow_steps(key)
+    read, add = ("XRANGE", key, "-", "+"), ("XADD", key, "MAXLEN", 0, "*", "n", 3)
+    first = wire.call("XADD", key, "*", "n", 1)
+    assert other.call("XLEN", key) == 1
+    assert [it[0] for it in start_transaction(wire, read, *steps, add)] == [first]
+    second = other.call("XADD", key, "*", "n", 2)
+    third = [wire.read() for _ in [*steps, add]][-1]
+    entries, *_ = wire.pipeline([("MULTI",), read, add, add, ("EXEC",)])[-1]
+    assert ([it[0] for it in entries], wire.call("XLEN", key)) == ([second, third], 0)
+
+
+@pytest.mark.parametrize("read", ["XAUTOCLAIM", "XPENDING"])
+def test_transaction_drops_no_entry_that_a_consumer_gets_before_its_removal(connect, key, read):
+    wire, other, steps = connect(1), connect(2), slow_steps(key)
+    take, remove = ("XREADGROUP", "GROUP", "g", "old", "COUNT", 1, "STREAMS", key, ">"), ("XGROUP", "DELCONSUMER", key, "g", "old")
+    *ids, _ = wire.pipeline([*[("XADD", key, "*", "n", 1)] * 3, ("XGROUP", "CREATE", key, "g", 0)])
+    assert ids_of(other.call(*take)) == ids[:1]
+    arguments = {"XAUTOCLAIM": ("heir", 0, 0), "XPENDING": ("-", "+", 9)}[read]
+    assert repr(ids[0]) in repr(start_transaction(wire, (read, key, "g", *arguments), *steps, remove))
+    assert ids_of(other.call(*take)) == ids[1:2]
+    assert [wire.read() for _ in [*steps, remove]][-1] == int(read == "XPENDING")
+    assert [it[0] for it in wire.call("XPENDING", key, "g", "-", "+", 9, "old")] == ids[1:2]
+    # Without another client, the consumer loses its old entries and its new ones, as in Redis.
+    assert wire.pipeline([("MULTI",), take, remove, ("EXEC",)])[-1][1] == 2
+    assert b"old" not in [it[1] for it in wire.call("XINFO", "CONSUMERS", key, "g")]
+
+
+def test_transaction_trims_no_entry_that_another_consumer_gets_after_its_claim(connect, key):
+    wire, other, steps = connect(1), connect(2), slow_steps(key)
+    claim, trim = ("XAUTOCLAIM", key, "g", "heir", 0, 0), ("XTRIM", key, "MAXLEN", 0)
+    take, rest = ("XREADGROUP", "GROUP", "g", "old", "COUNT", 1, "STREAMS", key, ">"), ("XREADGROUP", "GROUP", "g", "heir", "STREAMS", key, ">")
+    *ids, _ = wire.pipeline([*[("XADD", key, "*", "n", 1)] * 3, ("XGROUP", "CREATE", key, "g", 0)])
+    assert ids_of(other.call(*take)) == ids[:1]
+    assert [it[0] for it in start_transaction(wire, claim, *steps, rest, trim)[1]] == ids[:1]
+    assert ids_of(other.call(*take)) == ids[1:2]
+    *_, new, trimmed = [wire.read() for _ in [*steps, rest, trim]]
+    assert (ids_of(new), trimmed) == (ids[2:], 1)
+    claimed, _, trimmed = wire.pipeline([("MULTI",), claim, rest, trim, ("EXEC",)])[-1]
+    assert ([it[0] for it in claimed[1]], trimmed) == (ids[1:], 2)
 
 
 @pytest.mark.parametrize("way", ["XREAD", "new", "history", "XAUTOCLAIM", "XCLAIM"])

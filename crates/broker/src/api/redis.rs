@@ -23,8 +23,9 @@ pub use quipu_streams::{
     Delivered, Delivery, DescribeGroup, DescribeStream, DestroyGroup, Drain, EntryId, ExpireStream,
     FindGroup, IdExt, Interest, KeyClient, KeyExpiry, Length, ListPending, MAX_ID, MoveGroup,
     NewEntries, Page, PageSize, PendingSummary, Popped, ReadNew, ReadPending, ReadRange,
-    RemoveConsumer, StreamEntry, StreamGroupSummary, StreamPlace, SubscriptionCount, TRIM_STEP,
-    Threshold, Timed, TrimStream, WaitForEnd, WaitForNew, keyspace, page_bytes,
+    RemoveConsumer, RemoveConsumerWith, StreamEntry, StreamGroupSummary, StreamPlace,
+    SubscriptionCount, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd, WaitForNew, keyspace,
+    page_bytes,
 };
 use quipu_streams::{Subject, group_resource, no_times_error, topic_of};
 

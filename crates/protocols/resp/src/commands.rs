@@ -3,7 +3,7 @@
 pub(crate) mod add;
 mod claim;
 mod entries;
-mod group;
+pub(crate) mod group;
 mod inspect;
 pub(crate) mod keys;
 pub(crate) mod keyspace;

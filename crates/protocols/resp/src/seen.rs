@@ -3,21 +3,30 @@
 //! Other clients can add entries between an `XRANGE` and the `DEL` or `XTRIM` of one transaction.
 //! In Redis, those entries come after both, and stay.
 
+mod groups;
+
 use std::collections::HashMap;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry};
 
-use crate::{
-    error::{Error, OrMissing, shown},
-    table::Command,
-};
+use self::groups::Groups;
+use crate::error::{Error, OrMissing, shown};
+
+/// A command that can remove or skip the entries of a stream.
+pub(crate) struct Removal<'a> {
+    pub(crate) key: &'a [u8],
+    /// The group and the consumer that it removes.
+    pub(crate) consumer: Option<(Bytes, Bytes)>,
+}
 
 #[derive(Debug, Default)]
 struct Mark {
     /// The newest entry that the transaction may remove, once it has read the stream.
     last: Option<EntryId>,
     is_shortened: bool,
+    groups: Groups,
 }
 
 /// Has each stream whose entries the running transaction can remove or skip after a read.
@@ -25,20 +34,13 @@ struct Mark {
 pub(crate) struct Seen(Option<Mutex<HashMap<Vec<u8>, Mark>>>);
 
 impl Seen {
-    pub(crate) fn of(transaction: &[Command]) -> Self {
-        let later = transaction
-            .iter()
-            .skip_while(|it| !it.spec.kind.reads_entries());
-        let keys = later.flat_map(|it| {
-            let (first, count) = match it.spec.name {
-                "del" | "unlink" => (1, usize::MAX),
-                "xtrim" | "xdel" | "xack" => (1, 1),
-                "xgroup" => (2, 1),
-                _ => (1, 0),
-            };
-            it.request.words(0).skip(first).take(count)
-        });
-        let streams = HashMap::from_iter(keys.map(|it| (it.to_vec(), Mark::default())));
+    /// `removals` are those that follow the first read of a transaction.
+    pub(crate) fn of<'a>(removals: impl Iterator<Item = Removal<'a>>) -> Self {
+        let mut streams = HashMap::<_, Mark>::new();
+        for Removal { key, consumer } in removals {
+            let mark = streams.entry(key.to_vec()).or_default();
+            mark.groups.expect_removal(consumer);
+        }
         Self((!streams.is_empty()).then(|| Mutex::new(streams)))
     }
 
@@ -68,6 +70,7 @@ impl Seen {
     ) -> Result<bool, Error> {
         let is_first = self.with(key, |it| it.last.is_none()) == Some(true);
         if is_first {
+            Box::pin(self.list_removed_consumers(calls, key)).await;
             let last = last_id(calls, key).await?;
             self.with(key, |it| it.last = Some(last));
         }
@@ -122,11 +125,12 @@ impl Seen {
         }
     }
 
-    /// Notes an entry of the transaction itself, unless one of another client precedes it.
-    pub(crate) fn note_added(&self, key: &[u8], id: EntryId) {
+    /// Notes entries of the transaction itself, unless one of another client precedes them.
+    pub(crate) fn note_added(&self, key: &[u8], first: EntryId, count: u64) {
         self.with(key, |Mark { last, .. }| {
-            if last.is_some_and(|it| [1, it.sequence + 1].contains(&id.sequence)) {
-                *last = Some(id);
+            if last.is_some_and(|it| [1, it.sequence + 1].contains(&first.sequence)) {
+                let sequence = first.sequence + count - 1;
+                *last = Some(EntryId { sequence, ..first });
             }
         });
     }

@@ -48,7 +48,12 @@ impl Kind {
     pub(crate) fn reads_entries(self) -> bool {
         matches!(
             self,
-            Self::Range | Self::Read | Self::Claim | Self::AutoClaim | Self::Inspect
+            Self::Range
+                | Self::Read
+                | Self::Claim
+                | Self::AutoClaim
+                | Self::Pending
+                | Self::Inspect
         )
     }
 

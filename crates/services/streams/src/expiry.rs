@@ -34,9 +34,18 @@ impl Operation for ExpireStream {
         if self.expiry.is_some() && led.state.deadline.get().is_none() {
             validate_change(&streams.node.metadata.image(), led.deletion())?;
         }
+        let (alone, first_unread) = match self.last_read {
+            Some(last) => (
+                Some(led.state.appends.write().await),
+                led.first_unread(last).await?,
+            ),
+            None => (None, None),
+        };
         let handle = &led.state.ledger.handle;
-        let storing = handle.call_confirmed(move |it, now, effects| it.expire(self, now, effects));
+        let storing = handle
+            .call_confirmed(move |it, now, effects| it.expire(self, first_unread, now, effects));
         let is_met = storing.await?.ok_or_else(|| led.expired_error())?;
+        drop(alone);
         if led.is_due(streams) {
             // After a failure, the next operation or the upkeep continues.
             let _ = led.end_if_expired(streams).await;
@@ -87,9 +96,7 @@ impl Operation for EndAt {
     async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
         let led = at.streams.led_even_if_due(at.topic).await?;
         let _alone = led.state.appends.write().await;
-        led.confirm_log().await?;
-        let end = led.log.end();
-        if led.log.partition.end_offset().get() > end || led.last_id(end).await? > self.0 {
+        if led.first_unread(self.0).await?.is_some() {
             return Ok(false);
         }
         led.end().await.map(|()| true)
@@ -124,6 +131,16 @@ impl Streams {
 }
 
 impl Led {
+    /// Returns the offset after `last` if the log continues there. The caller excludes appends.
+    async fn first_unread(&self, last: EntryId) -> Result<Option<u64>, BrokerError> {
+        self.confirm_log().await?;
+        let end = self.log.end();
+        match self.log.partition.end_offset().get() > end || self.last_id(end).await? > last {
+            true => self.log.offset_after(last, end).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
     async fn end(&self) -> Result<(), BrokerError> {
         // A full disk takes no entries, and the deletion is the way to free it.
         if self.check_space().is_ok() {

@@ -123,6 +123,20 @@ impl Operation for RemoveConsumer {
     }
 }
 
+/// Like [`RemoveConsumer`], but a consumer with other pending entries stays, and loses only these.
+#[derive(Clone, Debug)]
+pub struct RemoveConsumerWith(pub Vec<EntryId>);
+
+impl Operation for RemoveConsumerWith {
+    type Reply = u64;
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let (led, reader) = at.in_group().await?;
+        led.answer(move |it, _, effects| it.remove_consumer_with(&reader, self.0, effects))
+            .await?
+    }
+}
+
 /// The reply is the number of entries that were pending.
 #[derive(Clone, Debug)]
 pub struct Acknowledge(pub Vec<EntryId>);

@@ -36,7 +36,7 @@ pub use self::{
     fields::NewEntries,
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
-        MoveGroup, RemoveConsumer, Timed, WaitForNew,
+        MoveGroup, RemoveConsumer, RemoveConsumerWith, Timed, WaitForNew,
     },
     id::{IdExt, MAX_ID, TRIM_STEP},
     key_state::{

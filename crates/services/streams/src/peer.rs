@@ -25,7 +25,7 @@ use crate::{
     expiry::{End, EndAt, TimeToLive},
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
-        MoveGroup, RemoveConsumer, Timed, WaitForNew,
+        MoveGroup, RemoveConsumer, RemoveConsumerWith, Timed, WaitForNew,
     },
     key_state::client::KeyUsers,
     operations::{
@@ -93,6 +93,7 @@ requests! {
     DestroyGroup: [DestroyGroup] = [OnGroup::Destroy(true)];
     AddConsumer: [AddConsumer] = [OnGroup::AddConsumer(true)];
     RemoveConsumer: [RemoveConsumer] = [OnGroup::RemoveConsumer(true)];
+    RemoveConsumerWith: [RemoveConsumerWith(ids)] = [OnGroup::RemoveConsumerWith(EntryIds { ids })];
     ReadNew: [it] = [OnGroup::ReadNew(it)];
     ReadPending: [it] = [OnGroup::ReadPending(it)];
     Acknowledge: [Acknowledge(ids)] = [OnGroup::Acknowledge(EntryIds { ids })];

@@ -4,8 +4,8 @@ use quipu_model::acl::Operation as Right;
 use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, CreateGroup, DeleteEntries, DescribeGroup,
     DescribeStream, DestroyGroup, ExpireStream, FindGroup, Length, ListPending, MoveGroup, ReadNew,
-    ReadPending, ReadRange, Remote, RemoveConsumer, StreamEntry, StreamGroupSummary, TimeToLive,
-    TrimStream, WaitForEnd, WaitForNew,
+    ReadPending, ReadRange, Remote, RemoveConsumer, RemoveConsumerWith, StreamEntry,
+    StreamGroupSummary, TimeToLive, TrimStream, WaitForEnd, WaitForNew,
 };
 
 /// An operation that a client may request.
@@ -98,6 +98,11 @@ impl StreamRequest for AddConsumer {
 }
 
 impl StreamRequest for RemoveConsumer {
+    const ON_TOPIC: Right = Right::Read;
+    const ON_GROUP: Option<Right> = Some(Right::Read);
+}
+
+impl StreamRequest for RemoveConsumerWith {
     const ON_TOPIC: Right = Right::Read;
     const ON_GROUP: Option<Right> = Some(Right::Read);
 }

@@ -5862,6 +5862,9 @@ pub struct ExpireStream {
     pub if_later: ::core::option::Option<bool>,
     #[prost(bool, optional, tag = "3")]
     pub if_expiring: ::core::option::Option<bool>,
+    /// If the stream has an entry after this id, a time that has passed only removes the others.
+    #[prost(message, optional, tag = "4")]
+    pub last_read: ::core::option::Option<super::super::internal::v1::EntryId>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EntryIds {
@@ -5927,7 +5930,7 @@ pub struct StreamGroupCall {
     pub consumer: ::prost::bytes::Bytes,
     #[prost(
         oneof = "stream_group_call::Action",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub action: ::core::option::Option<stream_group_call::Action>,
 }
@@ -5963,6 +5966,10 @@ pub mod stream_group_call {
         /// If set, returns when the group may have new entries, or after a few seconds.
         #[prost(bool, tag = "15")]
         Wait(bool),
+        /// Like `remove_consumer`. A consumer with other pending entries stays, and loses only these.
+        /// From feature level 11.
+        #[prost(message, tag = "16")]
+        RemoveConsumerWith(super::EntryIds),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -52,6 +52,10 @@ fn parse(index: usize, request: &Request) -> Result<Addition<'_>, Error> {
     })
 }
 
+pub(crate) fn trims(request: &Request) -> bool {
+    parse(0, request).is_ok_and(|it| it.trim.is_some())
+}
+
 pub(crate) async fn perform(context: Context<'_>, run: &[Command]) -> Vec<Reply> {
     let (mut replies, mut additions) =
         (Vec::with_capacity(run.len()), Vec::with_capacity(run.len()));
@@ -111,9 +115,6 @@ async fn add_to_stream(
                 )),
                 Err(error) => Err(error.clone().into()),
             };
-            if let Ok(Value::Id(id)) = result {
-                context.client.seen.note_added(addition.request.word(1), id);
-            }
             reply(addition.index, result);
         }
         rest = &rest[count..];
@@ -152,10 +153,11 @@ async fn add_batch(
     if matches!(first, Err(StreamError::NoStream)) {
         first = Box::pin(add_to_successor(context, added, trims)).await;
     }
-    if let Ok(id) = first
-        && trims
-    {
-        Box::pin(trim(context, added, id.sequence)).await;
+    if let Ok(id) = first {
+        context.client.seen.note_added(key, id, added.len() as u64);
+        if trims {
+            Box::pin(trim(context, added, id.sequence)).await;
+        }
     }
     (added.len(), first)
 }
@@ -206,8 +208,9 @@ async fn trim(context: Context<'_>, added: &[Addition<'_>], first_sequence: u64)
             continue;
         }
         let limit = trim.limit.saturating_mul(alike.len() as u64);
+        let seen = context.client.seen.last(last.request.word(1));
         let operation = TrimStream {
-            end: Some(end),
+            end: Some(seen.map_or(end, |it| end.min(it.sequence))),
             limit,
             ..trim
         };

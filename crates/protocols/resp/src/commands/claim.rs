@@ -7,7 +7,7 @@ use quipu_broker::api::redis::{
     page_bytes,
 };
 
-use super::group::{in_group, missing_key_or_group};
+use super::group::{in_group, missing_key_or_group, reader_of};
 use crate::{
     arguments::{Arguments, parse_first, parse_id},
     client::Context,
@@ -69,9 +69,13 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
     claim.terms = Some(terms);
     let (seen, key) = (&context.client.seen, request.word(1));
     seen.before_read(context.calls(), key).await?;
+    if claim.last_id.is_some() {
+        seen.note_moved(key, request.word(2));
+    }
     let mut missing = BTreeSet::from_iter(claim.ids.iter().copied());
     let reply = in_group(context, request, (1, Some(3)), claim).await;
     let entries = reply.or_missing(|| missing_key_or_group(request))?;
+    seen.note_delivered(key, &reader_of(request, (1, Some(3))), &entries);
     for id in entries.iter().filter_map(|it| it.id) {
         missing.remove(&id);
     }
@@ -109,8 +113,12 @@ pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
     };
     let (seen, key) = (&context.client.seen, request.word(1));
     seen.before_read(context.calls(), key).await?;
+    let reader = reader_of(request, (1, Some(3)));
+    seen.before_claim(context.calls(), key, reader.0.clone())
+        .await?;
     let reply = in_group(context, request, (1, Some(3)), operation).await;
     let reply = reply.or_missing(|| missing_key_or_group(request))?;
+    seen.note_delivered(key, &reader, &reply.entries);
     if let Some(last) = reply.next.and_then(IdExt::predecessor)
         && (reply.entries.len() as u64) < count
         && fills(page, &reply.entries, reply.removed.len())

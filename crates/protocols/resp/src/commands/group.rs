@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_broker::api::redis::{
     Acknowledge, AddConsumer, CreateGroup, DestroyGroup, MAX_ID, MoveGroup, RemoveConsumer,
-    StreamError, StreamPlace, StreamRequest,
+    RemoveConsumerWith, StreamError, StreamPlace, StreamRequest,
 };
 
 use crate::{
@@ -31,7 +31,10 @@ const HELP: [&str; 5] = [
 ];
 
 /// Returns the group after the key at this place of a request, and the consumer at that place.
-fn reader_of(request: &Request, (key, consumer): (usize, Option<usize>)) -> (Bytes, Bytes) {
+pub(crate) fn reader_of(
+    request: &Request,
+    (key, consumer): (usize, Option<usize>),
+) -> (Bytes, Bytes) {
     let word = |at| request.share(request.word(at));
     (word(key + 1), consumer.map_or_else(Bytes::new, word))
 }
@@ -110,8 +113,12 @@ async fn find_place(
 pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
     let (name, request) = (command.subcommand(&SUBCOMMANDS)?, &command.request);
     let (group, consumer) = ((2, None), (2, Some(4)));
+    let seen = &context.client.seen;
     if matches!(name, "setid" | "destroy" | "delconsumer") {
-        context.client.seen.check(request.word(2), &[MAX_ID])?;
+        seen.check(request.word(2), &[MAX_ID])?;
+    }
+    if matches!(name, "setid" | "destroy") {
+        seen.note_moved(request.word(2), request.word(3));
     }
     let reply = match name {
         "create" => {
@@ -143,9 +150,11 @@ pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
         "createconsumer" => in_group(context, request, consumer, AddConsumer)
             .await
             .map(|is_new| Value::Integer(is_new.into())),
-        "delconsumer" => in_group(context, request, consumer, RemoveConsumer)
-            .await
-            .map(Value::count),
+        "delconsumer" => match seen.droppable(request.word(2), &reader_of(request, consumer))? {
+            Some(ids) => in_group(context, request, consumer, RemoveConsumerWith(ids)).await,
+            None => in_group(context, request, consumer, RemoveConsumer).await,
+        }
+        .map(Value::count),
         _ => Ok(Value::array(HELP, Value::Status)),
     };
     match reply {

@@ -239,10 +239,13 @@ async fn on_stream(
             let deleting = calls.delete_stream(key, context.client.seen.last(key));
             deleting.await.map(|()| Answer::Integer(1))
         }
-        Action::Expire(change) => calls
-            .call(key, change)
-            .await
-            .map(|it| Answer::Integer(it.into())),
+        Action::Expire(mut change) => {
+            if change.expiry.is_some_and(may_have_passed) {
+                change.last_read = context.client.seen.last(key);
+            }
+            let expiring = calls.call(key, change);
+            expiring.await.map(|it| Answer::Integer(it.into()))
+        }
         _ => calls.stream_ttl(key).await.map(|ttl_ms| match action {
             Action::Type => Answer::Status("stream".into()),
             Action::Ttl(unit, start) => {
@@ -267,6 +270,7 @@ pub(crate) async fn renew_early(context: Context<'_>, transaction: &[Command]) {
         }),
         if_later: Some(true),
         if_expiring: None,
+        last_read: None,
     };
     let replaces = |it: ExpireStream| it.if_later.is_none() && it.if_expiring != Some(false);
     let (calls, mut expiring) = (context.calls(), HashSet::new());
@@ -285,6 +289,16 @@ pub(crate) async fn renew_early(context: Context<'_>, transaction: &[Command]) {
             _ => {}
         }
     }
+}
+
+/// Only the clock of the stream's leader decides whether an absolute time has passed.
+fn may_have_passed(expiry: KeyExpiry) -> bool {
+    expiry.is_absolute || expiry.ms <= 0
+}
+
+/// Returns whether `EXPIRE` or one of its variants can act as `DEL`.
+pub(crate) fn may_end_at_once(command: &Command) -> bool {
+    parse_expiry(command).is_ok_and(may_have_passed)
 }
 
 /// The name of the command gives the unit and the start of the time.
@@ -326,5 +340,6 @@ fn parse_expire(command: &Command) -> Result<ExpireStream, Error> {
         expiry: Some(parse_expiry(command)?),
         if_later: (gt || lt).then_some(gt),
         if_expiring: (nx || xx).then_some(xx),
+        last_read: None,
     })
 }

@@ -214,6 +214,11 @@ impl Read {
             let seen = &context.client.seen;
             match &reply {
                 Ok(Some(page)) if seen.watches(key) => {
+                    if let (Some(reader), Start::New) = (&self.reader, start) {
+                        seen.note_delivered(key, reader, &page.entries);
+                        let (calls, entries) = (context.calls(), &page.entries);
+                        Box::pin(seen.after_new_entries(calls, key, &reader.0, entries)).await;
+                    }
                     let checking = Box::pin(self.is_shortened(context, (key, *start), page));
                     if checking.await.unwrap_or(true) {
                         seen.keep_after(key, page.entries.last().and_then(|it| it.id));

@@ -10,9 +10,9 @@ use quipu_broker::api::redis::keyspace::{Command as KeyCommand, Spec, Watch};
 
 use super::{DROPPED, Pipeline, metered};
 use crate::{
-    commands::{keys, keyspace, report, server},
+    commands::{add, group::reader_of, keys, keyspace, report, server},
     error::{Error, Reply},
-    seen::Seen,
+    seen::{Removal, Seen},
     table::{Command, Kind},
     wire::Value,
 };
@@ -96,6 +96,34 @@ fn splits_take(commands: &[Command], atomic: usize) -> bool {
         }
     }
     false
+}
+
+/// Returns the commands that can remove or skip entries of streams after a read.
+fn removals_after_read(commands: &[Command]) -> impl Iterator<Item = Removal<'_>> {
+    let later = commands
+        .iter()
+        .skip_while(|it| !it.spec.kind.reads_entries());
+    later.flat_map(|command| {
+        let Command { spec, request } = command;
+        let (first, count) = match spec.name {
+            "del" | "unlink" => (1, usize::MAX),
+            "xtrim" | "xdel" | "xack" => (1, 1),
+            "xadd" if add::trims(request) => (1, 1),
+            "expire" | "pexpire" | "expireat" | "pexpireat" if keys::may_end_at_once(command) => {
+                (1, 1)
+            }
+            "xgroup" => (2, 1),
+            _ => (1, 0),
+        };
+        let removes_consumer = spec.name == "xgroup"
+            && request.count() == 5
+            && request.word(1).eq_ignore_ascii_case(b"delconsumer");
+        let keys = request.words(0).skip(first).take(count);
+        keys.map(move |key| Removal {
+            key,
+            consumer: removes_consumer.then(|| reader_of(request, (2, Some(4)))),
+        })
+    })
 }
 
 impl Pipeline {
@@ -193,7 +221,7 @@ impl Pipeline {
         }
         let has_more_steps = replies.len() < commands.len();
         self.client.keys.must_finish = has_more_steps;
-        self.client.seen = Seen::of(&commands[replies.len()..]);
+        self.client.seen = Seen::of(removals_after_read(&commands[replies.len()..]));
         let context = self.client.context(false)?;
         let is_unprotected = |it: &Command| {
             it.spec.kind.is_for_keyspace() && !keys::names_stream(context, it, false)

@@ -14,7 +14,7 @@ use quipu_proto::{
     peer::v1::{ExpireStream, KeyExpiry},
 };
 
-use super::{Effects, Ledger};
+use super::{Effects, Kept, Ledger, Trim};
 
 /// The time of day can jump, so a ledger looks at it at least this often.
 const MAX_WAIT_MS: i64 = 10_000;
@@ -54,10 +54,12 @@ impl Ledger {
         Self { deadline, ..self }
     }
 
-    /// Returns whether the conditions hold, or `None` if the stream has expired.
+    /// Returns whether the conditions hold, or `None` if the stream has expired. With
+    /// `first_unread`, a time that has passed only removes the entries before that offset.
     pub(crate) fn expire(
         &mut self,
         request: ExpireStream,
+        first_unread: Option<u64>,
         now: Now,
         effects: &mut Effects,
     ) -> Option<bool> {
@@ -69,9 +71,21 @@ impl Ledger {
         if self.head.has_expired {
             return None;
         }
-        if is_met {
-            self.store_expiry(after, false, effects);
-            self.schedule(now);
+        match first_unread.filter(|_| after.is_some_and(|it| it <= now.wall.get())) {
+            _ if !is_met => {}
+            Some(end) => {
+                let trim = Trim {
+                    kept: Kept::From(end),
+                    is_approximate: false,
+                    end,
+                    limit: u64::MAX,
+                };
+                self.trim(trim, effects);
+            }
+            None => {
+                self.store_expiry(after, false, effects);
+                self.schedule(now);
+            }
         }
         Some(is_met)
     }
@@ -180,12 +194,18 @@ mod tests {
     #[test]
     fn a_command_postpones_the_expiry_until_the_stream_has_ended() {
         let (mut ledger, mut effects) = new_ledger();
-        assert_eq!(ledger.expire(after(100), at(0), &mut effects), Some(true));
+        assert_eq!(
+            ledger.expire(after(100), None, at(0), &mut effects),
+            Some(true)
+        );
         assert_eq!(ledger.next_deadline(), Some(Duration::from_millis(100)));
-        assert_eq!(ledger.expire(after(100), at(101), &mut effects), Some(true));
+        assert_eq!(
+            ledger.expire(after(100), None, at(101), &mut effects),
+            Some(true)
+        );
         assert_eq!(ledger.decide_expiry(100, true, &mut effects), None);
         assert_eq!(ledger.decide_expiry(201, true, &mut effects), Some(true));
-        assert_eq!(ledger.expire(after(100), at(0), &mut effects), None);
+        assert_eq!(ledger.expire(after(100), None, at(0), &mut effects), None);
         assert_eq!(ledger.decide_expiry(0, false, &mut effects), Some(true));
 
         let (mut loaded, mut rewritten) = new_ledger();
@@ -202,7 +222,10 @@ mod tests {
         let (mut ledger, mut effects) = new_ledger();
         ledger.end(at(100), &mut effects);
         assert_eq!(ledger.deadline.get(), Some(i64::MIN));
-        assert_eq!(ledger.expire(after(9_000), at(101), &mut effects), None);
+        assert_eq!(
+            ledger.expire(after(9_000), None, at(101), &mut effects),
+            None
+        );
         assert!(ledger.awaits_deletion(101));
 
         assert_eq!(ledger.next_deadline(), Some(Duration::from_millis(5_100)));
@@ -211,9 +234,24 @@ mod tests {
     }
 
     #[test]
+    fn a_time_that_has_passed_keeps_the_unread_entries() {
+        let (mut ledger, mut effects) = new_ledger();
+        assert_eq!(
+            ledger.expire(after(0), Some(3), at(5), &mut effects),
+            Some(true)
+        );
+        assert_eq!((ledger.head().start, ledger.deadline.get()), (3, None));
+        assert_eq!(
+            ledger.expire(after(1), Some(4), at(5), &mut effects),
+            Some(true)
+        );
+        assert_eq!((ledger.head().start, ledger.deadline.get()), (3, Some(6)));
+    }
+
+    #[test]
     fn a_stream_that_may_not_end_loses_its_expiry() {
         let (mut ledger, mut effects) = new_ledger();
-        ledger.expire(after(100), at(0), &mut effects);
+        ledger.expire(after(100), None, at(0), &mut effects);
         assert_eq!(ledger.decide_expiry(100, false, &mut effects), Some(false));
         assert_eq!(ledger.decide_expiry(999, true, &mut effects), None);
         assert_eq!(ledger.deadline.get(), None);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_metadata::BrokerError;
 use quipu_proto::internal::v1::{
-    StreamConsumer, StreamGroupChange, StreamPosition, stream_record::Change,
+    EntryId, StreamConsumer, StreamGroupChange, StreamPosition, stream_record::Change,
 };
 
 use super::{Effects, Ledger, Reader, full, group::change_of};
@@ -111,6 +111,34 @@ impl Ledger {
         };
         self.write(Change::Group(change), effects);
         Ok(pending)
+    }
+
+    /// Removes a consumer with its entries among `finished`. It stays if it has others. Returns the
+    /// number of entries that it has lost.
+    pub(crate) fn remove_consumer_with(
+        &mut self,
+        reader: &Reader,
+        mut finished: Vec<EntryId>,
+        effects: &mut Effects,
+    ) -> Result<u64, BrokerError> {
+        let Some(consumer) = self.group(&reader.group)?.consumers.get(&reader.consumer) else {
+            return Ok(0);
+        };
+        finished.retain(|id| consumer.pending.contains(id));
+        finished.sort_unstable();
+        finished.dedup();
+        if finished.len() == consumer.pending.len() {
+            return self.remove_consumer(reader, effects);
+        }
+        let count = finished.len() as u64;
+        if count > 0 {
+            let change = StreamGroupChange {
+                finished,
+                ..change_of(&reader.group)
+            };
+            self.write(Change::Group(change), effects);
+        }
+        Ok(count)
     }
 
     /// Returns the record of a consumer's activity, which creates it if necessary.

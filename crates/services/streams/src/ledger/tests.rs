@@ -65,6 +65,25 @@ fn replayed(records: &[Stored]) -> Ledger {
 }
 
 #[test]
+fn a_consumer_stays_while_it_has_entries_that_its_removal_does_not_name() {
+    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (retired, other) = (reader(0, 0, 1), reader(0, 1, 2));
+    let own = read(&mut ledger, &retired, 3, &mut effects).unwrap();
+    let foreign = read(&mut ledger, &other, 1, &mut effects).unwrap();
+    for (named, dropped, left) in [
+        (vec![own[0], own[0], own[1], foreign[0]], 2, (2, 2)),
+        (vec![], 0, (2, 2)),
+        (own, 1, (1, 1)),
+    ] {
+        let removing = ledger.remove_consumer_with(&retired, named, &mut effects);
+        assert_eq!(removing.unwrap(), dropped);
+        let stored = replayed(&effects.records);
+        let group = stored.group(&retired.group).unwrap();
+        assert_eq!((group.consumers.len(), group.pending.len()), left);
+    }
+}
+
+#[test]
 fn a_group_loses_the_entries_that_a_trim_removes_before_their_delivery() {
     let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
     let ids = read(&mut ledger, &reader(0, 0, 1), 4, &mut effects).unwrap();

@@ -6,8 +6,9 @@ use quipu_broker::{
         Session,
         redis::{
             Acknowledge, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries, EntryId, ExpireStream,
-            KeyExpiry, MAX_ID, NewEntries, PageSize, ReadNew, ReadRange, StreamEntry, StreamError,
-            StreamPlace, StreamRequest, Threshold, TrimStream, keyspace::Reply,
+            KeyExpiry, ListPending, MAX_ID, NewEntries, PageSize, ReadNew, ReadRange,
+            RemoveConsumerWith, StreamEntry, StreamError, StreamPlace, StreamRequest, Threshold,
+            TrimStream, keyspace::Reply,
         },
     },
 };
@@ -150,6 +151,29 @@ pub(super) async fn acknowledge(session: Session, reader: Reader<'_>, ids: &[Id]
         .map(drop)
 }
 
+/// `XPENDING` for the entries of a consumer.
+pub(super) async fn pending(session: Session, reader: Reader<'_>) -> Result<Vec<EntryId>> {
+    let list = ListPending {
+        last: Some(MAX_ID),
+        count: u64::MAX,
+        is_of_consumer: true,
+        ..ListPending::default()
+    };
+    let listed = in_group(session, reader, list, false).await?.0;
+    Ok(listed.into_iter().filter_map(|it| it.entry?.id).collect())
+}
+
+/// `XGROUP DELCONSUMER` in a transaction at whose start the consumer had these entries.
+pub(super) async fn remove_consumer(
+    session: Session,
+    reader: Reader<'_>,
+    ids: &[EntryId],
+) -> Result<()> {
+    in_group(session, reader, RemoveConsumerWith(ids.to_vec()), false)
+        .await
+        .map(drop)
+}
+
 /// `XTRIM` or `XDEL`
 pub(super) async fn remove(session: Session, key: &str, removal: Removal) -> Result<()> {
     let threshold = Some(match removal {
@@ -193,6 +217,19 @@ pub(super) async fn expire(session: Session, key: &str, ms: Option<u64>) -> Resu
     match call(session, key, expire).await {
         Err(error) if error.reason == Reason::UnknownTopic => Ok(false),
         reply => reply,
+    }
+}
+
+/// `EXPIRE key 0` in a transaction that has read the entries up to `last`.
+pub(super) async fn expire_up_to(session: Session, key: &str, last: Id) -> Result<()> {
+    let expire = ExpireStream {
+        expiry: Some(KeyExpiry::default()),
+        last_read: Some(entry_id(last)),
+        ..ExpireStream::default()
+    };
+    match call(session, key, expire).await {
+        Err(error) if error.reason == Reason::UnknownTopic => Ok(()),
+        reply => reply.map(drop),
     }
 }
 

@@ -1,11 +1,14 @@
-//! Reads and deletes a stream again and again, while another client adds entries.
+//! Reads and removes a stream or a consumer again and again, while other clients use it.
 
 use std::{
     collections::BTreeSet,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use super::commands::{add, delete_up_to, range_if_any};
+use super::commands::{
+    Reader, acknowledge, add, claim, create_group, delete_up_to, expire_up_to, pending,
+    range_if_any, read_new, remove_consumer,
+};
 use crate::{
     brokers::{client::Client, fronts::insist},
     invariants::{Check, violated},
@@ -13,8 +16,15 @@ use crate::{
 
 const KEY: &str = "drained";
 const ENTRIES: usize = 60;
+const RETIRED: Reader<'_> = Reader("retiring", "group", "retired");
+const HEIR: Reader<'_> = Reader(RETIRED.0, RETIRED.1, "heir");
 
 pub(super) async fn check(client: &mut Client) -> Check {
+    drain_stream(client).await?;
+    retire_consumer(client).await
+}
+
+async fn drain_stream(client: &mut Client) -> Check {
     let (mut producer, is_complete) = (client.fork(), AtomicBool::new(false));
     let producing = async {
         for number in 0..ENTRIES {
@@ -32,9 +42,13 @@ pub(super) async fn check(client: &mut Client) -> Check {
             is_last = is_complete.load(Relaxed);
             let (_, entries) = insist(client, "XRANGE", |it| range_if_any(it, KEY, (0, 0))).await;
             unread.retain(|number| entries.iter().all(|it| it.1 != *number));
-            if let Some(&(last, _)) = entries.last() {
-                insist(client, "DEL", |it| delete_up_to(it, KEY, Some(last))).await;
-            }
+            let Some(&(last, _)) = entries.last() else {
+                continue;
+            };
+            match client.rng.per_mille(500) {
+                true => insist(client, "DEL", |it| delete_up_to(it, KEY, Some(last))).await,
+                false => insist(client, "EXPIRE", |it| expire_up_to(it, KEY, last)).await,
+            };
         }
     };
     tokio::join!(producing, draining);
@@ -43,6 +57,46 @@ pub(super) async fn check(client: &mut Client) -> Check {
         false => violated(
             "drained",
             format!("the entries {unread:?} are deleted unread"),
+        ),
+    }
+}
+
+/// One consumer takes entries and never finishes them. Another one claims them, and removes it.
+async fn retire_consumer(client: &mut Client) -> Check {
+    let numbers = Vec::from_iter(0..ENTRIES);
+    insist(client, "XGROUP CREATE", |it| create_group(it, RETIRED)).await;
+    insist(client, "XADD", |it| add(it, RETIRED.0, &numbers)).await;
+    let (mut taker, is_complete) = (client.fork(), AtomicBool::new(false));
+    let taking = async {
+        let take = |it| read_new(it, RETIRED, 2);
+        while !insist(&mut taker, "XREADGROUP", take).await.1.is_empty() {
+            taker.pause(0..40).await;
+        }
+        is_complete.store(true, Relaxed);
+    };
+    let mut unclaimed = BTreeSet::from_iter(0..ENTRIES);
+    let inheriting = async {
+        let mut is_last = false;
+        while !is_last {
+            is_last = is_complete.load(Relaxed);
+            let (_, listed) = insist(client, "XPENDING", |it| pending(it, RETIRED)).await;
+            let (_, entries) = insist(client, "XAUTOCLAIM", |it| claim(it, HEIR, 0)).await;
+            unclaimed.retain(|number| entries.iter().all(|it| it.1 != *number));
+            let ids = Vec::from_iter(entries.iter().map(|it| it.0));
+            insist(client, "XACK", |it| acknowledge(it, HEIR, &ids)).await;
+            insist(client, "DELCONSUMER", |it| {
+                remove_consumer(it, RETIRED, &listed)
+            })
+            .await;
+            client.pause(0..40).await;
+        }
+    };
+    tokio::join!(taking, inheriting);
+    match unclaimed.is_empty() {
+        true => Ok(()),
+        false => violated(
+            "retired",
+            format!("the entries {unclaimed:?} are dropped with their consumer"),
         ),
     }
 }
