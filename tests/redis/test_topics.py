@@ -1,8 +1,11 @@
 """Streams with Kafka clients, with a bucket, and on replicas that move."""
 
+import concurrent.futures
 import json
+from time import sleep
 
 import confluent_kafka
+import pytest
 
 import servers
 from servers import command, eventually
@@ -42,6 +45,42 @@ def test_readers_see_only_committed_transactions(connect):
         record = consumer.poll(30)
         consumer.close()
         assert (record.value(), b"%d-%d" % (record.timestamp()[1], record.offset() + 1)) == (b'{"value":"first"}', first)
+
+
+@pytest.mark.parametrize("removal", ["DEL", "EXPIRE 0"])
+def test_transaction_deletes_no_unread_record_of_a_kafka_producer(connect, removal):
+    with servers.quipu(3) as server, concurrent.futures.ThreadPoolExecutor(1) as pool:
+        wire, (name, *options) = connect(server.ports[1]), removal.split()
+        settings = {"allow.auto.create.topics": False, "linger.ms": 0, "retries": 0, "message.timeout.ms": 2000}
+        acknowledged, read, ends = set(), set(), 0
+
+        def produce():
+            number = 0
+            while ends < 30:
+                producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap, "log_level": 0, **settings})
+                errors = []
+                while ends < 30 and not any(errors):
+                    number += 1
+                    producer.produce("drained", str(number), on_delivery=lambda error, _, errors=errors: errors.append(error))
+                    producer.flush()
+                    acknowledged.update([] if errors[-1] else [b"%d" % number])
+                    # The stream ends only if no record arrives during the transaction.
+                    sleep(number % 8 * 0.005)
+
+        create, drain = ("XGROUP", "CREATE", "drained", "g", 0, "MKSTREAM"), [("XRANGE", "drained", "-", "+"), (name, "drained", *options)]
+        assert wire.call(*create) == "+OK"
+        producing = pool.submit(produce)
+        try:
+            while ends < 30 and not producing.done():
+                if wire.call("XLEN", "drained"):
+                    entries, _ = wire.pipeline([("MULTI",), *drain, ("EXEC",)])[-1]
+                    read.update(fields[1] for _, fields in entries)
+                    ends += wire.call(*create) == "+OK"
+        finally:
+            ends = 30
+        producing.result()
+        read.update(fields[1] for _, fields in wire.call("XRANGE", "drained", "-", "+"))
+        assert acknowledged and acknowledged <= read, sorted(acknowledged - read)
 
 
 def test_restored_cluster_has_the_groups_the_keys_and_the_evicted_entries(connect, tmp_path):

@@ -372,6 +372,7 @@ fn services(
             schema_metrics.refused_batches.clone(),
         ),
         deletions: std::sync::OnceLock::new(),
+        stream_deletions: std::sync::OnceLock::new(),
     });
     let fetcher = Arc::new(Fetcher {
         node: node(),

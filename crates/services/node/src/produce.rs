@@ -48,6 +48,8 @@ pub enum Payload {
     Forwarded(RecordBatch),
     /// A batch that this broker built.
     Built(RecordBatch),
+    /// The entries of a Redis client. The caller keeps their stream from ending meanwhile.
+    Entries(RecordBatch),
 }
 
 impl Produce<'_> {
@@ -66,6 +68,8 @@ pub struct Prepared {
     producer: Option<TransactionalProducer>,
     /// Whether a queue owns the topic, and must still exist after the append.
     needs_queue: bool,
+    /// Whether Redis clients can end the topic, which must not have happened before the append.
+    needs_stream: bool,
     /// Set if the topic requires known schemas.
     schemas: Option<Box<SchemaUses>>,
     acks: Acks,
@@ -97,9 +101,9 @@ pub trait Admission: Sync {
     fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>>;
 }
 
-/// The deletions of queues that count the messages before they begin.
+/// The deletions of queues or streams that look at the records before they begin.
 pub trait PendingDeletions: Send + Sync {
-    /// Waits until no deletion counts the queue that owns a topic. Returns whether it is deleted.
+    /// Waits until no deletion looks at a topic. Returns whether its queue or stream is deleted.
     fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>>;
 }
 
@@ -114,6 +118,7 @@ pub struct Appender {
     pub metrics: Arc<Metrics>,
     pub schemas: SchemaGate,
     pub deletions: OnceLock<Weak<dyn PendingDeletions>>,
+    pub stream_deletions: OnceLock<Weak<dyn PendingDeletions>>,
 }
 
 impl Appender {
@@ -186,6 +191,8 @@ impl Appender {
             && topic
                 .stored_owner()
                 .is_some_and(|it| it.role.counts_before_deletion());
+        let needs_stream =
+            topic.enables_stream() && !matches!(request.payload, Payload::Entries(_));
         let size = request.payload.size();
         let max_bytes = match request.payload {
             Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
@@ -219,6 +226,7 @@ impl Appender {
             batch,
             found,
             needs_queue,
+            needs_stream,
             schemas,
             acks: transaction.map_or(request.acks, |_| Acks::All),
             timeout: timeout.min(Produce::MAX_TIMEOUT),
@@ -265,6 +273,24 @@ impl Appender {
             outcome: Outcome::Indefinite,
             ..error
         })
+    }
+
+    /// A stream ends before its topic is deleted. No reader would get the records in between.
+    async fn check_stream(&self, topic: &Topic) -> Result<(), BrokerError> {
+        let Some(deletions) = self.stream_deletions.get().and_then(Weak::upgrade) else {
+            return Ok(());
+        };
+        match deletions.is_deleted(topic).await {
+            Ok(false) => Ok(()),
+            Ok(true) => {
+                let message = format!(
+                    "stream {} has expired or was deleted during the write: repeat the write",
+                    topic.name
+                );
+                Err(BrokerError::indefinite(Reason::UnknownTopic, message))
+            }
+            Err(error) => Err(BrokerError::indefinite(Reason::TimedOut, error.message)),
+        }
     }
 }
 
@@ -339,7 +365,9 @@ impl Payload {
     pub fn size(&self) -> usize {
         match self {
             Self::Encoded(bytes) | Self::Reserved(bytes) => bytes.len(),
-            Self::Built(batch) | Self::Forwarded(batch) => batch.bytes().len(),
+            Self::Built(batch) | Self::Forwarded(batch) | Self::Entries(batch) => {
+                batch.bytes().len()
+            }
         }
     }
 
@@ -353,7 +381,7 @@ impl Payload {
             Self::Encoded(bytes) | Self::Reserved(bytes) => {
                 (RecordBatch::from_bytes(bytes)?, false)
             }
-            Self::Built(batch) | Self::Forwarded(batch) => (batch, true),
+            Self::Built(batch) | Self::Forwarded(batch) | Self::Entries(batch) => (batch, true),
         };
         let max_timestamp = if let Some(schemas) = schemas {
             batch.validate_with_schemas(config.cleanup.compact, schemas)?
@@ -495,6 +523,9 @@ impl Prepared {
                 self.appender
                     .check_queue(topic, key, appended.base_offset, appended.duplicate);
             result = checking.boxed().await.and(result);
+        }
+        if self.needs_stream && result.is_ok() {
+            result = self.appender.check_stream(topic).boxed().await.and(result);
         }
         match result.and_then(|it| check_unclaimed(node, topic).map(|()| it)) {
             Ok(appended) => {

@@ -3,9 +3,12 @@
 //! The first operation after the time of a stream ends it in the ledger, and deletes its topic. So
 //! does the upkeep. The operation then continues as if `DEL` had come before it.
 
+use futures::future::BoxFuture;
 use quipu_metadata::{
-    BrokerError, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE, validate_change,
+    BrokerError, KEYSPACE_LEVEL, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE,
+    stream_state_key, validate_change,
 };
+use quipu_node::PendingDeletions;
 use quipu_proto::{
     internal::v1::{EntryId, topic_role::Kind},
     peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
@@ -15,7 +18,7 @@ use crate::{
     led::Led,
     ledger::Ledger,
     operations::{Operation, Subject, Target},
-    streams::Streams,
+    streams::{Streams, partition_of},
 };
 
 /// The reply is whether the conditions hold.
@@ -100,6 +103,45 @@ impl Operation for EndAt {
             return Ok(false);
         }
         led.end().await.map(|()| true)
+    }
+}
+
+/// Waits for a deletion that looks for new entries, and fails if the stream has ended.
+#[derive(Clone, Debug)]
+pub(crate) struct CheckOpen;
+
+impl Operation for CheckOpen {
+    type Reply = ();
+
+    async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        let led = at.streams.led_even_if_due(at.topic).await?;
+        drop(led.state.appends.read().await);
+        match led.is_due(at.streams) {
+            true => Box::pin(led.end_if_expired(at.streams)).await,
+            false => Ok(()),
+        }
+    }
+}
+
+impl PendingDeletions for Streams {
+    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>> {
+        Box::pin(async move {
+            let (image, ledger) = (
+                self.node.metadata.image(),
+                stream_state_key(partition_of(topic.id)),
+            );
+            if image.topic_by_id(topic.id).is_none() {
+                return Ok(true);
+            }
+            // Only a ledger can store an end.
+            if !image.supports(KEYSPACE_LEVEL) || image.assignment(ledger).is_none() {
+                return Ok(false);
+            }
+            match self.call(topic.id, Subject::default(), CheckOpen).await {
+                Err(error) if error.reason == Reason::UnknownTopic => Ok(true),
+                open => open.map(|()| false),
+            }
+        })
     }
 }
 

@@ -102,7 +102,7 @@ impl Operation for Append {
         if led.is_due(streams) {
             Box::pin(led.end_if_expired(streams)).await?;
         }
-        let (key, payload) = (led.log.partition.key(), Payload::Built(self.0));
+        let (key, payload) = (led.log.partition.key(), Payload::Entries(self.0));
         let appended = streams
             .appender
             .append_to(key, payload, &*streams.admission)

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    expiry::{End, EndAt, TimeToLive},
+    expiry::{CheckOpen, End, EndAt, TimeToLive},
     groups::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
         MoveGroup, RemoveConsumer, RemoveConsumerWith, Timed, WaitForNew,
@@ -82,6 +82,7 @@ requests! {
     TimeToLive: [TimeToLive] = [OnStream::TimeToLive(true)];
     End: [End] = [OnStream::End(true)];
     EndAt: [EndAt(id)] = [OnStream::EndAt(id)];
+    CheckOpen: [CheckOpen] = [OnStream::CheckOpen(true)];
     KeyCall: [it] = [OnStream::Keys(it)];
     KeyspaceCall: [it] = [OnStream::Keyspace(it)];
 }

@@ -79,7 +79,8 @@ pub(crate) struct StreamState {
     /// known.
     pub(crate) prepared_in: Mutex<Option<LeaderEpoch>>,
     pub(crate) deadline: Deadline,
-    /// Appends share it. A deletion that must not remove new entries excludes them.
+    /// Appends share it. A deletion that must not remove new entries excludes them. Those of other
+    /// protocols take it before their acknowledgement.
     pub(crate) appends: tokio::sync::RwLock<()>,
     pub(crate) hidden: tokio::sync::Mutex<Hidden>,
     /// The consumers of a group read the log in turn. An entry ends with its last request.
@@ -105,7 +106,7 @@ impl Streams {
         writer: &Arc<Writer>,
         memory_bytes: usize,
     ) -> Arc<Self> {
-        Arc::new(Self {
+        let streams = Arc::new(Self {
             drain: Drain::new(&appender.node.stop),
             node: Arc::clone(&appender.node),
             keys: Keys::new(appender.node.id, memory_bytes),
@@ -115,7 +116,13 @@ impl Streams {
             last_lags: Mutex::default(),
             lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
-        })
+        });
+        let deletions = Arc::downgrade(&streams);
+        assert!(
+            streams.appender.stream_deletions.set(deletions).is_ok(),
+            "a node has one service for its streams"
+        );
+        streams
     }
 
     /// Starts a state machine that runs whenever its replica leads.

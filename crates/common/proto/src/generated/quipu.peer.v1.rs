@@ -5805,7 +5805,7 @@ pub struct StreamCall {
     pub token: u64,
     #[prost(
         oneof = "stream_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18"
     )]
     pub operation: ::core::option::Option<stream_call::Operation>,
 }
@@ -5850,6 +5850,9 @@ pub mod stream_call {
         /// has ended. From feature level 11.
         #[prost(message, tag = "17")]
         EndAt(super::super::super::internal::v1::EntryId),
+        /// Waits for a running `end_at`, and fails if the stream has ended. From feature level 11.
+        #[prost(bool, tag = "18")]
+        CheckOpen(bool),
     }
 }
 /// The reply counts 1 if the conditions hold. A stream without an expiry has the latest one.

@@ -5,12 +5,21 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use quipu_broker::api::{Acks, Payload, Produce, Session};
+use quipu_model::{
+    PartitionId,
+    batch::{BatchBuilder, Compression},
+};
+
 use super::commands::{
     Reader, acknowledge, add, claim, create_group, delete_up_to, expire_up_to, pending,
     range_if_any, read_new, remove_consumer,
 };
 use crate::{
-    brokers::{client::Client, fronts::insist},
+    brokers::{
+        client::{Client, Result},
+        fronts::insist,
+    },
     invariants::{Check, violated},
 };
 
@@ -24,12 +33,39 @@ pub(super) async fn check(client: &mut Client) -> Check {
     retire_consumer(client).await
 }
 
+/// Appends a record as a client of another protocol does.
+async fn append(client: &mut Client, number: usize) -> Result<()> {
+    let (mut batch, value) = (BatchBuilder::new(Compression::None), number.to_string());
+    batch.append(
+        client.cluster.true_time(),
+        None,
+        Some(value.as_bytes()),
+        &[],
+    );
+    let request = Produce {
+        topic: KEY,
+        partition: PartitionId::new(0),
+        acks: Acks::All,
+        timeout: None,
+        payload: Payload::Built(batch.build()?),
+    };
+    let leader = client.leader(KEY, request.partition).await?;
+    let append = async move |it: Session| {
+        let prepared = it.records().charge_produce(0).prepare(request)?;
+        prepared.append().await.map(drop)
+    };
+    client.on(leader, append).await
+}
+
 async fn drain_stream(client: &mut Client) -> Check {
     let (mut producer, is_complete) = (client.fork(), AtomicBool::new(false));
     let producing = async {
         for number in 0..ENTRIES {
-            let numbers = [number];
-            insist(&mut producer, "XADD", |it| add(it, KEY, &numbers)).await;
+            // Only `XADD` creates the stream again.
+            if producer.rng.per_mille(300) || append(&mut producer, number).await.is_err() {
+                let numbers = [number];
+                insist(&mut producer, "XADD", |it| add(it, KEY, &numbers)).await;
+            }
             producer.pause(0..80).await;
         }
         is_complete.store(true, Relaxed);
