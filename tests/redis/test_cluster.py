@@ -472,6 +472,19 @@ def test_transaction_removes_no_entry_that_arrives_after_its_read(connect, key, 
     assert wire.pipeline([("XLEN", key), ("EXISTS", key)]) == [0, int(name == "XTRIM")]
 
 
+@pytest.mark.parametrize("removal", ["XTRIM MAXLEN 0", "XADD MAXLEN 0 * n 4", "DEL", "EXPIRE 0"])
+def test_transaction_removes_no_entry_of_a_stream_that_has_replaced_the_one_that_it_read(connect, key, removal):
+    wire, other, steps, (name, *options) = connect(1), connect(2), slow_steps(key), removal.split()
+    read = ("XRANGE", key, "-", "+")
+    wire.pipeline([("XADD", key, "*", "n", 1)] * 2)
+    assert other.call("XLEN", key) == 2
+    assert len(start_transaction(wire, read, *steps, (name, key, *options))) == 2
+    _, *new = other.pipeline([("DEL", key), *[("XADD", key, "*", "n", 2)] * 2])
+    replies = [wire.read() for _ in [*steps, removal]]
+    assert replies[-3].split(b"-")[0] > new[-1].split(b"-")[0], "the other client was too late"
+    assert [it[0] for it in wire.call(*read)][:2] == new
+
+
 def test_trim_of_xadd_removes_no_entry_that_arrives_after_the_read(connect, key):
     wire, other, steps = connect(1), connect(2), slow_steps(key)
     read, add = ("XRANGE", key, "-", "+"), ("XADD", key, "MAXLEN", 0, "*", "n", 3)

@@ -68,6 +68,10 @@ type Reply<'a, T> = BoxFuture<'a, Result<T, StreamError>>;
 pub struct Writable(Arc<Topic>);
 
 impl Writable {
+    pub fn id(&self) -> StreamId {
+        StreamId(self.0.id)
+    }
+
     /// Returns the limit for [`NewEntries::push`].
     pub fn max_bytes(&self) -> usize {
         self.0.config.max_message_bytes as usize
@@ -90,12 +94,21 @@ impl Writable {
 #[derive(Clone, Copy, Debug)]
 pub struct RedisCalls<'a> {
     session: &'a Session,
+    /// Any other stream counts as missing.
+    only: Option<StreamId>,
 }
+
+/// Tells a stream from the earlier and the later ones with its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StreamId(TopicId);
 
 impl Session {
     /// Returns the requests about streams and keys.
     pub fn redis(&self) -> RedisCalls<'_> {
-        RedisCalls { session: self }
+        RedisCalls {
+            session: self,
+            only: None,
+        }
     }
 }
 
@@ -128,7 +141,22 @@ impl<'a> RedisCalls<'a> {
     }
 
     fn known_topic(self, name: &TopicName) -> Option<Arc<Topic>> {
-        self.services().node.metadata.image().topic(name).cloned()
+        let topic = self.services().node.metadata.image().topic(name).cloned();
+        topic.filter(|it| self.only.is_none_or(|only| only.0 == it.id))
+    }
+
+    /// Returns the stream that this node knows for a key.
+    pub fn stream_id(self, key: &[u8]) -> Option<StreamId> {
+        Some(StreamId(self.known_topic(&topic_of(key).ok()?)?.id))
+    }
+
+    /// Returns requests that do not reach a successor of a stream, whose offsets start again.
+    #[must_use]
+    pub fn only(self, stream: StreamId) -> Self {
+        Self {
+            only: Some(stream),
+            ..self
+        }
     }
 
     /// Checks that Redis clients may remove the records of a topic.

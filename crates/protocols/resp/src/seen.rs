@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry};
+use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry, StreamId};
 
 use self::groups::Groups;
 use crate::error::{Error, OrMissing, shown};
@@ -25,6 +25,8 @@ pub(crate) struct Removal<'a> {
 struct Mark {
     /// The newest entry that the transaction may remove, once it has read the stream.
     last: Option<EntryId>,
+    /// The stream that has `last`. Another client can replace it during the transaction.
+    stream: Option<StreamId>,
     is_shortened: bool,
     groups: Groups,
 }
@@ -56,9 +58,25 @@ impl Seen {
         self.with(key, |_| ()).is_some()
     }
 
-    /// Returns `None` if a removal has no limit.
+    /// Returns `None` before the first read, or if no removal follows it.
     pub(crate) fn last(&self, key: &[u8]) -> Option<EntryId> {
         self.with(key, |it| it.last)?
+    }
+
+    /// Returns the calls for a removal, and the newest entry that it may remove. The transaction
+    /// has seen no entry of a stream that has replaced the one that it read.
+    pub(crate) fn limit<'a>(
+        &self,
+        calls: RedisCalls<'a>,
+        key: &[u8],
+    ) -> (RedisCalls<'a>, Option<EntryId>) {
+        match self.with(key, |it| (it.last, it.stream)) {
+            None | Some((None, _)) => (calls, None),
+            Some((last, Some(read))) if calls.stream_id(key) == Some(read) => {
+                (calls.only(read), last)
+            }
+            Some(_) => (calls, Some(EntryId::default())),
+        }
     }
 
     /// Lets the transaction remove the existing entries, also those that its read does not ask for.
@@ -71,8 +89,14 @@ impl Seen {
         let is_first = self.with(key, |it| it.last.is_none()) == Some(true);
         if is_first {
             Box::pin(self.list_removed_consumers(calls, key)).await;
-            let last = last_id(calls, key).await?;
-            self.with(key, |it| it.last = Some(last));
+            let mut stream = calls.stream_id(key);
+            let mut last = last_id(calls, key).await?;
+            // The request can have told this node of a new stream.
+            if stream != calls.stream_id(key) {
+                stream = calls.stream_id(key);
+                last = last_id(calls, key).await?;
+            }
+            self.with(key, |it| (it.stream, it.last) = (stream, Some(last)));
         }
         Ok(is_first)
     }
@@ -113,24 +137,16 @@ impl Seen {
         }
     }
 
-    /// Returns the id that `$` means after a read. The transaction can have deleted the stream.
-    pub(crate) async fn end(
-        &self,
-        calls: RedisCalls<'_>,
-        key: &[u8],
-    ) -> Result<Option<EntryId>, Error> {
-        match self.last(key) {
-            Some(last) => Ok(Some(last.min(last_id(calls, key).await?))),
-            None => Ok(None),
-        }
-    }
-
     /// Notes entries of the transaction itself, unless one of another client precedes them.
-    pub(crate) fn note_added(&self, key: &[u8], first: EntryId, count: u64) {
-        self.with(key, |Mark { last, .. }| {
-            if last.is_some_and(|it| [1, it.sequence + 1].contains(&first.sequence)) {
+    pub(crate) fn note_added(&self, key: &[u8], stream: StreamId, first: EntryId, count: u64) {
+        self.with(key, |it| {
+            let follows = |last: EntryId| {
+                first.sequence == 1
+                    || it.stream == Some(stream) && first.sequence == last.sequence + 1
+            };
+            if it.last.is_some_and(follows) {
                 let sequence = first.sequence + count - 1;
-                *last = Some(EntryId { sequence, ..first });
+                (it.stream, it.last) = (Some(stream), Some(EntryId { sequence, ..first }));
             }
         });
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::{StreamExt, stream};
 use quipu_broker::api::redis::{
-    EntryId, NewEntries, StreamError, TRIM_STEP, Threshold, TrimStream,
+    EntryId, NewEntries, StreamError, StreamId, TRIM_STEP, Threshold, TrimStream,
 };
 
 use super::trim::parse_options;
@@ -149,17 +149,23 @@ async fn add_batch(
             && entries.push(it.request.words(it.first_field), stream.max_bytes())
     };
     let added = &all[..all.iter().take_while(fits).count()];
-    let mut first = calls.add(&stream, entries).await;
-    if matches!(first, Err(StreamError::NoStream)) {
-        first = Box::pin(add_to_successor(context, added, trims)).await;
+    let mut stored = calls
+        .add(&stream, entries)
+        .await
+        .map(|it| (stream.id(), it));
+    if matches!(stored, Err(StreamError::NoStream)) {
+        stored = Box::pin(add_to_successor(context, added, trims)).await;
     }
-    if let Ok(id) = first {
-        context.client.seen.note_added(key, id, added.len() as u64);
+    if let Ok((stream, first)) = stored {
+        context
+            .client
+            .seen
+            .note_added(key, stream, first, added.len() as u64);
         if trims {
-            Box::pin(trim(context, added, id.sequence)).await;
+            Box::pin(trim(context, stream, added, first.sequence)).await;
         }
     }
-    (added.len(), first)
+    (added.len(), stored.map(|it| it.1))
 }
 
 /// Stores entries again whose stream has expired or was deleted.
@@ -167,7 +173,7 @@ async fn add_to_successor(
     context: Context<'_>,
     all: &[Addition<'_>],
     trims: bool,
-) -> Result<EntryId, StreamError> {
+) -> Result<(StreamId, EntryId), StreamError> {
     let (calls, creates) = (context.calls(), all[0].creates);
     calls.learn_streams().await?;
     let stream = calls.open(all[0].request.word(1), creates, trims).await?;
@@ -175,13 +181,13 @@ async fn add_to_successor(
     let fits =
         |it: &Addition<'_>| entries.push(it.request.words(it.first_field), stream.max_bytes());
     match all.iter().all(fits) {
-        true => calls.add(&stream, entries).await,
+        true => Ok((stream.id(), calls.add(&stream, entries).await?)),
         false => Err(StreamError::NoStream),
     }
 }
 
 /// Performs the trims of stored entries. Of consecutive equal ones, only the last has an effect.
-async fn trim(context: Context<'_>, added: &[Addition<'_>], first_sequence: u64) {
+async fn trim(context: Context<'_>, stream: StreamId, added: &[Addition<'_>], first_sequence: u64) {
     let mut end = first_sequence - 1;
     let kind = |it: &Addition<'_>| {
         it.trim.map(|it| {
@@ -208,14 +214,15 @@ async fn trim(context: Context<'_>, added: &[Addition<'_>], first_sequence: u64)
             continue;
         }
         let limit = trim.limit.saturating_mul(alike.len() as u64);
-        let seen = context.client.seen.last(last.request.word(1));
+        let key = last.request.word(1);
+        let (calls, seen) = context.client.seen.limit(context.calls().only(stream), key);
         let operation = TrimStream {
             end: Some(seen.map_or(end, |it| end.min(it.sequence))),
             limit,
             ..trim
         };
         // The entries are stored, so the client needs their ids. Its next entry repeats the trim.
-        if let Err(error) = context.calls().call(last.request.word(1), operation).await {
+        if let Err(error) = calls.call(key, operation).await {
             tracing::debug!(?error, "a stream was not trimmed");
         }
     }

@@ -102,7 +102,7 @@ async fn find_place(
     place.last_id = match command.request.word(4) {
         b"$" => {
             let key = command.request.word(2);
-            context.client.seen.end(context.calls(), key).await?
+            context.client.seen.limit(context.calls(), key).1
         }
         id if is_new => Some(parse_id(id, 0)?),
         id => Some(parse_edge(id, 0)?),

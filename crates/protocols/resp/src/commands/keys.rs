@@ -236,14 +236,22 @@ async fn on_stream(
     let calls = context.calls();
     let answer = match action {
         Action::Delete => {
-            let deleting = calls.delete_stream(key, context.client.seen.last(key));
+            let (calls, last) = context.client.seen.limit(calls, key);
+            let deleting = calls.delete_stream(key, last);
             deleting.await.map(|()| Answer::Integer(1))
         }
-        Action::Expire(mut change) => {
-            if change.expiry.is_some_and(may_have_passed) {
-                change.last_read = context.client.seen.last(key);
-            }
-            let expiring = calls.call(key, change);
+        Action::Expire(change) => {
+            let (calls, last_read) = match change.expiry.is_some_and(may_have_passed) {
+                true => context.client.seen.limit(calls, key),
+                false => (calls, None),
+            };
+            let expiring = calls.call(
+                key,
+                ExpireStream {
+                    last_read,
+                    ..change
+                },
+            );
             expiring.await.map(|it| Answer::Integer(it.into()))
         }
         _ => calls.stream_ttl(key).await.map(|ttl_ms| match action {

@@ -64,8 +64,8 @@ pub(super) async fn perform(context: Context<'_>, request: &Request) -> Reply {
     let ((Some(mut trim), false), 0) = (parse_options(&mut arguments)?, arguments.left()) else {
         return Err(Error::syntax());
     };
-    let last = context.client.seen.last(request.word(1));
+    let (calls, last) = context.client.seen.limit(context.calls(), request.word(1));
     trim.end = last.map(|it| it.sequence);
-    let trimmed = context.calls().call(request.word(1), trim).await;
+    let trimmed = calls.call(request.word(1), trim).await;
     trimmed.or_missing(|| Ok(0)).map(Value::count)
 }

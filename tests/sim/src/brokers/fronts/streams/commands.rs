@@ -1,5 +1,7 @@
 //! The commands of Redis, as calls of `api::Session`. Only this file knows the types of that API.
 
+use std::time::Duration;
+
 use quipu_broker::{
     BrokerError, Reason,
     api::{
@@ -12,6 +14,7 @@ use quipu_broker::{
         },
     },
 };
+use tokio::time::sleep;
 
 use crate::{
     brokers::client::Result,
@@ -62,6 +65,15 @@ fn entries(entries: Vec<StreamEntry>) -> Vec<Entry> {
 fn page(count: u64) -> Option<PageSize> {
     let bytes = 1 << 20;
     Some(PageSize { count, bytes })
+}
+
+fn range_from(first: Id) -> ReadRange {
+    ReadRange {
+        first: Some(entry_id(first)),
+        last: Some(MAX_ID),
+        is_reversed: false,
+        page: page(500),
+    }
 }
 
 async fn call<O: StreamRequest>(session: Session, key: &str, operation: O) -> Result<O::Reply> {
@@ -193,16 +205,34 @@ pub(super) async fn remove(session: Session, key: &str, removal: Removal) -> Res
 
 /// `XRANGE key first + COUNT 500`. A missing stream has no entries.
 pub(super) async fn range_if_any(session: Session, key: &str, first: Id) -> Result<Vec<Entry>> {
-    let range = ReadRange {
-        first: Some(entry_id(first)),
-        last: Some(MAX_ID),
-        is_reversed: false,
-        page: page(500),
-    };
-    match call(session, key, range).await {
+    match call(session, key, range_from(first)).await {
         Err(error) if error.reason == Reason::UnknownTopic => Ok(Vec::new()),
         page => Ok(entries(page?.entries)),
     }
+}
+
+/// `XRANGE`, and after a pause `XTRIM key MAXLEN 0`, as in a transaction. `note` gets the entries.
+pub(super) async fn read_and_trim(
+    session: Session,
+    key: &str,
+    pause: Duration,
+    note: impl Fn(&[Entry]),
+) -> Result<()> {
+    let Some(stream) = session.redis().stream_id(key.as_bytes()) else {
+        return Ok(());
+    };
+    let calls = session.redis().only(stream);
+    let page = calls.call(key.as_bytes(), range_from((0, 0))).await;
+    let read = entries(page.map_err(failure)?.entries);
+    note(&read);
+    sleep(pause).await;
+    let trim = TrimStream {
+        threshold: Some(Threshold::MaxLength(0)),
+        end: Some(read.last().map_or(0, |(id, _)| id.1)),
+        ..TrimStream::default()
+    };
+    let trimming = calls.call(key.as_bytes(), trim);
+    trimming.await.map(drop).map_err(failure)
 }
 
 /// `PEXPIRE`, or `PERSIST` without a time. Returns whether the stream exists.

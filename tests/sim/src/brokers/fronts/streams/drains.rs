@@ -5,6 +5,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use parking_lot::Mutex;
 use quipu_broker::api::{Acks, Payload, Produce, Session};
 use quipu_model::{
     PartitionId,
@@ -12,8 +13,8 @@ use quipu_model::{
 };
 
 use super::commands::{
-    Reader, acknowledge, add, claim, create_group, delete_up_to, expire_up_to, pending,
-    range_if_any, read_new, remove_consumer,
+    Entry, Reader, acknowledge, add, claim, create_group, delete_up_to, expire_up_to, pending,
+    range_if_any, read_and_trim, read_new, remove_consumer,
 };
 use crate::{
     brokers::{
@@ -70,14 +71,30 @@ async fn drain_stream(client: &mut Client) -> Check {
         }
         is_complete.store(true, Relaxed);
     };
-    let mut unread = BTreeSet::from_iter(0..ENTRIES);
+    let unread = Mutex::new(BTreeSet::from_iter(0..ENTRIES));
+    let note = |entries: &[Entry]| {
+        unread
+            .lock()
+            .retain(|number| entries.iter().all(|it| it.1 != *number));
+    };
+    let mut trimmer = client.fork();
+    let trimming = async {
+        while !is_complete.load(Relaxed) {
+            trimmer.pause(10..200).await;
+            let (node, pause) = (trimmer.any_node(), trimmer.rng.millis(0..1500));
+            // The other worker takes the entries if this one fails.
+            let _ = trimmer
+                .on(node, |it| read_and_trim(it, KEY, pause, note))
+                .await;
+        }
+    };
     let draining = async {
         let mut is_last = false;
         while !is_last {
             client.pause(0..40).await;
             is_last = is_complete.load(Relaxed);
             let (_, entries) = insist(client, "XRANGE", |it| range_if_any(it, KEY, (0, 0))).await;
-            unread.retain(|number| entries.iter().all(|it| it.1 != *number));
+            note(&entries);
             let Some(&(last, _)) = entries.last() else {
                 continue;
             };
@@ -87,7 +104,8 @@ async fn drain_stream(client: &mut Client) -> Check {
             };
         }
     };
-    tokio::join!(producing, draining);
+    tokio::join!(producing, draining, trimming);
+    let unread = unread.into_inner();
     match unread.is_empty() {
         true => Ok(()),
         false => violated(

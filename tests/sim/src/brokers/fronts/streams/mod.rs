@@ -8,7 +8,7 @@
 //! | `once` | A group delivers an entry as a new one only once |
 //! | `settled` | An entry cannot be claimed after its acknowledgement was confirmed |
 //! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
-//! | `drained` | The `DEL` or `EXPIRE` after an `XRANGE` removes no entry that a client of any protocol has added in between |
+//! | `drained` | The `DEL`, `EXPIRE` or `XTRIM` after an `XRANGE` removes no entry that a client of any protocol has added in between |
 //! | `retired` | The `DELCONSUMER` after a claim drops no entry that the consumer has got in between |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
 //! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type |
