@@ -284,7 +284,7 @@ impl Appender {
             Ok(false) => Ok(()),
             Ok(true) => {
                 let message = format!(
-                    "stream {} has expired or was deleted during the write: repeat the write",
+                    "stream {} has expired or was deleted during the write: write again after XADD or XGROUP CREATE has created it",
                     topic.name
                 );
                 Err(BrokerError::indefinite(Reason::UnknownTopic, message))
