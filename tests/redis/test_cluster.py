@@ -485,6 +485,19 @@ def test_transaction_removes_no_entry_of_a_stream_that_has_replaced_the_one_that
     assert [it[0] for it in wire.call(*read)][:2] == new
 
 
+@pytest.mark.parametrize("read", ["XINFO STREAM K FULL", "XREADGROUP GROUP g c STREAMS K absent > >", "XRANGE K - +"])
+def test_transaction_removes_no_entry_that_arrives_after_its_read_has_failed(connect, key, read):
+    wire, other, steps = connect(1), connect(2), slow_steps(key)
+    if read.startswith("XRANGE"):
+        assert wire.call("SET", key, "value") == "+OK"
+    read = [key if it == "K" else it for it in read.split()]
+    assert isinstance(start_transaction(wire, read, *steps, ("XTRIM", key, "MAXLEN", 0)), Error)
+    _, added = other.pipeline([("DEL", key), ("XADD", key, "*", "n", 1)])
+    *_, step, _, trimmed = [wire.read() for _ in range(len(steps) + 1)]
+    assert step.split(b"-")[0] > added.split(b"-")[0], "the other client was too late"
+    assert (trimmed, wire.call("XLEN", key)) == (0, 1)
+
+
 def test_trim_of_xadd_removes_no_entry_that_arrives_after_the_read(connect, key):
     wire, other, steps = connect(1), connect(2), slow_steps(key)
     read, add = ("XRANGE", key, "-", "+"), ("XADD", key, "MAXLEN", 0, "*", "n", 3)
@@ -497,34 +510,39 @@ def test_trim_of_xadd_removes_no_entry_that_arrives_after_the_read(connect, key)
     assert ([it[0] for it in entries], wire.call("XLEN", key)) == ([second, third], 0)
 
 
-@pytest.mark.parametrize("read", ["XAUTOCLAIM", "XPENDING"])
+@pytest.mark.parametrize("read", ["XAUTOCLAIM K g heir 0 0", "XPENDING K g - + 9", "XINFO CONSUMERS K g"])
 def test_transaction_drops_no_entry_that_a_consumer_gets_before_its_removal(connect, key, read):
     wire, other, steps = connect(1), connect(2), slow_steps(key)
     take, remove = ("XREADGROUP", "GROUP", "g", "old", "COUNT", 1, "STREAMS", key, ">"), ("XGROUP", "DELCONSUMER", key, "g", "old")
     *ids, _ = wire.pipeline([*[("XADD", key, "*", "n", 1)] * 3, ("XGROUP", "CREATE", key, "g", 0)])
     assert ids_of(other.call(*take)) == ids[:1]
-    arguments = {"XAUTOCLAIM": ("heir", 0, 0), "XPENDING": ("-", "+", 9)}[read]
-    assert repr(ids[0]) in repr(start_transaction(wire, (read, key, "g", *arguments), *steps, remove))
+    assert isinstance(start_transaction(wire, [key if it == "K" else it for it in read.split()], *steps, remove), list)
     assert ids_of(other.call(*take)) == ids[1:2]
-    assert [wire.read() for _ in [*steps, remove]][-1] == int(read == "XPENDING")
+    assert [wire.read() for _ in [*steps, remove]][-1] == int(not read.startswith("XAUTOCLAIM"))
     assert [it[0] for it in wire.call("XPENDING", key, "g", "-", "+", 9, "old")] == ids[1:2]
     # Without another client, the consumer loses its old entries and its new ones, as in Redis.
     assert wire.pipeline([("MULTI",), take, remove, ("EXEC",)])[-1][1] == 2
     assert b"old" not in [it[1] for it in wire.call("XINFO", "CONSUMERS", key, "g")]
 
 
-def test_transaction_trims_no_entry_that_another_consumer_gets_after_its_claim(connect, key):
+@pytest.mark.parametrize("way", ["XAUTOCLAIM", "history"])
+def test_transaction_trims_no_entry_that_another_consumer_gets_after_its_claim(connect, key, way):
     wire, other, steps = connect(1), connect(2), slow_steps(key)
-    claim, trim = ("XAUTOCLAIM", key, "g", "heir", 0, 0), ("XTRIM", key, "MAXLEN", 0)
-    take, rest = ("XREADGROUP", "GROUP", "g", "old", "COUNT", 1, "STREAMS", key, ">"), ("XREADGROUP", "GROUP", "g", "heir", "STREAMS", key, ">")
+    trim, rest = ("XTRIM", key, "MAXLEN", 0), ("XREADGROUP", "GROUP", "g", "heir", "STREAMS", key, ">")
+    claim, name = (("XAUTOCLAIM", key, "g", "heir", 0, 0), "old") if way == "XAUTOCLAIM" else ((*rest[:-1], 0), "heir")
+    take = ("XREADGROUP", "GROUP", "g", name, "COUNT", 1, "STREAMS", key, ">")
+
+    def taken(reply):
+        return [it[0] for it in reply[1]] if way == "XAUTOCLAIM" else ids_of(reply)
+
     *ids, _ = wire.pipeline([*[("XADD", key, "*", "n", 1)] * 3, ("XGROUP", "CREATE", key, "g", 0)])
     assert ids_of(other.call(*take)) == ids[:1]
-    assert [it[0] for it in start_transaction(wire, claim, *steps, rest, trim)[1]] == ids[:1]
+    assert taken(start_transaction(wire, claim, *steps, rest, trim)) == ids[:1]
     assert ids_of(other.call(*take)) == ids[1:2]
     *_, new, trimmed = [wire.read() for _ in [*steps, rest, trim]]
     assert (ids_of(new), trimmed) == (ids[2:], 1)
     claimed, _, trimmed = wire.pipeline([("MULTI",), claim, rest, trim, ("EXEC",)])[-1]
-    assert ([it[0] for it in claimed[1]], trimmed) == (ids[1:], 2)
+    assert (taken(claimed), trimmed) == (ids[1:], 2)
 
 
 @pytest.mark.parametrize("way", ["XREAD", "new", "history", "XAUTOCLAIM", "XCLAIM"])

@@ -3,6 +3,7 @@
 //! Consecutive commands that do not depend on each other form a *run*, and share their syncs. The
 //! next run starts when this one is durable.
 
+mod removals;
 mod subscriptions;
 mod transaction;
 
@@ -15,6 +16,7 @@ use futures::future::join_all;
 use quipu_broker::api::redis::Subscriber;
 
 use self::{
+    removals::read_before_removal,
     subscriptions::while_subscribed,
     transaction::{ABANDONED, Transaction, is_refused_write},
 };
@@ -276,14 +278,8 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             let run = run(MAX_SETTLEMENTS, &settles);
             join_all(run.iter().map(|it| commands::perform(context, it))).await
         }
-        kind if kind.reads_entries() => {
-            let reply = commands::perform(context, first).await;
-            if let Err(error) = &reply {
-                for key in first.request.words(1) {
-                    context.client.seen.note_failed(key, error);
-                }
-            }
-            vec![reply]
+        kind if kind.reads_entries() && !context.client.seen.is_empty() => {
+            vec![Box::pin(read_before_removal(context, first)).await]
         }
         _ => vec![commands::perform(context, first).await],
     }

@@ -27,6 +27,8 @@ struct Mark {
     last: Option<EntryId>,
     /// The stream that has `last`. Another client can replace it during the transaction.
     stream: Option<StreamId>,
+    /// Whether the first read has ended.
+    is_read: bool,
     is_shortened: bool,
     groups: Groups,
 }
@@ -80,32 +82,37 @@ impl Seen {
     }
 
     /// Lets the transaction remove the existing entries, also those that its read does not ask for.
-    /// Returns whether this is its first read of the stream.
-    pub(crate) async fn before_read(
-        &self,
-        calls: RedisCalls<'_>,
-        key: &[u8],
-    ) -> Result<bool, Error> {
-        let is_first = self.with(key, |it| it.last.is_none()) == Some(true);
-        if is_first {
-            Box::pin(self.list_removed_consumers(calls, key)).await;
-            let mut stream = calls.stream_id(key);
-            let mut last = last_id(calls, key).await?;
-            // The request can have told this node of a new stream.
-            if stream != calls.stream_id(key) {
-                stream = calls.stream_id(key);
-                last = last_id(calls, key).await?;
-            }
-            self.with(key, |it| (it.stream, it.last) = (stream, Some(last)));
+    /// The limit is set before the read, so that it also holds if the read fails.
+    pub(crate) async fn before_read(&self, calls: RedisCalls<'_>, key: &[u8]) -> Result<(), Error> {
+        if self.with(key, |it| it.last.is_none()) != Some(true) {
+            return Ok(());
         }
-        Ok(is_first)
+        let mut stream = calls.stream_id(key);
+        let mut found = last_id(calls, key).await;
+        // The request can have told this node of a new stream.
+        if stream != calls.stream_id(key) {
+            stream = calls.stream_id(key);
+            found = last_id(calls, key).await;
+        }
+        let last = found.as_ref().ok().copied().unwrap_or_default();
+        self.with(key, |it| (it.stream, it.last) = (stream, Some(last)));
+        match found {
+            Err(error) if hides_entries(&error) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Only the first read raises the limit. It lacks the newer entries that a later one finds.
-    pub(crate) fn note_first_read(&self, key: &[u8], entries: &[StreamEntry]) {
-        self.with(key, |Mark { last, .. }| {
-            *last = entries.iter().map(|it| it.id).fold(*last, Ord::max);
+    pub(crate) fn note_entries(&self, key: &[u8], entries: &[StreamEntry]) {
+        self.with(key, |it| {
+            if !it.is_read {
+                it.last = entries.iter().map(|it| it.id).fold(it.last, Ord::max);
+            }
         });
+    }
+
+    pub(crate) fn after_read(&self, key: &[u8]) {
+        self.with(key, |it| it.is_read = true);
     }
 
     /// Keeps the entries after `last`, or all, because a reply lacks some that were asked for.
@@ -117,10 +124,8 @@ impl Seen {
         });
     }
 
-    /// An error that Redis has too does not stop a removal there either.
     pub(crate) fn note_failed(&self, key: &[u8], error: &Error) {
-        let codes = ["TRYAGAIN", "OOM", "NOPERM"];
-        if error.is_indefinite() || codes.iter().any(|it| error.0.starts_with(it)) {
+        if hides_entries(error) {
             self.keep_after(key, None);
         }
     }
@@ -150,6 +155,13 @@ impl Seen {
             }
         });
     }
+}
+
+/// Returns whether Redis might have answered a read that has failed. An error that Redis has too
+/// does not stop a removal there either.
+fn hides_entries(error: &Error) -> bool {
+    let codes = ["TRYAGAIN", "OOM", "NOPERM"];
+    error.is_indefinite() || codes.iter().any(|it| error.0.starts_with(it))
 }
 
 async fn last_id(calls: RedisCalls<'_>, key: &[u8]) -> Result<EntryId, Error> {

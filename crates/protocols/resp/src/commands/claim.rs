@@ -68,7 +68,6 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
     }
     claim.terms = Some(terms);
     let (seen, key) = (&context.client.seen, request.word(1));
-    seen.before_read(context.calls(), key).await?;
     if claim.last_id.is_some() {
         seen.note_moved(key, request.word(2));
     }
@@ -112,9 +111,8 @@ pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {
         first,
     };
     let (seen, key) = (&context.client.seen, request.word(1));
-    seen.before_read(context.calls(), key).await?;
     let reader = reader_of(request, (1, Some(3)));
-    seen.before_claim(context.calls(), key, reader.0.clone())
+    seen.before_pending_entries(context.calls(), key, reader.0.clone())
         .await?;
     let reply = in_group(context, request, (1, Some(3)), operation).await;
     let reply = reply.or_missing(|| missing_key_or_group(request))?;

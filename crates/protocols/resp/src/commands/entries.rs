@@ -69,8 +69,6 @@ pub(super) async fn read_range(
     count: u64,
 ) -> Reply {
     let (mut encoded, mut length, mut memory) = (BytesMut::new(), 0, MemoryPermit::default());
-    let seen = &context.client.seen;
-    let is_first = seen.before_read(context.calls(), key).await?;
     loop {
         let (page, permit) = context.page(count - length);
         let operation = ReadRange {
@@ -81,9 +79,7 @@ pub(super) async fn read_range(
         let Page {
             entries, is_full, ..
         } = reply.or_missing(|| Ok(Page::default()))?;
-        if is_first {
-            seen.note_first_read(key, &entries);
-        }
+        context.client.seen.note_entries(key, &entries);
         let (last, before) = (entries.last().and_then(|it| it.id), encoded.len());
         length += entries.len() as u64;
         entries

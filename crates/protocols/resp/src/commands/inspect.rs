@@ -38,8 +38,6 @@ fn since(now_ms: i64, then_ms: i64) -> Value {
 }
 
 pub(super) async fn pending(context: Context<'_>, request: &Request) -> Reply {
-    let seen = &context.client.seen;
-    Box::pin(seen.list_removed_consumers(context.calls(), request.word(1))).await;
     if request.count() == 3 {
         return pending_summary(context, request).await;
     }

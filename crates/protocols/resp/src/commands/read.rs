@@ -339,7 +339,11 @@ impl Read {
             ..Page::default()
         };
         let seen = &context.client.seen;
-        let is_first = seen.before_read(context.calls(), key).await?;
+        if let (Some((group, _)), Start::After(_)) = (&self.reader, start)
+            && seen.watches(key)
+        {
+            Box::pin(seen.before_pending_entries(context.calls(), key, group.clone())).await?;
+        }
         let reply = match start {
             Start::New => {
                 let is_finished = self.is_finished;
@@ -361,8 +365,8 @@ impl Read {
                 context.calls().call(key, range).await
             }
         };
-        if is_first && let Ok(page) = &reply {
-            seen.note_first_read(key, &page.entries);
+        if let Ok(page) = &reply {
+            seen.note_entries(key, &page.entries);
         }
         reply.map(Some).or_missing(|| {
             self.reader

@@ -8,11 +8,11 @@ use std::{collections::HashSet, mem::take, pin::pin};
 use bytes::Bytes;
 use quipu_broker::api::redis::keyspace::{Command as KeyCommand, Spec, Watch};
 
-use super::{DROPPED, Pipeline, metered};
+use super::{DROPPED, Pipeline, metered, removals::removals_after_read};
 use crate::{
-    commands::{add, group::reader_of, keys, keyspace, report, server},
+    commands::{keys, keyspace, report, server},
     error::{Error, Reply},
-    seen::{Removal, Seen},
+    seen::Seen,
     table::{Command, Kind},
     wire::Value,
 };
@@ -96,34 +96,6 @@ fn splits_take(commands: &[Command], atomic: usize) -> bool {
         }
     }
     false
-}
-
-/// Returns the commands that can remove or skip entries of streams after a read.
-fn removals_after_read(commands: &[Command]) -> impl Iterator<Item = Removal<'_>> {
-    let later = commands
-        .iter()
-        .skip_while(|it| !it.spec.kind.reads_entries());
-    later.flat_map(|command| {
-        let Command { spec, request } = command;
-        let (first, count) = match spec.name {
-            "del" | "unlink" => (1, usize::MAX),
-            "xtrim" | "xdel" | "xack" => (1, 1),
-            "xadd" if add::trims(request) => (1, 1),
-            "expire" | "pexpire" | "expireat" | "pexpireat" if keys::may_end_at_once(command) => {
-                (1, 1)
-            }
-            "xgroup" => (2, 1),
-            _ => (1, 0),
-        };
-        let removes_consumer = spec.name == "xgroup"
-            && request.count() == 5
-            && request.word(1).eq_ignore_ascii_case(b"delconsumer");
-        let keys = request.words(0).skip(first).take(count);
-        keys.map(move |key| Removal {
-            key,
-            consumer: removes_consumer.then(|| reader_of(request, (2, Some(4)))),
-        })
-    })
 }
 
 impl Pipeline {

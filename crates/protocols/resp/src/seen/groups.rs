@@ -19,7 +19,7 @@ type Pending = Result<BTreeSet<EntryId>, Error>;
 pub(super) struct Groups {
     /// The entries that each removed consumer may lose. `None` before the first read.
     removed: BTreeMap<Reader, Option<Pending>>,
-    /// The last delivered id of each group before its `XAUTOCLAIM`.
+    /// The last delivered id of each group before the transaction has taken its pending entries.
     claimed: BTreeMap<Bytes, EntryId>,
 }
 
@@ -83,8 +83,9 @@ impl Seen {
         Ok(pending.flatten().transpose()?.map(Vec::from_iter))
     }
 
-    /// Notes where a group stands. A claim cannot find the entries that it delivers later.
-    pub(crate) async fn before_claim(
+    /// Notes where a group stands. A claim or a read of pending entries cannot find those that the
+    /// group delivers later.
+    pub(crate) async fn before_pending_entries(
         &self,
         calls: RedisCalls<'_>,
         key: &[u8],
@@ -108,8 +109,8 @@ impl Seen {
         self.with(key, |it| it.groups.claimed.remove(group));
     }
 
-    /// Keeps the entries that other consumers have got between a claim and a read of new entries.
-    /// In Redis, one of the two commands would have returned them.
+    /// Keeps the entries that other connections have got since [`Seen::before_pending_entries`]. In
+    /// Redis, one of the two commands could have returned them.
     pub(crate) async fn after_new_entries(
         &self,
         calls: RedisCalls<'_>,
