@@ -4,6 +4,7 @@ import collections
 import concurrent.futures
 import contextlib
 import os
+import pathlib
 import random
 import signal
 import threading
@@ -576,3 +577,34 @@ def test_transaction_does_not_settle_what_its_claim_has_left_out(connect, key):
     claimed, *replies = wire.pipeline([("MULTI",), ("XCLAIM", key, "g", "c", 0, *ids), *settlements, ("EXEC",)])[-1]
     assert len(claimed) == 2 and all(isinstance(it, Error) for it in replies)
     assert (wire.call("XPENDING", key, "g")[0], wire.call("XLEN", key)) == (3, 3)
+
+
+def unread_bytes(node):
+    """Returns the longest queue among the connections of other nodes to a node."""
+    port = f":{int(node.grpc.split(':')[1]):04X}"
+    sockets = [line.split() for line in pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    return max(int(it[4].split(":")[1], 16) for it in sockets if it[1].endswith(port))
+
+
+def test_entry_with_an_unknown_result_is_not_repeated_in_the_next_stream(server, connect):
+    connect(1).call("XADD", "unknown", "*", "n", 1)
+    leader, nodes = server.settled_leader("unknown"), server.cluster.nodes
+    own, third = leader % 3 + 1, (leader + 1) % 3 + 1
+    wire, other = connect(own), connect(third)
+    assert isinstance(wire.call("XADD", "unknown", "*", "n", 2), bytes)
+    try:
+        nodes[leader].process.send_signal(signal.SIGSTOP)
+        wire.send(("XADD", "unknown", "*", "n", "." * 30_000))
+        eventually(lambda: unread_bytes(nodes[leader]) > 30_000, "the entry does not reach the leader", 60)
+        nodes[own].process.send_signal(signal.SIGSTOP)
+    finally:
+        server.cluster.kill(leader)
+    try:
+        server.cluster.restart_node(leader)
+        eventually(lambda: other.call("DEL", "unknown") == 0, "the stream is not deleted", 60)
+    finally:
+        nodes[own].process.send_signal(signal.SIGCONT)
+    reply = wire.read()
+    # A slow test lets the node repeat the entry in the old stream.
+    assert isinstance(reply, bytes) or "may have taken effect" in reply.text
+    assert other.call("XLEN", "unknown") == 0

@@ -276,6 +276,14 @@ impl<'a> RedisCalls<'a> {
                 "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
                 stream.max_bytes(), stream.0.name
             )),
+            // A reader may have got the entries, so they must not go to the next stream unasked.
+            Reason::UnknownTopic if error.outcome == Outcome::Indefinite => {
+                let message = format!(
+                    "stream {} has expired or was deleted during the write: add the entry again if a duplicate is harmless",
+                    stream.0.name
+                );
+                StreamError::Failed(BrokerError::indefinite(Reason::TimedOut, message))
+            }
             _ => error.into(),
         })
     }
