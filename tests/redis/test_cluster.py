@@ -89,7 +89,11 @@ def first_node_cut_off(server):
     try:
         for process in others:
             process.send_signal(signal.SIGSTOP)
-        eventually(lambda: not server.cluster.nodes[1].is_ready(), "node 1 is not cut off", 60)
+        try:
+            eventually(lambda: not server.cluster.nodes[1].is_ready(), "node 1 is not cut off", 60)
+        except AssertionError:
+            print((server.cluster.nodes[1].data / "log").read_text()[-8000:])
+            raise
         yield
     finally:
         for process in others:
