@@ -490,7 +490,7 @@ def test_transaction_removes_no_entry_of_a_stream_that_has_replaced_the_one_that
     assert [it[0] for it in wire.call(*read)][:2] == new
 
 
-@pytest.mark.parametrize("read", ["XINFO STREAM K FULL", "XREADGROUP GROUP g c STREAMS K absent > >", "XRANGE K - +"])
+@pytest.mark.parametrize("read", ["XINFO STREAM K", "XINFO STREAM K FULL", "XREADGROUP GROUP g c STREAMS K absent > >", "XRANGE K - +"])
 def test_transaction_removes_no_entry_that_arrives_after_its_read_has_failed(connect, key, read):
     wire, other, steps = connect(1), connect(2), slow_steps(key)
     if read.startswith("XRANGE"):
@@ -547,7 +547,22 @@ def test_transaction_trims_no_entry_that_another_consumer_gets_after_its_claim(c
     *_, new, trimmed = [wire.read() for _ in [*steps, rest, trim]]
     assert (ids_of(new), trimmed) == (ids[2:], 1)
     claimed, _, trimmed = wire.pipeline([("MULTI",), claim, rest, trim, ("EXEC",)])[-1]
-    assert (taken(claimed), trimmed) == (ids[1:], 2)
+    # As in Redis, a consumer's history has the ids of its trimmed entries.
+    assert (taken(claimed), trimmed) == (ids[int(way == "XAUTOCLAIM") :], 2)
+
+
+@pytest.mark.parametrize("first", ["XGROUP SETID K g 0", "XGROUP CREATE K g 0", "XREADGROUP GROUP g heir COUNT 1 STREAMS K >", "XCLAIM K g heir 0 0-1"])
+def test_transaction_trims_no_entry_that_another_consumer_gets_after_it_has_used_the_group(connect, key, first):
+    wire, other, steps = connect(1), connect(2), slow_steps(key)
+    ids = wire.pipeline([("XADD", key, "*", "n", 1)] * 3)
+    if "CREATE" not in first:
+        assert wire.call("XGROUP", "CREATE", key, "g", 0) == "+OK"
+    assert other.call("XLEN", key) == 3
+    rest = [("XREADGROUP", "GROUP", "g", "heir", "STREAMS", key, ">"), ("XTRIM", key, "MAXLEN", 0)]
+    read = len(ids_of(start_transaction(wire, [key if it == "K" else it for it in first.split()], *steps, *rest) or None))
+    assert ids_of(other.call("XREADGROUP", "GROUP", "g", "old", "COUNT", 1, "STREAMS", key, ">")) == [ids[read]]
+    *_, new, trimmed = [wire.read() for _ in [*steps, *rest]]
+    assert (ids_of(new), trimmed) == (ids[read + 1 :], read)
 
 
 @pytest.mark.parametrize("way", ["XREAD", "new", "history", "XAUTOCLAIM", "XCLAIM"])

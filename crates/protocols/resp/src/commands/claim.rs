@@ -68,13 +68,18 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
     }
     claim.terms = Some(terms);
     let (seen, key) = (&context.client.seen, request.word(1));
-    if claim.last_id.is_some() {
-        seen.note_moved(key, request.word(2));
+    let reader = reader_of(request, (1, Some(3)));
+    match claim.last_id {
+        Some(_) => seen.note_moved(key, &reader.0, None),
+        None => {
+            seen.before_pending_entries(context.calls(), key, reader.0.clone())
+                .await?
+        }
     }
     let mut missing = BTreeSet::from_iter(claim.ids.iter().copied());
     let reply = in_group(context, request, (1, Some(3)), claim).await;
     let entries = reply.or_missing(|| missing_key_or_group(request))?;
-    seen.note_delivered(key, &reader_of(request, (1, Some(3))), &entries);
+    seen.note_delivered(key, &reader, &entries);
     for id in entries.iter().filter_map(|it| it.id) {
         missing.remove(&id);
     }

@@ -117,9 +117,7 @@ pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
     if matches!(name, "setid" | "destroy" | "delconsumer") {
         seen.check(request.word(2), &[MAX_ID])?;
     }
-    if matches!(name, "setid" | "destroy") {
-        seen.note_moved(request.word(2), request.word(3));
-    }
+    let note_moved = |last| seen.note_moved(request.word(2), request.word(3), last);
     let reply = match name {
         "create" => {
             let ((place, creates), reader) = (
@@ -134,11 +132,15 @@ pub(super) async fn manage(context: Context<'_>, command: &Command) -> Reply {
                 Ok(false) => {
                     return Err(Error("BUSYGROUP Consumer Group name already exists".into()));
                 }
-                created => created.map(|_| Value::OK),
+                created => created.map(|_| {
+                    note_moved(place.last_id);
+                    Value::OK
+                }),
             }
         }
         "setid" => {
             let operation = MoveGroup(find_place(context, command, false).await?.0);
+            note_moved(operation.0.last_id);
             in_group(context, request, group, operation)
                 .await
                 .map(|()| Value::OK)

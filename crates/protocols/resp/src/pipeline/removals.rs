@@ -36,10 +36,10 @@ pub(super) fn removals_after_read(commands: &[Command]) -> impl Iterator<Item = 
     })
 }
 
-/// `XPENDING` and most forms of `XINFO` show only the state of groups.
+/// `XPENDING`, `XINFO GROUPS` and `XINFO CONSUMERS` show only the state of groups.
 fn returns_entries(Command { spec, request }: &Command) -> bool {
     match spec.kind {
-        Kind::Inspect => request.count() > 3 && request.word(1).eq_ignore_ascii_case(b"stream"),
+        Kind::Inspect => request.word(1).eq_ignore_ascii_case(b"stream"),
         kind => kind != Kind::Pending,
     }
 }

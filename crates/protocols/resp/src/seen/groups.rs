@@ -19,8 +19,8 @@ type Pending = Result<BTreeSet<EntryId>, Error>;
 pub(super) struct Groups {
     /// The entries that each removed consumer may lose. `None` before the first read.
     removed: BTreeMap<Reader, Option<Pending>>,
-    /// The last delivered id of each group before the transaction has taken its pending entries.
-    claimed: BTreeMap<Bytes, EntryId>,
+    /// The last delivered id of each group, as the transaction has found or left it.
+    positions: BTreeMap<Bytes, EntryId>,
 }
 
 impl Groups {
@@ -91,7 +91,7 @@ impl Seen {
         key: &[u8],
         group: Bytes,
     ) -> Result<(), Error> {
-        if self.with(key, |it| it.groups.claimed.contains_key(&group)) != Some(false) {
+        if self.with(key, |it| it.groups.positions.contains_key(&group)) != Some(false) {
             return Ok(());
         }
         let describing =
@@ -99,18 +99,24 @@ impl Seen {
         let position = describing.await.map(|it| it.0.position);
         if let Some(position) = position.or_missing(|| Ok(None))? {
             let last = position.last_id.unwrap_or_default();
-            self.with(key, |it| it.groups.claimed.insert(group, last));
+            self.with(key, |it| it.groups.positions.insert(group, last));
         }
         Ok(())
     }
 
-    /// Forgets the position of a group that the transaction itself moves.
-    pub(crate) fn note_moved(&self, key: &[u8], group: &[u8]) {
-        self.with(key, |it| it.groups.claimed.remove(group));
+    /// Notes where the transaction itself has moved a group. `None` if that is unknown.
+    pub(crate) fn note_moved(&self, key: &[u8], group: &[u8], last: Option<EntryId>) {
+        self.with(key, |it| match last {
+            Some(last) => it
+                .groups
+                .positions
+                .insert(Bytes::copy_from_slice(group), last),
+            None => it.groups.positions.remove(group),
+        });
     }
 
-    /// Keeps the entries that other connections have got since [`Seen::before_pending_entries`]. In
-    /// Redis, one of the two commands could have returned them.
+    /// Keeps the entries that other connections have got since the transaction last used the group.
+    /// In Redis, one of its commands could have returned them.
     pub(crate) async fn after_new_entries(
         &self,
         calls: RedisCalls<'_>,
@@ -118,13 +124,16 @@ impl Seen {
         group: &[u8],
         entries: &[StreamEntry],
     ) {
-        let claimed = self.with(key, |it| it.groups.claimed.remove(group));
-        let Some(claimed) = claimed.flatten() else {
+        let known = self
+            .with(key, |it| it.groups.positions.get(group).copied())
+            .flatten();
+        self.note_moved(key, group, entries.last().and_then(|it| it.id).or(known));
+        let Some(known) = known else {
             return;
         };
         let before_read = entries.first().and_then(|it| it.id?.predecessor());
         let between = ReadRange {
-            first: claimed.successor(),
+            first: known.successor(),
             last: before_read.or(self.last(key)),
             is_reversed: false,
             page: Some(PageSize { count: 1, bytes: 1 }),
@@ -132,7 +141,7 @@ impl Seen {
         if between.first <= between.last
             && !(calls.call(key, between).await).is_ok_and(|it| it.entries.is_empty())
         {
-            self.keep_after(key, Some(claimed));
+            self.keep_after(key, Some(known));
         }
     }
 }
