@@ -8,7 +8,8 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 41] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
+    ("quipu-features", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
     ("quipu-io", &["quipu-model"]),
@@ -72,6 +73,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 41] = [
     (
         "quipu-export",
         &[
+            "quipu-features",
             "quipu-proto",
             "quipu-bucket",
             "quipu-remote",
@@ -281,6 +283,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 41] = [
     (
         "quipu",
         &[
+            "quipu-features",
             "quipu-schema",
             "quipu-schema-api",
             "quipu-broker",
@@ -303,7 +306,8 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 41] = [
 ];
 
 /// Crates that only test others. No crate may depend on them.
-const TEST_CRATES: [&str; 6] = [
+const TEST_CRATES: [&str; 7] = [
+    "quipu-builds",
     "quipu-tests",
     "quipu-benches",
     "quipu-fuzz",
