@@ -4,6 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_dispatch:
   schedule:
     - cron: "0 2 * * *"
 
@@ -12,25 +13,24 @@ permissions:
 
 env:
   CARGO_INCREMENTAL: 0
+  # The jobs keep `target` in the cache of the workflow.
+  QUIPU_CI_CACHE: ""
 
 jobs:
-  # Together, these jobs are `.ci/run`.
+  # Each change runs the first lane. The other runs have all lanes, which are `.ci/run --all`.
   linux:
-    name: ${{ matrix.name }}
+    name: Lane ${{ matrix.lane }}
     runs-on: ubuntu-latest
-    timeout-minutes: 40
+    timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - name: lints
-            steps: lint clippy doc
-          - name: tests
-            steps: build test readme
-          - name: samples
-            steps: downloads release sim-sample clients-sample chaos-sample
+        lane: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[1]' || '[1, 2, 3, 4, 5, 6]') }}
     steps:
+      # The test of the upgrade builds the previous release from the history.
       - uses: actions/checkout@v6
+        with:
+          fetch-depth: 0
       # The linters, grpcurl and Redis come from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v5
@@ -38,15 +38,13 @@ jobs:
           path: |
             ~/.cargo/registry
             target
-          key: ${{ runner.os }}-${{ matrix.name }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
-          restore-keys: ${{ runner.os }}-${{ matrix.name }}-
-      - if: matrix.name != 'samples'
-        run: .ci/run ${{ matrix.steps }}
+          key: ${{ runner.os }}-${{ matrix.lane }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
+          restore-keys: ${{ runner.os }}-${{ matrix.lane }}-
       # The chaos tests need root.
-      - if: matrix.name == 'samples'
-        run: sudo --preserve-env env "PATH=$PATH" .ci/run ${{ matrix.steps }}
-      - if: matrix.name == 'samples'
-        run: sudo chown -R "$USER" ~/.cargo target
+      - run: |
+          sudo --preserve-env env "PATH=$PATH" sh -c \
+            'git config --global --add safe.directory "*" && .ci/run --lane ${{ matrix.lane }}'
+      - run: sudo chown -R "$USER" ~/.cargo target
 
   # Other tests read /proc, connect from 127.0.0.2, or replace a function of Linux's C library.
   macos:
@@ -76,21 +74,6 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           command: check advisories
-
-  everything:
-    name: Everything, nightly
-    if: github.event_name == 'schedule'
-    runs-on: ubuntu-latest
-    timeout-minutes: 180
-    steps:
-      # The test of the upgrade builds the previous release from the history.
-      - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-      - run: |
-          sudo --preserve-env env "PATH=$PATH" sh -c \
-            'git config --global --add safe.directory "*" && .ci/run --all'
 
   seeds:
     name: Simulation with new seeds, nightly
