@@ -1,5 +1,9 @@
 //! Appends to a partition. The append lock puts them in order.
 
+mod mirrored;
+mod transactions;
+pub(crate) mod turns;
+
 use std::{
     sync::{Arc, atomic::Ordering},
     task::Poll,
@@ -21,13 +25,14 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::{
-    batch_sequence::BatchSequence,
     error::{Acks, AppendError, Appended},
-    partition::Partition,
-    pending_append::{PendingAppend, ProposalFailure, ProposalResult},
-    quorum::QUORUM_CHECK_INTERVAL,
-    rounds::CheckedBatch,
-    sequencer::{SequenceCheck, SequenceError, Sequencer},
+    instance::rounds::CheckedBatch,
+    partition::{Partition, quorum::QUORUM_CHECK_INTERVAL},
+    producers::{
+        batch_sequence::BatchSequence,
+        sequencer::{SequenceCheck, SequenceError, Sequencer},
+    },
+    protocol::pending_append::{PendingAppend, ProposalFailure, ProposalResult},
 };
 
 /// The interval at which a reservation is retried while a checkpoint frees space.

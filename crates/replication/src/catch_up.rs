@@ -10,6 +10,8 @@
 //! During the copy, the replica votes and responds as before. If the copy is interrupted, it
 //! resumes when the leader sends the snapshot again.
 
+mod source;
+
 use std::{
     ops::Range,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -23,9 +25,9 @@ use tokio::time::Instant;
 use crate::{
     blocking::blocking,
     error::AppendError,
-    messages::{CopyRequest, CopyResponse, Request},
+    log::replica::Replica,
     partition::Partition,
-    replica::Replica,
+    protocol::messages::{CopyRequest, CopyResponse, Request},
 };
 
 /// The maximum number of bytes per request.

@@ -1,5 +1,10 @@
 //! Connects a replica and its openraft instance to the transport.
 
+mod commit_news;
+mod conflicts;
+pub(crate) mod first_election;
+mod raft_messages;
+
 use std::{
     future::{Future, ready},
     iter,
@@ -27,21 +32,25 @@ use quipu_model::{NodeId, RaftIndex, Term};
 use quipu_storage::{PartitionLog, Payload};
 
 use crate::{
-    commit_news::CommitNews,
     config::{APPEND_TIMEOUT, LEASE},
-    conflicts::ConflictTracker,
-    first_election::{ANSWER_TIMEOUT, FirstElection},
-    members::stored_voters,
-    messages::{
-        AppendRequest, AppendResponse, Request, Response, SnapshotRequest, SnapshotResponse,
-        TransferRequest, TransferResponse, VoteRequest, VoteResponse,
+    log::state_machine::SnapshotContents,
+    network::{
+        commit_news::CommitNews,
+        conflicts::ConflictTracker,
+        first_election::{ANSWER_TIMEOUT, FirstElection},
     },
-    phase::Phase,
+    node::timing::Timing,
+    protocol::{
+        members::stored_voters,
+        messages::{
+            AppendRequest, AppendResponse, Request, Response, SnapshotRequest, SnapshotResponse,
+            TransferRequest, TransferResponse, VoteRequest, VoteResponse,
+        },
+        phase::Phase,
+        transport::{MIN_PACED_BYTES, Transport, TransportError},
+        type_config::TypeConfig,
+    },
     runtime::{Clock, watch},
-    state_machine::SnapshotContents,
-    timing::Timing,
-    transport::{MIN_PACED_BYTES, Transport, TransportError},
-    type_config::TypeConfig,
 };
 
 const MIN_NEW_VOTER_PAUSE: Duration = Duration::from_millis(5);

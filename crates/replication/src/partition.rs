@@ -1,5 +1,14 @@
 //! The handle through which the broker uses a partition.
 
+mod confirmed_end;
+pub(crate) mod in_sync;
+pub(crate) mod quorum;
+mod read;
+mod read_committed;
+mod receive;
+mod retention;
+mod usage;
+
 use std::{
     ops::RangeInclusive,
     sync::{
@@ -14,31 +23,30 @@ use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, metrics::W
 use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TimestampMs, TopicConfig};
 use quipu_runtime::{Job, TaskOwner};
 use quipu_storage::{
-    AppendError as LogError, PartitionDamage, PartitionLog, ReadBatches, ReadError, ReserveError,
-    Store, TermEnd, TimestampedOffset,
+    AppendError as LogError, PartitionDamage, PartitionLog, ReadError, ReserveError, Store,
+    TermEnd, TimestampedOffset,
 };
 use tokio::sync::Notify;
 
 use crate::{
     error::AppendError,
-    in_sync::SyncSamples,
-    lifecycle::{Caller, Lifecycle, RunState},
+    idle::{node_replicas::NodeReplicas, quiescence::Quiescence, wakes::Wakes},
+    instance::{
+        lifecycle::{Caller, Lifecycle, RunState},
+        raft_handle::RaftHandle,
+        raft_view::RaftView,
+        rounds::{AppendLock, Rounds},
+    },
+    log::replica::{Replica, try_offset_after},
     metrics::Metrics,
     network::Network,
-    node_replicas::NodeReplicas,
     opaque::Opaque,
-    pending_append::ProposalFailure,
-    producer_locks::ProducerLocks,
-    quiescence::Quiescence,
-    raft_handle::RaftHandle,
-    raft_view::RaftView,
+    partition::in_sync::SyncSamples,
+    producers::producer_locks::ProducerLocks,
+    protocol::{pending_append::ProposalFailure, type_config::from_raft_id},
     remote_store::{RemoteStore, Uploads},
     repair::Repairer,
-    replica::{Replica, try_offset_after},
-    rounds::{AppendLock, Rounds},
     runtime::watch,
-    type_config::from_raft_id,
-    wakes::Wakes,
 };
 
 /// The time for which a leader that shuts down waits for responses from the replicas that it wakes.
@@ -243,51 +251,6 @@ impl Partition {
                 }
             }
         }
-    }
-
-    /// Returns committed batches, starting with the one that contains `from`. Data that is not in
-    /// memory is first read on a thread that may block.
-    pub async fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
-        let up_to = self.inner.replica.high_watermark();
-        let local = match self.log().try_read(from, max_bytes, up_to).transpose() {
-            Some(read) => read,
-            None => {
-                self.read_uncached(from, max_bytes, up_to, PartitionLog::read)
-                    .await
-            }
-        };
-        match local {
-            Err(ReadError::Evicted { .. }) => {
-                Ok(self.read_evicted(from, max_bytes, up_to).await?.0)
-            }
-            local => local,
-        }
-    }
-
-    /// Loads batches into memory on a thread that may block, and then calls `read`.
-    pub(crate) async fn read_uncached<T: Send + 'static>(
-        &self,
-        from: Offset,
-        max_bytes: usize,
-        up_to: Offset,
-        read: fn(&PartitionLog, Offset, usize, Offset) -> Result<T, ReadError>,
-    ) -> Result<T, ReadError> {
-        if self.is_evicted(from) {
-            return Err(ReadError::Evicted {
-                key: self.key(),
-                offset: from,
-            });
-        }
-        self.blocking(move |log| {
-            log.populate(from, max_bytes, up_to)?;
-            read(log, from, max_bytes, up_to)
-        })
-        .await
-    }
-
-    /// Returns whether a read from this offset needs no other thread.
-    pub fn is_cached(&self, from: Offset) -> bool {
-        self.log().is_cached(from)
     }
 
     pub(crate) async fn blocking<T: Send + 'static>(

@@ -22,13 +22,15 @@ use tokio::sync::Mutex;
 
 use crate::{
     blocking::blocking,
-    lifecycle::Lifecycle,
-    messages::{CopyRequest, CopyResponse, Request, SnapshotRequest},
+    instance::lifecycle::Lifecycle,
+    log::state_machine::encode_stored_membership,
     metrics::Metrics,
     network::Network,
+    protocol::{
+        messages::{CopyRequest, CopyResponse, Request, SnapshotRequest},
+        type_config::{StoredMembership, from_raft_vote},
+    },
     runtime::watch,
-    state_machine::encode_stored_membership,
-    type_config::{StoredMembership, from_raft_vote},
 };
 
 /// The delay before a failed repair is retried. It doubles after each failure, up to the maximum.

@@ -1,5 +1,7 @@
 //! Starts the replicas of partitions on a node.
 
+mod failover;
+
 use std::{
     sync::{
         Arc, OnceLock,
@@ -17,34 +19,27 @@ use tokio::sync::{Mutex, Notify, oneshot};
 
 use crate::{
     blocking::blocking,
-    completions::Completions,
     error::AppendError,
-    factory::{ReplicaFactory, StartedRaft},
-    failover::Failover,
-    first_election::FirstElection,
-    in_sync::SyncSamples,
-    leadership_changes::LeadershipChanges,
-    lifecycle::{Lifecycle, RunState},
-    members::StableMembership,
+    idle::{node_replicas::NodeReplicas, quiescence::Quiescence, returns::Return, wakes::Wakes},
+    instance::{
+        factory::{ReplicaFactory, StartedRaft},
+        lifecycle::{Lifecycle, RunState},
+        raft_view::RaftView,
+        rounds::Rounds,
+    },
+    log::replica::Replica,
     metrics::Metrics,
-    network::Network,
-    node_replicas::NodeReplicas,
+    network::{Network, first_election::FirstElection},
+    node::{completions::Completions, leadership_changes::LeadershipChanges, timing::Timing},
     opaque::Opaque,
-    partition::{Inner, Partition},
-    phase::Phase,
-    producer_locks::ProducerLocks,
-    quiescence::Quiescence,
-    raft_view::RaftView,
+    partition::{Inner, Partition, in_sync::SyncSamples},
+    producers::producer_locks::ProducerLocks,
+    protocol::{members::StableMembership, phase::Phase, transport::Transport},
     remote_store::RemoteStore,
     repair::Repairer,
-    replica::Replica,
-    returns::Return,
-    rounds::Rounds,
+    replicator::failover::Failover,
     runtime::watch,
     supervisor::{ReplicaOptions, Supervisor},
-    timing::Timing,
-    transport::Transport,
-    wakes::Wakes,
 };
 
 /// The default of [`Replicator::quiesce_after`].

@@ -2,6 +2,8 @@
 
 mod pulse;
 mod requests;
+pub(crate) mod sleep;
+mod trims;
 mod wake;
 
 use std::{ops::ControlFlow, task::Waker, time::Duration};
@@ -16,16 +18,20 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use self::{pulse::Pulse, requests::Requests};
 use crate::{
-    factory::{ReplicaFactory, StartedRaft},
-    first_entry::FIRST_ENTRY_TIMEOUT,
-    lifecycle::{Lifecycle, RunState},
+    instance::{
+        factory::{ReplicaFactory, StartedRaft},
+        first_entry::FIRST_ENTRY_TIMEOUT,
+        lifecycle::{Lifecycle, RunState},
+        raft_handle::RaftHandle,
+        raft_view::QuiescePoint,
+    },
     opaque::Opaque,
     partition::Inner,
-    raft_handle::RaftHandle,
-    raft_view::QuiescePoint,
-    sleep::{self, Drowsiness},
-    trims::{free_files, purge_or_warn, trim_or_warn},
-    type_config::from_raft_vote,
+    protocol::type_config::from_raft_vote,
+    supervisor::{
+        sleep::{self, Drowsiness},
+        trims::{free_files, purge_or_warn, trim_or_warn},
+    },
 };
 
 /// The delay before a failed replica is restarted. It doubles with each attempt up to the maximum.

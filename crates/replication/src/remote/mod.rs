@@ -30,7 +30,7 @@ pub use self::{
     sweep::SweepPlan,
     verify::Verified,
 };
-use crate::{AppendError, Partition, remote_store::Place, type_config::Proposal};
+use crate::{AppendError, Partition, protocol::type_config::Proposal, remote_store::Place};
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 

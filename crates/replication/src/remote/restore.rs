@@ -13,7 +13,7 @@ use quipu_model::{
 use quipu_remote::{BucketError, Change, Footer, Object, RemoteLog};
 
 use super::{Place, RemoteError, verify::check};
-use crate::{AppendError, Partition, type_config::Proposal};
+use crate::{AppendError, Partition, protocol::type_config::Proposal};
 
 type Rewrite<'a> = &'a (dyn Fn(RecordBatch) -> Result<Option<RecordBatch>, String> + Sync);
 

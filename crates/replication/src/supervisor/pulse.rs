@@ -7,11 +7,13 @@ use tokio::time::Instant;
 
 use crate::{
     config::{HEARTBEAT_INTERVAL, LEASE, MAX_SILENCE},
-    node_replicas::IDLE_CHECK_INTERVAL,
+    idle::node_replicas::IDLE_CHECK_INTERVAL,
+    instance::{
+        raft_handle::RaftHandle,
+        raft_view::{QuiescePoint, RaftView},
+        rounds::is_appending,
+    },
     partition::Inner,
-    raft_handle::RaftHandle,
-    raft_view::{QuiescePoint, RaftView},
-    rounds::is_appending,
     runtime::tick_after,
 };
 

@@ -5,7 +5,9 @@ use std::{sync::Arc, task::Waker};
 use quipu_model::{LogId, Offset};
 
 use super::ReplicaOptions;
-use crate::{members::ForcedVoters, partition::Inner, replica::Replica, runtime::watch};
+use crate::{
+    log::replica::Replica, partition::Inner, protocol::members::ForcedVoters, runtime::watch,
+};
 
 /// The requests for a supervisor. They also end a sleep.
 pub(super) struct Requests {

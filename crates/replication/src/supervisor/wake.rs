@@ -12,11 +12,13 @@ use tokio::time::Instant;
 use super::{continue_with, restart, resume};
 use crate::{
     config::LEASE,
-    factory::ReplicaFactory,
-    lifecycle::{RunState, Waking},
+    instance::{
+        factory::ReplicaFactory,
+        lifecycle::{RunState, Waking},
+        raft_handle::RaftHandle,
+    },
     opaque::Opaque,
     partition::Inner,
-    raft_handle::RaftHandle,
 };
 
 /// The interval at which a leader that wakes checks whether its election can still succeed.

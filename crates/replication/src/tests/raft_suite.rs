@@ -14,10 +14,12 @@ use quipu_storage::{Store, io::FaultyDisk};
 
 use super::{NODE, key, open};
 use crate::{
-    log_store::{LogReader, LogStore},
-    replica::Replica,
-    state_machine::StateMachine,
-    type_config::{Membership, RaftEntry, RaftLogId, TypeConfig},
+    log::{
+        log_store::{LogReader, LogStore},
+        replica::Replica,
+        state_machine::StateMachine,
+    },
+    protocol::type_config::{Membership, RaftEntry, RaftLogId, TypeConfig},
 };
 
 /// Fills the start of a log with blank entries. Some logs of the suite start in the middle, but

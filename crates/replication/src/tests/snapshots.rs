@@ -12,9 +12,11 @@ use quipu_storage::io::FaultyDisk;
 use super::{NODE, Node, TEST_TIMEOUT, key, open, plain_batch};
 use crate::{
     Acks,
-    replica::Replica,
-    state_machine::{SnapshotContents, StateMachine},
-    type_config::{StoredMembership, TypeConfig, to_raft_id},
+    log::{
+        replica::Replica,
+        state_machine::{SnapshotContents, StateMachine},
+    },
+    protocol::type_config::{StoredMembership, TypeConfig, to_raft_id},
 };
 
 #[tokio::test]

@@ -15,7 +15,9 @@ use super::{
     Cluster,
     sleep::until,
 };
-use crate::{Acks, AppendError, Partition, rounds::MAX_HELD_BYTES, turns::give_turns};
+use crate::{
+    Acks, AppendError, Partition, append::turns::give_turns, instance::rounds::MAX_HELD_BYTES,
+};
 
 type Outcome = Result<Option<Offset>, AppendError>;
 

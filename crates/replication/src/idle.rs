@@ -1,0 +1,7 @@
+//! Groups without traffic: when they quiesce, and in which order they wake.
+
+pub(crate) mod node_replicas;
+pub(crate) mod quiescence;
+mod rejoin;
+pub(crate) mod returns;
+pub(crate) mod wakes;

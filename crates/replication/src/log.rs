@@ -1,0 +1,6 @@
+//! A partition's log as the storage and the state machine of Raft.
+
+mod log_calls;
+pub(crate) mod log_store;
+pub(crate) mod replica;
+pub(crate) mod state_machine;

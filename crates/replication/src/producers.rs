@@ -1,0 +1,6 @@
+//! The sequences of idempotent and transactional producers.
+
+pub(crate) mod batch_sequence;
+mod gaps;
+pub(crate) mod producer_locks;
+pub(crate) mod sequencer;
