@@ -31,7 +31,7 @@ pub(crate) fn config() -> Result<Arc<Config>, ConfigError> {
         cluster_name: "quipu".to_owned(),
         // The supervisor sends the heartbeats, at the times at which other groups do.
         enable_tick: false,
-        // `Quiescence` lets a replica campaign while its group is awake.
+        // `ReplicaHandle` lets a replica campaign while its group is awake.
         enable_elect: false,
         heartbeat_interval: HEARTBEAT_INTERVAL.as_millis() as u64,
         election_timeout_min: MIN_ELECTION_TIMEOUT_MS,

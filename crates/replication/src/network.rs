@@ -77,7 +77,7 @@ pub(crate) struct Network {
     /// The voters with which to form the group. Empty if this replica does not form it.
     pub(crate) initial_voters: Box<[NodeId]>,
     pub(crate) timing: Arc<Timing>,
-    /// Only `Quiescence` changes it.
+    /// Only `ReplicaHandle` changes it.
     pub(crate) phase: watch::Sender<Phase>,
 }
 

@@ -30,7 +30,7 @@ use tokio::sync::Notify;
 
 use crate::{
     error::AppendError,
-    idle::{node_replicas::NodeReplicas, quiescence::Quiescence, wakes::Wakes},
+    idle::{node_replicas::NodeReplicas, quiescence::ReplicaHandle, wakes::Wakes},
     instance::{
         lifecycle::{Caller, Lifecycle, RunState},
         raft_handle::RaftHandle,
@@ -89,7 +89,7 @@ pub(crate) struct Inner {
     /// Most partitions never use the bucket.
     pub(crate) uploads: OnceLock<Box<Uploads>>,
     pub(crate) lifecycle: Arc<Lifecycle>,
-    pub(crate) quiescence: Arc<Quiescence>,
+    pub(crate) handle: Arc<ReplicaHandle>,
     pub(crate) repairer: Repairer,
     pub(crate) node_replicas: Arc<NodeReplicas>,
     pub(crate) wakes: Arc<Wakes>,
@@ -442,7 +442,7 @@ impl Partition {
 
     /// Returns whether the group is quiesced, as far as this replica knows.
     pub fn is_quiesced(&self) -> bool {
-        self.inner.quiescence.is_quiesced()
+        self.inner.handle.is_quiesced()
     }
 
     /// Returns whether the replica has been idle for so long that it holds no instance of Raft.
@@ -524,16 +524,16 @@ impl Partition {
     /// Quiesced followers would wait forever for a leader that stops.
     async fn wake_followers(&self) {
         let Inner {
-            quiescence,
+            handle,
             node_replicas,
             ..
         } = &*self.inner;
         if self.is_asleep() {
             // If the whole node stops, they learn that from the links.
             if !node_replicas.status().is_draining() {
-                quiescence.wake_voters();
+                handle.wake_voters();
             }
-        } else if quiescence.wake()
+        } else if handle.wake()
             && let Ok(raft_handle) = self.instance_for(Caller::Replica).await
         {
             raft_handle.heartbeat_quorum(SHUTDOWN_WAKE_TIMEOUT).await;

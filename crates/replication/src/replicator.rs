@@ -20,7 +20,7 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use crate::{
     blocking::blocking,
     error::AppendError,
-    idle::{node_replicas::NodeReplicas, quiescence::Quiescence, returns::Return, wakes::Wakes},
+    idle::{node_replicas::NodeReplicas, quiescence::ReplicaHandle, returns::Return, wakes::Wakes},
     instance::{
         factory::{ReplicaFactory, StartedRaft},
         lifecycle::{Lifecycle, RunState},
@@ -385,9 +385,9 @@ impl Replicator {
             lifecycle.set_initial_voters(initial_voters);
         }
         let inner = self.assemble(lifecycle, factory.network.clone(), initial_voters);
-        self.node_replicas.add(&inner.quiescence);
+        self.node_replicas.add(&inner.handle);
         if must_campaign {
-            self.wakes.schedule(&inner.quiescence, rank);
+            self.wakes.schedule(&inner.handle, rank);
         }
         let supervisor = Supervisor::new(inner.clone(), factory, self.options);
         let jobs = &self.node_replicas.jobs;
@@ -403,7 +403,7 @@ impl Replicator {
         initial_voters: &[NodeId],
     ) -> Opaque<Inner> {
         let node_status = Arc::clone(self.node_replicas.status());
-        let quiescence = Arc::new(Quiescence::new(
+        let handle = Arc::new(ReplicaHandle::new(
             Arc::clone(&lifecycle),
             node_status,
             network.clone(),
@@ -430,7 +430,7 @@ impl Replicator {
             remote: Arc::clone(&self.remote),
             uploads: OnceLock::new(),
             lifecycle,
-            quiescence,
+            handle,
             repairer,
             node_replicas: Arc::clone(&self.node_replicas),
             wakes: Arc::clone(&self.wakes),

@@ -109,7 +109,7 @@ impl Supervisor {
         let state = (&mut self.requests, &mut self.drowsiness);
         event_loop(inner, factory, raft_handle, state, self.options).await?;
         if inner.replica.log.state().end_offset != end_offset {
-            inner.quiescence.note_use();
+            inner.handle.note_use();
         }
         Some(())
     }
@@ -122,8 +122,8 @@ impl Job for Supervisor {
                 if Box::pin(self.run_instance()).await.is_none() {
                     let inner = &self.inner;
                     inner.lifecycle.notify_watchers();
-                    inner.quiescence.update_ticks();
-                    inner.node_replicas.remove(&inner.quiescence);
+                    inner.handle.update_ticks();
+                    inner.node_replicas.remove(&inner.handle);
                     return ControlFlow::Break(());
                 }
             }
@@ -154,7 +154,7 @@ async fn event_loop(
         ..
     } = requests;
     let mut applied_term = inner.replica.applied_term.subscribe();
-    let mut phase = inner.quiescence.watch();
+    let mut phase = inner.handle.watch();
     let mut transferred_term = inner.network.transferred_term.subscribe();
     let mut trimming: BackgroundTask = Fuse::terminated();
     let mut quiescing: BackgroundTask = Fuse::terminated();
@@ -192,17 +192,17 @@ async fn event_loop(
         }
         let is_waking = wake::goes_on(inner, &mut raft_handle);
         if raft_handle.leading().is_ok() {
-            inner.quiescence.on_elected();
+            inner.handle.on_elected();
             inner.network.first_election.end();
         }
         // These states end without an event. The grace period is read before it takes effect.
-        let next_look = match inner.quiescence.grace_end() {
+        let next_look = match inner.handle.grace_end() {
             Some(end) => Some(end),
             None if is_waking => Some(Instant::now() + wake::CHECK_INTERVAL),
             None if inner.replica.log.may_vote() => None,
             None => Some(Instant::now() + ABSTENTION_CHECK_INTERVAL),
         };
-        inner.quiescence.update_ticks();
+        inner.handle.update_ticks();
         inner.lifecycle.notify_watchers();
         if must_free && freeing.is_terminated() {
             (freeing, must_free) = (free_files(inner.clone()).boxed().fuse(), false);
@@ -214,7 +214,7 @@ async fn event_loop(
             || is_waking
             || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
-        let is_learner = !inner.quiescence.phase().has_had_leader() && raft_handle.is_learner();
+        let is_learner = !inner.handle.phase().has_had_leader() && raft_handle.is_learner();
         tokio::select! {
             changed = raft_handle.server.changed() => if changed.is_err() {
                 quiescing = Fuse::terminated();
@@ -229,7 +229,7 @@ async fn event_loop(
             _ = forced_voters.changed() => {}
             _ = transferred_term.changed() => {
                 quiescing = Fuse::terminated();
-                inner.quiescence.wake();
+                inner.handle.wake();
             }
             () = inner.began_abstention.notified() => {}
             Some(()) = OptionFuture::from(next_look.map(sleep_until)) => {}
@@ -260,7 +260,7 @@ async fn event_loop(
                 }
                 sleep_timer.as_mut().reset(drowsiness.next_check());
             }
-            _ = learner_wake.tick(), if is_learner => inner.quiescence.wake_voters(),
+            _ = learner_wake.tick(), if is_learner => inner.handle.wake_voters(),
             _ = requested_trim.changed(), if trimming.is_terminated() => {
                 let before = *requested_trim.borrow_and_update();
                 let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
@@ -283,8 +283,8 @@ async fn event_loop(
 }
 
 async fn quiesce_group(inner: Opaque<Inner>, point: QuiescePoint) {
-    let quiescence = &inner.quiescence;
-    let quiescing = quiescence.quiesce_group(&inner.append_lock, point);
+    let handle = &inner.handle;
+    let quiescing = handle.quiesce_group(&inner.append_lock, point);
     quiescing.await;
 }
 
@@ -342,7 +342,7 @@ async fn reload_members(
 
 /// Continues with a new Raft instance. Stops it if the replica was shut down meanwhile.
 async fn resume(inner: &Inner, raft_handle: RaftHandle) -> Option<RaftHandle> {
-    inner.quiescence.reset();
+    inner.handle.reset();
     continue_with(inner, RunState::Running(raft_handle)).await
 }
 
@@ -376,7 +376,7 @@ fn record_failure(lifecycle: &Lifecycle, reason: String) -> Option<()> {
 /// first asks another one to take over.
 async fn stop_damaged(inner: &Inner, raft_handle: &RaftHandle) {
     let leads = raft_handle.leads_others();
-    let was_quiesced = inner.quiescence.wake();
+    let was_quiesced = inner.handle.wake();
     inner.lifecycle.record_damage(None);
     inner.lifecycle.notify_watchers();
     if leads {

@@ -11,7 +11,7 @@ use quipu_model::PartitionKey;
 use quipu_runtime::{Agenda, Jobs, Sleepers, TaskOwner};
 
 use crate::{
-    idle::quiescence::Quiescence,
+    idle::quiescence::ReplicaHandle,
     node::{checkpoints::SleepCheckpoints, load::Level, node_status::NodeStatus, timing::Timing},
 };
 
@@ -20,10 +20,10 @@ pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Over this time, the heartbeats of a group cost more than it does to quiesce and wake it.
 const SPARSE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The replicas on this node, each represented by its [`Quiescence`].
+/// The replicas on this node, each represented by its [`ReplicaHandle`].
 #[derive(Debug, Default)]
 pub(crate) struct NodeReplicas {
-    all: Mutex<HashMap<PartitionKey, Weak<Quiescence>>>,
+    all: Mutex<HashMap<PartitionKey, Weak<ReplicaHandle>>>,
     status: Arc<NodeStatus>,
     measuring: Once,
     pub(crate) tasks: TaskOwner,
@@ -53,7 +53,7 @@ impl NodeReplicas {
         self.status.load.instances.level_of(instances) >= Level::Crowded
     }
 
-    pub(crate) fn add(&self, replica: &Arc<Quiescence>) {
+    pub(crate) fn add(&self, replica: &Arc<ReplicaHandle>) {
         let key = replica.key();
         self.all.lock().insert(key, Arc::downgrade(replica));
         self.status.agendas.stir(key);
@@ -66,7 +66,7 @@ impl NodeReplicas {
         agenda
     }
 
-    pub(crate) fn remove(&self, replica: &Arc<Quiescence>) {
+    pub(crate) fn remove(&self, replica: &Arc<ReplicaHandle>) {
         let mut all = self.all.lock();
         let key = replica.key();
         // The replica may have been replaced by a new one in the meantime.
@@ -88,7 +88,7 @@ impl NodeReplicas {
     }
 
     /// Returns all replicas that were not shut down.
-    pub(crate) fn replicas(&self) -> Vec<Arc<Quiescence>> {
+    pub(crate) fn replicas(&self) -> Vec<Arc<ReplicaHandle>> {
         let all = self.all.lock();
         all.values().filter_map(Weak::upgrade).collect()
     }

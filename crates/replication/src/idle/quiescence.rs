@@ -72,9 +72,10 @@ const LEADER_WAKE_TIMEOUT: Duration = Duration::from_secs(1);
 /// campaign for this time, in which it handles the message that has woken it.
 const WAKE_GRACE_PERIOD: Duration = TICK;
 
-/// Changes the [`Phase`] of a replica, and with it the timer of its Raft instance.
+/// The handle through which a node wakes and quiesces one of its replicas. It changes the
+/// [`Phase`], and with it the timer of the Raft instance.
 #[derive(Debug)]
-pub(crate) struct Quiescence {
+pub(crate) struct ReplicaHandle {
     lifecycle: Arc<Lifecycle>,
     node_status: Arc<NodeStatus>,
     network: Arc<Network>,
@@ -90,7 +91,7 @@ pub(crate) struct Quiescence {
     agreements: AtomicU32,
 }
 
-impl Quiescence {
+impl ReplicaHandle {
     pub(crate) fn new(
         lifecycle: Arc<Lifecycle>,
         node_status: Arc<NodeStatus>,

@@ -21,7 +21,7 @@ use quipu_model::{LogId, NodeId, Term, Vote};
 use tokio::time::sleep;
 
 use crate::{
-    idle::quiescence::{Quiescence, RESPONSE_TIMEOUT},
+    idle::quiescence::{RESPONSE_TIMEOUT, ReplicaHandle},
     instance::raft_view::{QuiescePoint, RaftView},
     protocol::messages::{AppendRequest, Request, VoteRequest, VoteResponse},
 };
@@ -32,7 +32,7 @@ const MAX_CATCH_UP_BYTES: usize = 16 << 10;
 /// A follower acknowledges entries before it has applied them, and only then agrees to quiesce.
 const AGREEMENT_BACKOFF_MS: [u64; 4] = [0, 5, 25, 125];
 
-impl Quiescence {
+impl ReplicaHandle {
     /// Runs on a dormant replica that sleeps. It stays dormant if its group must wake.
     pub(crate) async fn compare(&self, is_first_attempt: bool) {
         let (lifecycle, replica) = (self.lifecycle(), self.lifecycle().replica());

@@ -33,7 +33,7 @@ use self::{
     queue::{Next, Ticket, WakeQueue},
 };
 use crate::{
-    idle::{node_replicas::NodeReplicas, quiescence::Quiescence},
+    idle::{node_replicas::NodeReplicas, quiescence::ReplicaHandle},
     instance::lifecycle::Caller,
 };
 
@@ -60,7 +60,7 @@ enum Cause {
 
 #[derive(Debug)]
 struct Candidate {
-    replica: Weak<Quiescence>,
+    replica: Weak<ReplicaHandle>,
     cause: Cause,
 }
 
@@ -84,21 +84,21 @@ impl Wakes {
 
     /// Lets a restarted replica campaign, at once or when its turn comes. `rank` is the replica's
     /// position in the order of preferred leaders, starting at 0.
-    pub(crate) fn schedule(self: &Arc<Self>, quiescence: &Arc<Quiescence>, rank: u32) {
-        if quiescence.lifecycle().is_asleep() {
-            quiescence.become_dormant();
+    pub(crate) fn schedule(self: &Arc<Self>, handle: &Arc<ReplicaHandle>, rank: u32) {
+        if handle.lifecycle().is_asleep() {
+            handle.become_dormant();
             let ticket = Ticket::new(Need::Comparison, 0, rank);
-            return self.push(quiescence, ticket, Cause::Restart);
+            return self.push(handle, ticket, Cause::Restart);
         }
         let candidate = Candidate {
-            replica: Arc::downgrade(quiescence),
+            replica: Arc::downgrade(handle),
             cause: Cause::Restart,
         };
         let wait = || {
-            quiescence.become_dormant();
+            handle.become_dormant();
         };
         let ticket = Ticket::new(Need::Background, 0, rank);
-        let place = (quiescence.key(), ticket);
+        let place = (handle.key(), ticket);
         if let Some(candidate) = self.queue.begin_or_wait(place, candidate, wait) {
             self.spawn_turns(Some((ticket, candidate)));
         }
@@ -106,7 +106,7 @@ impl Wakes {
 
     /// Moves a dormant replica to the front of the queue, because a client needs the leader, or
     /// because this replica has entries that a candidate lacks.
-    pub(crate) fn advance_turn(self: &Arc<Self>, replica: &Arc<Quiescence>) {
+    pub(crate) fn advance_turn(self: &Arc<Self>, replica: &Arc<ReplicaHandle>) {
         if replica.is_dormant() {
             self.push(replica, Ticket::new(Need::Requested, 0, 0), Cause::Restart);
         }
@@ -115,7 +115,7 @@ impl Wakes {
     /// Gives a sleeping replica a turn to replace its leader, or moves that turn forward.
     pub(crate) fn replace_leader(
         self: &Arc<Self>,
-        replica: &Arc<Quiescence>,
+        replica: &Arc<ReplicaHandle>,
         leader: NodeId,
         need: Need,
     ) {
@@ -127,7 +127,7 @@ impl Wakes {
     /// Gives a quiesced leader a turn to send its entries to `follower`.
     pub(crate) fn catch_up(
         self: &Arc<Self>,
-        replica: &Arc<Quiescence>,
+        replica: &Arc<ReplicaHandle>,
         follower: NodeId,
         need: Need,
     ) {
@@ -135,7 +135,7 @@ impl Wakes {
         self.push(replica, ticket, Cause::LaggingFollower(follower));
     }
 
-    pub(crate) fn wake_for_upkeep(self: &Arc<Self>, replica: &Arc<Quiescence>) {
+    pub(crate) fn wake_for_upkeep(self: &Arc<Self>, replica: &Arc<ReplicaHandle>) {
         self.push(replica, Ticket::new(Need::Background, 0, 0), Cause::Upkeep);
     }
 
@@ -151,7 +151,7 @@ impl Wakes {
         next.is_some_and(|it| it.need == Need::Comparison && it.attempt == 0)
     }
 
-    fn push(self: &Arc<Self>, replica: &Arc<Quiescence>, ticket: Ticket, cause: Cause) {
+    fn push(self: &Arc<Self>, replica: &Arc<ReplicaHandle>, ticket: Ticket, cause: Cause) {
         let candidate = Candidate {
             replica: Arc::downgrade(replica),
             cause,
@@ -216,7 +216,7 @@ impl Wakes {
     }
 
     /// Compares a dormant replica with its group. If it stays dormant, it gets another turn.
-    async fn compare(self: &Arc<Self>, ticket: Ticket, replica: &Arc<Quiescence>) {
+    async fn compare(self: &Arc<Self>, ticket: Ticket, replica: &Arc<ReplicaHandle>) {
         if replica.is_dormant() {
             Box::pin(replica.compare(ticket.attempt == 0)).await;
         }
@@ -235,7 +235,7 @@ impl Wakes {
     async fn seek_leader(
         &self,
         ticket: Ticket,
-        replica: &Arc<Quiescence>,
+        replica: &Arc<ReplicaHandle>,
         lost_leader: Option<NodeId>,
     ) -> bool {
         let is_orphaned = match lost_leader.filter(|it| replica.is_quiesced_under(*it)) {

@@ -120,7 +120,7 @@ pub(crate) struct Lifecycle {
     transitions: AtomicU64,
     leadership: watch::Sender<Leadership>,
     members: watch::Sender<Members>,
-    /// Only `Quiescence` changes it. Its lock comes before that of `run_state`.
+    /// Only `ReplicaHandle` changes it. Its lock comes before that of `run_state`.
     phase: watch::Sender<Phase>,
     /// Whether a shutdown has begun. It waits for the appends, so they must not wait for long.
     is_stopping: AtomicBool,

@@ -39,13 +39,13 @@ impl Partition {
         };
         let members = view.members();
         let is_plain = !members.changing && members.voters.contains(&view.node());
-        let point = self.inner().quiescence.quiesce_point(&view);
+        let point = self.inner().handle.quiesce_point(&view);
         let Some(point) = point.filter(|_| is_plain) else {
             return false;
         };
-        let (quiescence, answers) = (&self.inner().quiescence, FuturesUnordered::new());
+        let (handle, answers) = (&self.inner().handle, FuturesUnordered::new());
         for voter in point.others.iter().filter(|it| members.voters.contains(it)) {
-            answers.push(quiescence.is_agreed_by(*voter, &point, RESPONSE_TIMEOUT));
+            answers.push(handle.is_agreed_by(*voter, &point, RESPONSE_TIMEOUT));
         }
         let needed = members.voters.len() / 2;
         let agreed = answers.filter(|it| ready(*it));

@@ -49,7 +49,7 @@ impl Partition {
 
     fn quorum_silence(&self, view: &RaftView) -> Option<Duration> {
         // The last answer before a wake is from the time when the group quiesced.
-        let awake_for = self.inner().quiescence.woken_at().map(|it| it.elapsed());
+        let awake_for = self.inner().handle.woken_at().map(|it| it.elapsed());
         view.quorum_ack_age().into_iter().chain(awake_for).min()
     }
 
@@ -117,7 +117,7 @@ impl Partition {
         term: Term,
         deadline: Instant,
     ) -> Result<(), AppendError> {
-        self.inner().quiescence.wake();
+        self.inner().handle.wake();
         // A transfer ends the lease, so recent acknowledgements no longer prove the leadership.
         match raft_handle.has_lease() && !self.inner().network.has_offered(term) {
             true => Ok(()),
@@ -160,7 +160,7 @@ impl Partition {
         raft_handle: &RaftHandle,
         deadline: Instant,
     ) -> Result<(), AppendError> {
-        self.inner().quiescence.wake();
+        self.inner().handle.wake();
         match raft_handle.accepts_proposals() {
             true => Ok(()),
             false => self.renew_lease(raft_handle, deadline).await,

@@ -118,7 +118,7 @@ impl Partition {
         request: AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, AppendError> {
         let mut request = request.into_raft().map_err(|error| self.invalid(error))?;
-        self.inner().quiescence.on_leader_message();
+        self.inner().handle.on_leader_message();
         self.inner().sync_samples.on_leader_message();
         self.reserve_for_entries(&mut request.entries).await?;
         Ok(request)
@@ -157,8 +157,8 @@ impl Partition {
     ) -> BoxFuture<'_, Result<VoteResponse, AppendError>> {
         Box::pin(async move {
             // A dormant replica votes, but does not campaign before its turn.
-            if !self.inner().quiescence.is_dormant() {
-                self.inner().quiescence.wake();
+            if !self.inner().handle.is_dormant() {
+                self.inner().handle.wake();
             }
             let raft_handle = self.instance_for(Caller::Replica).await?;
             let network = &self.inner().network;
@@ -182,10 +182,10 @@ impl Partition {
     ) -> BoxFuture<'_, Result<VoteResponse, AppendError>> {
         Box::pin(async move {
             let view = self.view()?;
-            let quiescence = &self.inner().quiescence;
+            let handle = &self.inner().handle;
             if !self.log().may_vote()
-                || quiescence.readmit_asleep(request, &view).await
-                || quiescence.rejects_pre_vote_while_quiesced(&view).await
+                || handle.readmit_asleep(request, &view).await
+                || handle.rejects_pre_vote_while_quiesced(&view).await
             {
                 return Ok(view.vote_rejection());
             }
@@ -210,15 +210,13 @@ impl Partition {
         Box::pin(async move {
             let (view, inner) = (self.view()?, self.inner());
             inner.wakes.yield_to_comparisons();
-            if !inner.quiescence.readmit_asleep(request, &view).await {
-                inner.quiescence.catch_up_asleep(request, &view).await;
+            if !inner.handle.readmit_asleep(request, &view).await {
+                inner.handle.catch_up_asleep(request, &view).await;
             }
             let sender = request.candidate.node;
-            if !self.is_asleep() && inner.quiescence.is_quiesced_without(sender) {
+            if !self.is_asleep() && inner.handle.is_quiesced_without(sender) {
                 // Such a leader needs no election, and the sender's node is unready until it wakes.
-                inner
-                    .wakes
-                    .catch_up(&inner.quiescence, sender, Need::Expected);
+                inner.wakes.catch_up(&inner.handle, sender, Need::Expected);
             }
             let is_connected = !inner.node_replicas.status().is_lost(sender);
             Ok(VoteResponse {
@@ -237,7 +235,7 @@ impl Partition {
     ) -> BoxFuture<'_, Result<SnapshotResponse, AppendError>> {
         Box::pin(async move {
             let (vote, mut snapshot) = request.into_raft().map_err(|error| self.invalid(error))?;
-            self.inner().quiescence.on_leader_message();
+            self.inner().handle.on_leader_message();
             if let Some(log) = &snapshot.snapshot.log {
                 let leader = NodeId::new(vote.leader_id().voted_for);
                 self.copy_from(leader, log).await?;
@@ -256,7 +254,7 @@ impl Partition {
         &self,
         request: TransferRequest,
     ) -> Result<TransferResponse, AppendError> {
-        self.inner().quiescence.wake();
+        self.inner().handle.wake();
         let is_target = request.to == self.inner().replica.node;
         if is_target && self.inner().node_replicas.status().is_draining() {
             return Err(failed("its node is shutting down"));
@@ -277,6 +275,6 @@ impl Partition {
         request: QuiesceRequest,
     ) -> Result<QuiesceResponse, AppendError> {
         self.view()?;
-        Ok(self.inner().quiescence.handle_quiesce_request(request))
+        Ok(self.inner().handle.handle_quiesce_request(request))
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     idle::{
         node_replicas::NodeReplicas,
-        quiescence::Quiescence,
+        quiescence::ReplicaHandle,
         wakes::{Need, Wakes},
     },
     partition::Partition,
@@ -86,7 +86,7 @@ impl Failover {
         self.wake_quiesced().await;
     }
 
-    fn quiesced_groups(&self) -> Vec<Arc<Quiescence>> {
+    fn quiesced_groups(&self) -> Vec<Arc<ReplicaHandle>> {
         let mut led = self.node_replicas.replicas();
         led.retain(|replica| replica.is_quiesced_under(self.node));
         led
@@ -136,7 +136,7 @@ impl Partition {
     /// of its leader. The broker calls this when a client needs the leader.
     pub fn request_election(&self) {
         let inner = self.inner();
-        inner.wakes.advance_turn(&inner.quiescence);
+        inner.wakes.advance_turn(&inner.handle);
         self.replace_lost_leader(Need::Requested);
     }
 
@@ -152,7 +152,7 @@ impl Partition {
             if Instant::now() >= deadline {
                 return false;
             }
-            let replica = &self.inner().quiescence;
+            let replica = &self.inner().handle;
             let mut phase = replica.watch();
             self.inner().wakes.wake_for_upkeep(replica);
             let waking = phase.wait_for(|it| !it.is_quiet());
@@ -161,7 +161,7 @@ impl Partition {
     }
 
     fn replace_lost_leader(&self, need: Need) {
-        let (replica, wakes) = (&self.inner().quiescence, &self.inner().wakes);
+        let (replica, wakes) = (&self.inner().handle, &self.inner().wakes);
         if let (true, Some(leader)) = (self.is_asleep(), replica.lost_leader()) {
             wakes.replace_leader(replica, leader, need);
         }

@@ -84,7 +84,7 @@ impl Pulse {
             self.pause = now - std::mem::replace(&mut self.written_at, now);
         }
         let previous = self.idle.take();
-        let point = inner.quiescence.quiesce_point(view)?;
+        let point = inner.handle.quiesce_point(view)?;
         // After a failed transfer, the group needs its timers for an election.
         if is_appending(&inner.append_lock) || inner.network.has_offered(point.leader.term) {
             return None;

@@ -40,12 +40,12 @@ struct Activity {
 
 /// Returns whether a replica can be idle. A leader without followers does not quiesce.
 pub(crate) fn is_quiet(inner: &Inner, view: &RaftView) -> bool {
-    inner.quiescence.is_quiesced() || view.leading().is_ok() && !view.leads_others()
+    inner.handle.is_quiesced() || view.leading().is_ok() && !view.leads_others()
 }
 
 /// Returns `None` if the replica needs its instance.
 fn activity(inner: &Inner, view: &RaftView) -> Option<Activity> {
-    let woken_at = inner.quiescence.woken_at();
+    let woken_at = inner.handle.woken_at();
     let (last, committed, applied) = {
         let data = view.data.borrow_watched();
         (data.last_log, data.local_committed, data.last_applied)
@@ -81,7 +81,7 @@ async fn flush_or_give_way(inner: &Inner) -> Result<(), String> {
             && lifecycle.record_failure("its disk hangs".to_owned())
         {
             lifecycle.notify_watchers();
-            inner.quiescence.wake_voters();
+            inner.handle.wake_voters();
         }
     }
 }
@@ -158,7 +158,7 @@ impl Drowsiness {
             // Only a sleeping leader catches that member up without a wake of the whole group.
             level = level.max(Level::Crowded);
         }
-        let follows = view.leading().is_err() && inner.quiescence.phase() == Phase::Quiesced;
+        let follows = view.leading().is_err() && inner.handle.phase() == Phase::Quiesced;
         let timeout = match level == Level::Full && follows && self.slept.is_none() {
             // A returning node starts thousands of instances in a second, each for one message.
             true => MIN_SOLE_IDLE_TIME,

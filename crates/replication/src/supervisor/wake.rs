@@ -54,7 +54,7 @@ pub(super) async fn end_sleep(
         if !leads {
             return continue_with(inner, RunState::Running(raft_handle)).await;
         }
-        inner.quiescence.wake();
+        inner.handle.wake();
         // The only voter has begun its election with its start.
         if !raft_handle.is_sole_voter() {
             drop(raft_handle.raft.trigger().elect(false).await);
@@ -68,7 +68,7 @@ pub(super) async fn end_sleep(
     }
     if leads {
         // Quiesced followers would otherwise wait for this leader forever.
-        inner.quiescence.wake_voters();
+        inner.handle.wake_voters();
     }
     drop(transition);
     restart(inner, factory, None).await
@@ -92,7 +92,7 @@ pub(super) fn goes_on(inner: &Inner, raft_handle: &mut RaftHandle) -> bool {
         if raft_handle.is_sole_voter() || can_win(inner, raft_handle, began) {
             return true;
         }
-        inner.quiescence.wake_voters();
+        inner.handle.wake_voters();
     }
     // The supervisor learns of a shutdown from the end of the instance.
     inner

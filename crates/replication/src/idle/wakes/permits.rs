@@ -13,7 +13,7 @@ use quipu_model::Offset;
 use tokio::time::Instant;
 
 use super::{pace::WakePace, queue::Need};
-use crate::{idle::quiescence::Quiescence, node::load::MAX_AWAKE};
+use crate::{idle::quiescence::ReplicaHandle, node::load::MAX_AWAKE};
 
 /// With this many awake, groups quiesce within a second. See `load`.
 const PERMITS: usize = MAX_AWAKE + MAX_AWAKE / 4;
@@ -23,7 +23,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 struct Permit {
-    replica: Weak<Quiescence>,
+    replica: Weak<ReplicaHandle>,
     end_offset: Offset,
     since: Instant,
 }
@@ -31,12 +31,13 @@ struct Permit {
 impl Permit {
     /// A group with new records is awake for its clients.
     fn is_held(&self) -> bool {
-        let is_waking = |it: Arc<Quiescence>| !it.is_quiesced() && end_of(&it) == self.end_offset;
+        let is_waking =
+            |it: Arc<ReplicaHandle>| !it.is_quiesced() && end_of(&it) == self.end_offset;
         self.since.elapsed() < MAX_HOLD && self.replica.upgrade().is_some_and(is_waking)
     }
 }
 
-fn end_of(replica: &Quiescence) -> Offset {
+fn end_of(replica: &ReplicaHandle) -> Offset {
     replica.lifecycle().replica().log.state().end_offset
 }
 
@@ -73,7 +74,7 @@ impl WakePermits {
     }
 
     /// Wakes a replica, which then holds a permit.
-    pub(super) fn wake(&self, replica: &Arc<Quiescence>, need: Need) {
+    pub(super) fn wake(&self, replica: &Arc<ReplicaHandle>, need: Need) {
         self.pace.count_wake(need);
         replica.wake();
         let permit = Permit {

@@ -66,7 +66,7 @@ impl BusyNode {
         let electing = |partition: &&Partition| {
             let inner = partition.inner();
             let is_first = !inner.network.first_election.is_over();
-            is_first && !partition.is_quiesced() && inner.quiescence.lacks_leader()
+            is_first && !partition.is_quiesced() && inner.handle.lacks_leader()
         };
         self.partitions.iter().filter(electing).count()
     }

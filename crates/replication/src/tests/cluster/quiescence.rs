@@ -16,7 +16,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 impl Cluster {
     async fn wait_until_quiesced(&self) {
         for member in self.members.values() {
-            let mut quiesced = member.partition.inner().quiescence.watch();
+            let mut quiesced = member.partition.inner().handle.watch();
             let is_quiesced = quiesced.wait_for(|it| it.is_quiet());
             tokio::time::timeout(TEST_TIMEOUT, is_quiesced)
                 .await
@@ -150,7 +150,7 @@ async fn woken_leader_still_has_quorum() {
     tokio::time::sleep(HOUR).await;
     let leader = cluster.partition(leading);
     assert!(leader.has_quorum());
-    assert!(leader.inner().quiescence.wake());
+    assert!(leader.inner().handle.wake());
     // No other task has run since, so there cannot be a response yet.
     assert!(leader.has_quorum());
     let quorum_lost = tokio::time::timeout(IDLE_TIMEOUT, leader.quorum_lost());
@@ -200,7 +200,7 @@ async fn group_quiesces_without_lost_member_until_its_return() {
     }
     cluster.fill(10, 20).await;
     for id in [leading, other] {
-        let mut quiesced = cluster.partition(id).inner().quiescence.watch();
+        let mut quiesced = cluster.partition(id).inner().handle.watch();
         let is_quiesced = quiesced.wait_for(|it| it.is_quiet());
         let waited = tokio::time::timeout(TEST_TIMEOUT, is_quiesced).await;
         waited.unwrap().unwrap();
@@ -277,7 +277,7 @@ async fn leader_survives_false_node_loss_report() {
     let [mistaken, _] = cluster.followers().await;
     cluster.wait_until_quiesced().await;
     cluster.members[&mistaken].replicator.node_lost(leading);
-    let mut quiesced = cluster.partition(leading).inner().quiescence.watch();
+    let mut quiesced = cluster.partition(leading).inner().handle.watch();
     let woken = quiesced.wait_for(|it| !it.is_quiet());
     tokio::time::timeout(TEST_TIMEOUT, woken)
         .await
@@ -345,11 +345,7 @@ async fn lagging_or_doubting_followers_refuse_to_quiesce() {
     cluster.wait_until_quiesced().await;
 
     let raft_handle = leader.instance().await.unwrap();
-    let point = leader
-        .inner()
-        .quiescence
-        .quiesce_point(&raft_handle)
-        .unwrap();
+    let point = leader.inner().handle.quiesce_point(&raft_handle).unwrap();
     let request = QuiesceRequest {
         leader: point.leader,
         last: point.last,

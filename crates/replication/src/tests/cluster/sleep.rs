@@ -219,10 +219,10 @@ async fn a_short_break_of_a_link_wakes_no_replica() {
     };
     let (before, [follower, _]) = (sleeps(), cluster.followers().await);
     let (follower, replica) = (&cluster.members[&follower], cluster.partition(follower));
-    let agreements = replica.inner().quiescence.agreements();
+    let agreements = replica.inner().handle.agreements();
     follower.replicator.node_lost(leader);
     follower.replicator.node_found(leader);
-    until(|| replica.inner().quiescence.agreements() > agreements || !replica.is_asleep()).await;
+    until(|| replica.inner().handle.agreements() > agreements || !replica.is_asleep()).await;
     assert_eq!(sleeps(), before);
     cluster.stop().await;
 }
