@@ -16,7 +16,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use quipu_runtime::Job;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
-use self::{pulse::Pulse, requests::Requests};
+use self::{pulse::Pulse, requests::Requests, sleep::Drowsiness, trims::Trims};
 use crate::{
     instance::{
         factory::{ReplicaFactory, StartedRaft},
@@ -28,10 +28,6 @@ use crate::{
     opaque::Opaque,
     partition::Inner,
     protocol::type_config::from_raft_vote,
-    supervisor::{
-        sleep::{self, Drowsiness},
-        trims::{free_files, purge_or_warn, trim_or_warn},
-    },
 };
 
 /// The delay before a failed replica is restarted. It doubles with each attempt up to the maximum.
@@ -146,9 +142,7 @@ async fn event_loop(
 ) -> Option<()> {
     let _counted = inner.node_replicas.status().load.instances.add();
     let Requests {
-        trim: requested_trim,
-        sealed,
-        purge: requested_purge,
+        trims,
         forced_voters,
         damage,
         ..
@@ -156,10 +150,8 @@ async fn event_loop(
     let mut applied_term = inner.replica.applied_term.subscribe();
     let mut phase = inner.handle.watch();
     let mut transferred_term = inner.network.transferred_term.subscribe();
-    let mut trimming: BackgroundTask = Fuse::terminated();
+    let mut trims = Trims::new(inner, trims, catch_up_threshold_bytes);
     let mut quiescing: BackgroundTask = Fuse::terminated();
-    // The files of trimmed segments stay until a checkpoint, which must not delay the next trim.
-    let (mut freeing, mut must_free): (BackgroundTask, _) = (Fuse::terminated(), false);
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pulse = Pulse::new(idle_timeout, inner.replica.log.state().end_offset);
@@ -171,7 +163,8 @@ async fn event_loop(
     loop {
         let forced = forced_voters.borrow_and_update().clone();
         if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
-            (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
+            quiescing = Fuse::terminated();
+            trims.cancel();
             let key = inner.replica.log.key();
             tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
             raft_handle = Box::pin(reload_members(inner, factory, &raft_handle)).await?;
@@ -204,24 +197,20 @@ async fn event_loop(
         };
         inner.handle.update_ticks();
         inner.lifecycle.notify_watchers();
-        if must_free && freeing.is_terminated() {
-            (freeing, must_free) = (free_files(inner.clone()).boxed().fuse(), false);
-        }
         let beats = raft_handle.leads_others()
             && quiescing.is_terminated()
             && !phase.borrow_watched().is_quiet();
-        let is_busy = must_free
-            || is_waking
-            || !(trimming.is_terminated() && freeing.is_terminated() && quiescing.is_terminated());
+        let is_busy = is_waking || trims.is_busy() || !quiescing.is_terminated();
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
         let is_learner = !inner.handle.phase().has_had_leader() && raft_handle.is_learner();
         tokio::select! {
-            changed = raft_handle.server.changed() => if changed.is_err() {
+            changed = raft_handle.view.server.changed() => if changed.is_err() {
                 quiescing = Fuse::terminated();
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
             _ = damage.changed() => if inner.replica.log.damage().is_some() {
-                (quiescing, trimming) = (Fuse::terminated(), Fuse::terminated());
+                quiescing = Fuse::terminated();
+                trims.cancel();
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
             // This job keeps the senders alive, so the result is never an error.
@@ -261,23 +250,7 @@ async fn event_loop(
                 sleep_timer.as_mut().reset(drowsiness.next_check());
             }
             _ = learner_wake.tick(), if is_learner => inner.handle.wake_voters(),
-            _ = requested_trim.changed(), if trimming.is_terminated() => {
-                let before = *requested_trim.borrow_and_update();
-                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
-                trimming = async move { trim_or_warn(&inner, &raft, before).await }.boxed().fuse();
-            }
-            _ = sealed.changed(), if trimming.is_terminated() => {
-                let point = inner.replica.log.transfer_purge_point(catch_up_threshold_bytes);
-                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
-                trimming = async move { purge_or_warn(&inner, &raft, point).await }.boxed().fuse();
-            }
-            _ = requested_purge.changed(), if trimming.is_terminated() => {
-                let point = *requested_purge.borrow_and_update();
-                let (inner, raft) = (inner.clone(), raft_handle.raft.clone());
-                trimming = async move { purge_or_warn(&inner, &raft, point).await }.boxed().fuse();
-            }
-            () = &mut trimming, if !trimming.is_terminated() => must_free = true,
-            () = &mut freeing, if !freeing.is_terminated() => {}
+            () = trims.advance(&raft_handle.raft) => {}
         }
     }
 }

@@ -2,18 +2,14 @@
 
 use std::{sync::Arc, task::Waker};
 
-use quipu_model::{LogId, Offset};
-
-use super::ReplicaOptions;
+use super::{ReplicaOptions, trims::TrimRequests};
 use crate::{
     log::replica::Replica, partition::Inner, protocol::members::ForcedVoters, runtime::watch,
 };
 
 /// The requests for a supervisor. They also end a sleep.
 pub(super) struct Requests {
-    pub(super) trim: watch::Receiver<Offset>,
-    pub(super) sealed: watch::Receiver<()>,
-    pub(super) purge: watch::Receiver<Option<(LogId, Offset)>>,
+    pub(super) trims: TrimRequests,
     pub(super) forced_voters: watch::Receiver<Option<Arc<ForcedVoters>>>,
     pub(super) damage: watch::Receiver<()>,
     instance: watch::Receiver<bool>,
@@ -23,16 +19,11 @@ impl Requests {
     pub(super) fn of(inner: &Inner) -> Self {
         let replica = &inner.replica;
         let mut requests = Self {
-            trim: replica.requested_trim.subscribe(),
-            sealed: replica.sealed.subscribe(),
-            purge: replica.requested_purge.subscribe(),
+            trims: TrimRequests::of(replica),
             forced_voters: replica.forced_voters.subscribe(),
             damage: inner.repairer.watch_damage(),
             instance: inner.lifecycle.wanted.subscribe(),
         };
-        // Trims that were applied before this job started must be executed too.
-        requests.trim.mark_changed();
-        requests.sealed.mark_changed();
         requests.damage.mark_changed();
         if requests.forced_voters.borrow().is_some() {
             requests.forced_voters.mark_changed();
@@ -48,23 +39,10 @@ impl Requests {
         options: &ReplicaOptions,
         alarm: &Waker,
     ) -> bool {
-        while self.trim.has_changed(alarm) {
-            let before = *self.trim.borrow();
-            if before > replica.log.state().start_offset {
-                self.trim.mark_changed();
-                return true;
-            }
-            replica.trimmed.set(before);
-        }
-        while self.sealed.has_changed(alarm) {
-            let threshold = options.catch_up_threshold_bytes;
-            if replica.log.transfer_purge_point(threshold).is_some() {
-                self.sealed.mark_changed();
-                return true;
-            }
-        }
-        if self.purge.has_changed(alarm) {
-            self.purge.mark_changed();
+        if self
+            .trims
+            .have_arrived(replica, options.catch_up_threshold_bytes, alarm)
+        {
             return true;
         }
         while self.damage.has_changed(alarm) {
