@@ -1,5 +1,5 @@
-//! Injects silent corruption, within the limits that Quipu can repair: synced data of a partition,
-//! on a minority of its replicas at a time, at different offsets.
+//! Injects flipped bits and bad sectors, within the limits that Quipu can repair: synced data of a
+//! partition, on a minority of its replicas at a time, at different offsets.
 //!
 //! The corrupted files are segments, seals, indexes and producer tables. The write-ahead log and
 //! `raft-state` are never corrupted, because a node does not start if one of them is damaged.
@@ -193,6 +193,10 @@ fn corrupt_random_byte(cluster: &Cluster, node: NodeId, runs: bool, rng: &mut Rn
         path.display()
     );
     disk.flip_bit(&path, position, bit);
+    // Disks report much of their damage as a read error.
+    if ending == "log" && position % 2 == 1 && cluster.mutant.is_none() {
+        disk.break_sector(&path, position);
+    }
     let repair_check = match ending {
         "log" => RepairCheck::Byte(bytes[position as usize]),
         "seal" => RepairCheck::File(disk.file_bytes(&path).unwrap_or_default()),

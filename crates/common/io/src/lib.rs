@@ -170,6 +170,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// an error here; an access through the map would raise a signal instead. Blocks until the disk
     /// has read the range.
     fn populate(&self, position: Position, len: usize) -> io::Result<()>;
+    /// Like [`DiskFile::read`] after [`DiskFile::populate`], so that a bad sector is an error.
+    fn read_loaded(&self, position: Position, len: usize) -> io::Result<Bytes> {
+        self.populate(position, len)?;
+        self.read(position, len)
+    }
     /// Drops the memory map that reads have left, if there is one. A process has a limited number.
     fn release_map(&self) {}
     /// Makes the bytes written so far, and the length, durable.
@@ -199,6 +204,18 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
 pub fn is_disk_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Returns whether the error of a read means that the stored bytes are lost. A map reports a bad
+/// sector as `EFAULT`. ext4 and XFS report corrupt metadata as `EBADMSG` or `EUCLEAN`.
+pub fn is_unreadable(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    match Errno::from_io_error(error) {
+        Some(Errno::IO | Errno::FAULT | Errno::BADMSG) => true,
+        #[cfg(target_os = "linux")]
+        Some(Errno::UCLEAN | Errno::NODATA) => true,
+        _ => error.kind() == io::ErrorKind::UnexpectedEof,
+    }
 }
 
 /// Returns whether an error only means that the system lacks a call.

@@ -294,7 +294,7 @@ impl LogReader {
                 true => MAX_OLD_READ_BYTES,
                 false => MAX_READ_BYTES,
             };
-            log.old_entries(first, end, max_bytes)
+            log.entries(first, end, max_bytes)
         });
         reading.await
     }

@@ -25,7 +25,7 @@ impl Partition {
         }
     }
 
-    /// Loads batches into memory on a thread that may block, and then calls `read`.
+    /// Calls `read` on a thread that may block.
     pub(crate) async fn read_uncached<T: Send + 'static>(
         &self,
         from: Offset,
@@ -39,11 +39,8 @@ impl Partition {
                 offset: from,
             });
         }
-        self.blocking(move |log| {
-            log.populate(from, max_bytes, up_to)?;
-            read(log, from, max_bytes, up_to)
-        })
-        .await
+        self.blocking(move |log| read(log, from, max_bytes, up_to))
+            .await
     }
 
     /// Returns whether a read from this offset needs no other thread.

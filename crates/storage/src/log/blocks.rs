@@ -63,7 +63,11 @@ impl Segment {
     }
 
     /// Like [`Self::window`], but leaves the check to the caller.
-    pub(super) fn open_window(&self, position: Position, len: usize) -> io::Result<Window> {
+    pub(super) fn open_window(
+        &self,
+        position: Position,
+        len: usize,
+    ) -> Result<Window, SegmentError> {
         let len = self.len().saturating_sub(position.get()).min(len as u64);
         if len == 0 {
             return Ok(Window::default());
@@ -84,7 +88,7 @@ impl Segment {
         &self,
         position: Position,
         len: usize,
-    ) -> io::Result<Window> {
+    ) -> Result<Window, SegmentError> {
         let mut window = self.open_window(position, len)?;
         window.blocks.crcs.take_if(|_| !self.is_sealed());
         Ok(window)
@@ -94,11 +98,7 @@ impl Segment {
     /// copied instead of mapped. Blocks.
     pub(super) fn read_unmapped(&self, position: u64, len: usize) -> Result<Bytes, SegmentError> {
         let blocks = self.blocks_around(position..self.len().min(position + len as u64));
-        let read = self.read_range(blocks.positions.clone(), true);
-        let bytes = read.map_err(|error| SegmentError::Corrupt {
-            position: Position::new(position),
-            detail: format!("it cannot be read: {error}"),
-        })?;
+        let bytes = self.read_range(blocks.positions.clone(), true)?;
         blocks.check(&bytes)?;
         Ok(bytes.slice((position - blocks.positions.start) as usize..))
     }
@@ -151,7 +151,14 @@ impl Segment {
         }
     }
 
-    fn read_range(&self, range: Range<u64>, copies: bool) -> io::Result<Bytes> {
+    /// All reads of a segment end here, so each path treats a bad sector in the same way.
+    fn read_range(&self, range: Range<u64>, copies: bool) -> Result<Bytes, SegmentError> {
+        let position = Position::new(range.start);
+        self.read_stored(range, copies)
+            .map_err(|error| SegmentError::of_read(position, error))
+    }
+
+    fn read_stored(&self, range: Range<u64>, copies: bool) -> io::Result<Bytes> {
         let (position, len) = (
             Position::new(range.start),
             (range.end - range.start) as usize,
@@ -160,7 +167,7 @@ impl Segment {
             return Ok(completed);
         }
         if !copies {
-            return self.file.read(position, len);
+            return self.file.read_loaded(position, len);
         }
         let mut copy = vec![0; len];
         self.file.read_into(position, &mut copy)?;

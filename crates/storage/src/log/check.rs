@@ -60,7 +60,6 @@ pub(super) fn check_unsealed(
     }
     let (mut position, mut next_entry_at, mut window_len) = (0, 0, CHECK_CHUNK_BYTES);
     while position < segment.len() {
-        segment.populate(Position::new(position), window_len)?;
         let window = segment.window(Position::new(position), window_len)?;
         let (batches, taken) = parse_complete_batches(&window, position)?;
         if batches.is_empty() {

@@ -11,10 +11,12 @@ use super::{
     seal::{BLOCK_BYTES, Seal},
     state::SegmentState,
 };
-use crate::io::{Disk, DiskFile, OpenMode, read_file};
+use crate::io::{Disk, DiskFile, OpenMode, is_unreadable, read_file};
 
 /// The number of bytes that are searched at a time for the next valid batch.
 const SEARCH_BYTES: usize = 1 << 20;
+/// The page cache fails or reads this many bytes together.
+const PAGE_BYTES: usize = 4096;
 
 /// A range of a segment that must be replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +118,7 @@ pub(super) fn open_if_complete(
 /// other. A corrupt range ends at the next valid batch.
 ///
 /// # Errors
-/// Returns an error if the file cannot be read.
+/// Returns an error if a read fails for another reason than a bad sector.
 pub(super) fn find_by_batches(
     file: Option<&dyn DiskFile>,
     segment: &SegmentState,
@@ -172,15 +174,17 @@ fn read_valid_batch(
     if left < header.len() as u64 {
         return Ok(None);
     }
-    file.read_into(Position::new(position), &mut header)?;
+    read_or_zeros(file, position, &mut header)?;
     let Ok(header) = BatchHeader::parse(&header) else {
         return Ok(None);
     };
     if header.total_len() as u64 > left || header.next_offset() > segment.next_offset {
         return Ok(None);
     }
-    file.populate(Position::new(position), header.total_len())?;
-    let bytes = file.read(Position::new(position), header.total_len())?;
+    let bytes = match file.read_loaded(Position::new(position), header.total_len()) {
+        Err(error) if is_unreadable(&error) => return Ok(None),
+        read => read?,
+    };
     Ok(RecordBatch::from_bytes(bytes)
         .ok()
         .map(|batch| *batch.header()))
@@ -197,7 +201,7 @@ fn next_valid_batch(
     let mut from = position + 1;
     while from + (BatchHeader::LEN as u64) <= segment.bytes {
         let len = SEARCH_BYTES.min((segment.bytes - from) as usize);
-        file.read_into(Position::new(from), &mut window[..len])?;
+        read_or_zeros(file, from, &mut window[..len])?;
         let starts = len + 1 - BatchHeader::LEN;
         for at in 0..starts {
             let header = BatchHeader::parse(&window[at..len]);
@@ -211,4 +215,16 @@ fn next_valid_batch(
         from += starts as u64;
     }
     Ok(None)
+}
+
+/// Reads bytes for a search of headers. Zeros are no header, and replace what is lost.
+fn read_or_zeros(file: &dyn DiskFile, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+    let starts = (position..).step_by(PAGE_BYTES);
+    for (page, start) in buffer.chunks_mut(PAGE_BYTES).zip(starts) {
+        match file.read_into(Position::new(start), page) {
+            Err(error) if is_unreadable(&error) => page.fill(0),
+            read => read?,
+        }
+    }
+    Ok(())
 }

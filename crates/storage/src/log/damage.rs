@@ -20,7 +20,7 @@ use quipu_model::PartitionKey;
 use super::PartitionLog;
 use crate::{
     PartitionDamage,
-    io::{Disk, is_disk_full, read_file, replace_file},
+    io::{Disk, is_disk_full, is_unreadable, read_file, replace_file},
     layout::crc_line,
 };
 
@@ -138,6 +138,7 @@ pub(crate) fn read_damage_marker(
     let bytes = match read_file(disk, &path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if is_unreadable(&error) => Vec::new(),
         Err(error) => return Err(error),
     };
     let (file, position, detail) = parse(&bytes).unwrap_or_else(|| {

@@ -77,7 +77,7 @@ impl MarkerFile {
     pub(crate) fn load(disk: &dyn Disk, log: &Path, seal: &Seal) -> Option<Self> {
         let path = log.with_extension("markers");
         let file = disk.open_briefly(&path, OpenMode::Read).ok()?;
-        let bytes = file.read(Position::default(), file.len().ok()? as usize);
+        let bytes = file.read_loaded(Position::default(), file.len().ok()? as usize);
         Self::decode(&bytes.ok()?).filter(|file| file.segment_checksum == seal.checksum())
     }
 

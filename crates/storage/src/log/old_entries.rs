@@ -2,11 +2,7 @@
 
 use quipu_model::RaftIndex;
 
-use super::{
-    PartitionLog, ReadError,
-    read::{LogView, READ_AHEAD_BYTES},
-    types::LogEntry,
-};
+use super::PartitionLog;
 
 /// The part at the end of the active segment that the page cache is likely to have.
 const CACHED_BYTES: u64 = 4 << 20;
@@ -28,27 +24,5 @@ impl PartitionLog {
         let later_share =
             end.saturating_sub(index.get()) as f64 / end.saturating_sub(first).max(1) as f64;
         active.len() as f64 * later_share > CACHED_BYTES as f64
-    }
-
-    /// Like [`Self::entries`], but first loads the batches as [`Self::populate`] does. Blocks.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::entries`].
-    pub fn old_entries(
-        &self,
-        first: RaftIndex,
-        end: RaftIndex,
-        max_bytes: usize,
-    ) -> Result<Vec<LogEntry>, ReadError> {
-        self.check_undamaged()?;
-        let view = LogView::new(&self.inner.lock(), first..end);
-        if let Some(segment) = view.segment_of(first) {
-            self.prepare_index(segment);
-            let failed = |error| self.read_error(segment, error);
-            let position = segment.search_from_raft(first).map_err(failed)?.position;
-            let populated = segment.populate(position, max_bytes.saturating_add(READ_AHEAD_BYTES));
-            populated.map_err(|error| failed(error.into()))?;
-        }
-        self.entries(first, end, max_bytes)
     }
 }

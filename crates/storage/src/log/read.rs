@@ -1,6 +1,6 @@
 //! Reads by offset for consumers, by time, and by Raft index for replication.
 
-use std::{io, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use quipu_model::{
     LogId, Offset, Position, RaftIndex, RecordBatch, Term, TimestampMs,
@@ -18,7 +18,7 @@ use super::{
 
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
-pub(super) const READ_AHEAD_BYTES: usize = 64 << 10;
+const READ_AHEAD_BYTES: usize = 64 << 10;
 const MAX_COUNTED_SEGMENTS: usize = 16;
 
 impl PartitionLog {
@@ -39,8 +39,11 @@ impl PartitionLog {
             return Ok(ReadBatches::empty(from));
         };
         self.prepare_index(&segment);
-        read_batches(&segment, from, max_bytes, up_to)
-            .map_err(|error| self.read_error(&segment, error))
+        let failed = |error| self.read_error(&segment, error);
+        let start = segment.search_from(|entry| entry.offset <= from);
+        let lag_bytes = self.lag_bytes(&segment, start.map_err(failed)?.position);
+        self.context.note_read(lag_bytes);
+        read_batches(&segment, from, max_bytes, up_to).map_err(failed)
     }
 
     /// Like [`Self::read`], but for a replica that copies the log. Also returns records below the
@@ -69,35 +72,7 @@ impl PartitionLog {
         };
         let failed = |error| self.read_error(&segment, error);
         self.prepare_index(&segment);
-        let position = segment.search_from(|entry| entry.offset <= from);
-        let position = position.map_err(failed)?.position;
-        let populated = segment.populate(position, max_bytes.saturating_add(READ_AHEAD_BYTES));
-        populated.map_err(|error| failed(error.into()))?;
         read_batches(&segment, from, max_bytes, up_to).map_err(failed)
-    }
-
-    /// Loads the batches for a [`Self::read`] with the same arguments into memory. Blocks. If the
-    /// disk fails, this returns an error, whereas an access to the memory map would end the
-    /// process.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Self::read`].
-    pub fn populate(&self, from: Offset, max_bytes: usize, up_to: Offset) -> Result<(), ReadError> {
-        self.check_undamaged()?;
-        let Some(segment) = self.segment_of(from, up_to)? else {
-            return Ok(());
-        };
-        self.prepare_index(&segment);
-        let start = segment.search_from(|entry| entry.offset <= from);
-        let position = start
-            .map_err(|error| self.read_error(&segment, error))?
-            .position;
-        self.context.note_read(self.lag_bytes(&segment, position));
-        let populated = segment.populate(position, max_bytes.saturating_add(READ_AHEAD_BYTES));
-        populated.map_err(|error| ReadError::Io {
-            path: segment.path.clone(),
-            error,
-        })
     }
 
     /// Returns the bytes from a position to the end of the log. It counts only the newest segments
@@ -389,7 +364,7 @@ pub(super) fn read_batches(
 }
 
 pub(super) fn read_batches_with(
-    open: fn(&Segment, Position, usize) -> io::Result<Window>,
+    open: fn(&Segment, Position, usize) -> Result<Window, SegmentError>,
     segment: &Segment,
     from: Offset,
     max_bytes: usize,
@@ -413,7 +388,6 @@ pub(super) fn read_batches_with(
         position = position.plus(place.start as u64);
         if !place.is_empty() {
             // The first batch is larger than the window.
-            segment.populate(position, place.len())?;
             read.bytes = open(segment, position, place.len())?.checked(place.len())?;
             return Ok(read);
         }

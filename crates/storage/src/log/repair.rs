@@ -57,14 +57,6 @@ impl PartitionLog {
         };
         self.prepare_index(&segment);
         let failed = |error| self.read_error(&segment, error);
-        let start = segment.search_from(|entry| entry.offset <= from);
-        let position = start.map_err(failed)?.position;
-        segment
-            .populate(position, max_bytes)
-            .map_err(|error| ReadError::Io {
-                path: segment.path.clone(),
-                error,
-            })?;
         read_batches_with(
             Segment::open_window_for_repair,
             &segment,

@@ -26,7 +26,7 @@ use super::{
     state::{CompactionInfo, SegmentState},
     tail::SegmentTail,
 };
-use crate::io::{Disk, DiskFile, OpenMode};
+use crate::io::{Disk, DiskFile, OpenMode, is_unreadable};
 
 /// The extensions of the files of a sealed segment. The seal is last, because it states that the
 /// segment is complete.
@@ -41,6 +41,20 @@ pub(super) enum SegmentError {
         detail: String,
     },
     Io(io::Error),
+}
+
+impl SegmentError {
+    /// Converts the error of a read. Lost bytes are corrupt ones, but a lack of memory or of
+    /// descriptors says nothing about the segment.
+    pub(super) fn of_read(position: Position, error: io::Error) -> Self {
+        match is_unreadable(&error) {
+            true => Self::Corrupt {
+                position,
+                detail: format!("the disk cannot read it: {error}"),
+            },
+            false => Self::Io(error),
+        }
+    }
 }
 
 impl From<io::Error> for SegmentError {
@@ -260,12 +274,6 @@ impl Segment {
         self.len.load(Ordering::Acquire)
     }
 
-    /// Returns the number of bytes that the file has.
-    pub(super) fn written_len(&self) -> u64 {
-        let len = self.len();
-        self.tail.first_unwritten().unwrap_or(len)
-    }
-
     pub(super) fn next_offset(&self) -> Offset {
         Offset::new(self.next_offset.load(Ordering::Acquire))
     }
@@ -311,22 +319,6 @@ impl Segment {
         *self.index.write() = Some(index);
     }
 
-    /// Reads a range into memory. Blocks.
-    pub(super) fn populate(&self, position: Position, len: usize) -> io::Result<()> {
-        if self.copies_reads.load(Ordering::Relaxed) {
-            return Ok(());
-        }
-        let start = position.get() / BLOCK_BYTES * BLOCK_BYTES;
-        let end = position
-            .get()
-            .saturating_add(len as u64)
-            .min(self.len())
-            .next_multiple_of(BLOCK_BYTES)
-            .min(self.written_len());
-        self.file
-            .populate(Position::new(start), end.saturating_sub(start) as usize)
-    }
-
     pub(crate) fn scrubbed_at(&self) -> Option<Duration> {
         *self.scrubbed_at.lock()
     }
@@ -359,7 +351,7 @@ impl Segment {
             return;
         };
         let Ok(len) = file.len() else { return };
-        let Ok(bytes) = file.read(Position::default(), len as usize) else {
+        let Ok(bytes) = file.read_loaded(Position::default(), len as usize) else {
             return;
         };
         if bytes.len() % ENTRY_LEN == 0 && crc32fast::hash(&bytes) == seal.index_crc {

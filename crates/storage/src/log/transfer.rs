@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     PartitionDamage, StorageFailure,
-    io::{Disk, DiskFile, OpenMode, is_disk_full, read_file},
+    io::{Disk, DiskFile, OpenMode, is_disk_full, is_unreadable, read_file},
 };
 
 pub(super) const INCOMING_DIR: &str = "incoming";
@@ -348,6 +348,7 @@ impl PartialSegment {
         };
         while let Some(batch) = partial
             .next_batch(&*file, target)
+            .or_else(|error| is_unreadable(&error).then_some(None).ok_or(error))
             .map_err(|error| failed(log, "read", &path, error))?
         {
             let Ok(headers) = partial.check(&batch, target, last) else {

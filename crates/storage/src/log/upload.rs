@@ -141,7 +141,6 @@ impl PartitionLog {
         while builder.next() < stable && (builder.data_bytes() as usize) < max_bytes {
             let next = builder.next();
             let wanted = BLOCK_BYTES.min(max_bytes - builder.data_bytes() as usize);
-            self.populate(next, wanted, stable)?;
             let (read, aborted) = self.read_decided(next, wanted, stable, aborts_open)?;
             if read.bytes.is_empty() {
                 break;

@@ -414,10 +414,7 @@ impl Harness {
 
     fn check_entries(&self, first: u64) {
         let (from, end) = (RaftIndex::new(first), self.next_id().index);
-        let entries = match self.log.is_old_entry(from) {
-            true => self.log.old_entries(from, end, usize::MAX).unwrap(),
-            false => self.log.entries(from, end, usize::MAX).unwrap(),
-        };
+        let entries = self.log.entries(from, end, usize::MAX).unwrap();
         let last = RaftIndex::new(end.get().saturating_sub(5).max(first));
         let in_memory = self.log.try_entries(last, end, usize::MAX).unwrap();
         let on_disk = &entries[(last.get() - first) as usize..];

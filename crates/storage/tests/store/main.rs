@@ -2,6 +2,7 @@
 //! or reported as damaged.
 #![allow(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod bad_sectors;
 mod checkpoints;
 mod compaction;
 mod damage;

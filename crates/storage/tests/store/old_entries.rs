@@ -20,7 +20,7 @@ fn entries_are_old_in_closed_segments_and_far_from_the_end() {
         let end = next_id(&log, 1).index;
         assert!(log.is_old_entry(first));
         assert!(!log.is_old_entry(RaftIndex::new(end.get() - 1)));
-        assert_eq!(log.old_entries(first, end, 1).unwrap().len(), 1);
-        assert_eq!(log.old_entries(first, end, usize::MAX).unwrap().len(), 100);
+        assert_eq!(log.entries(first, end, 1).unwrap().len(), 1);
+        assert_eq!(log.entries(first, end, usize::MAX).unwrap().len(), 100);
     }
 }

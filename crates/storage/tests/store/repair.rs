@@ -100,7 +100,7 @@ pub(super) fn donor(disk: &FaultyDisk) -> (Store, Arc<PartitionLog>) {
 
 /// Checks that the partition contains the expected values and is writable, and that a verification
 /// finds no problems.
-fn assert_whole(store: Store, disk: &FaultyDisk, expected: &[Vec<u8>], what: &str) {
+pub(super) fn assert_whole(store: Store, disk: &FaultyDisk, expected: &[Vec<u8>], what: &str) {
     let log = store.partition(key(0)).unwrap();
     assert!(log.damage().is_none(), "{what}");
     assert!(values(&log).unwrap() == expected, "{what}");
@@ -122,7 +122,7 @@ fn assert_whole(store: Store, disk: &FaultyDisk, expected: &[Vec<u8>], what: &st
 
 /// Damages a replica, lets an open or a read detect the damage, and repairs it. Returns the number
 /// of fetched bytes.
-fn damage_and_repair(
+pub(super) fn damage_and_repair(
     original: &FaultyDisk,
     expected: &[Vec<u8>],
     damage: impl Fn(&FaultyDisk),

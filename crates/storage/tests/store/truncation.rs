@@ -202,7 +202,7 @@ fn read_at_log_start_is_empty_until_committed() {
     let read = log.read(Offset::new(6), 100, Offset::new(2)).unwrap();
     assert!(read.bytes.is_empty());
     assert!(log.read(Offset::new(5), 100, Offset::new(8)).is_err());
-    log.populate(Offset::new(6), usize::MAX, Offset::new(8))
+    log.read(Offset::new(6), usize::MAX, Offset::new(8))
         .unwrap();
 }
 

@@ -90,6 +90,22 @@ impl FaultyDisk {
         self.state.lock().flip_bit(path.as_ref(), byte, bit);
     }
 
+    /// Makes each read of a byte fail with `EIO` until the byte is written again. A mapped read
+    /// panics instead, because a real one ends the process with a signal.
+    ///
+    /// # Panics
+    /// Panics if the file does not exist.
+    pub fn break_sector(&self, path: impl AsRef<Path>, byte: u64) {
+        let mut state = self.state.lock();
+        let file = state.file(path.as_ref()).expect("the file should exist");
+        state.bad_sectors.push((file, byte));
+    }
+
+    /// Returns the number of bytes that were read so far.
+    pub fn read_bytes(&self) -> u64 {
+        self.state.lock().read_bytes
+    }
+
     /// Returns the bytes of a file as a reader sees them, or `None` if there is no such file.
     pub fn file_bytes(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
         self.state.lock().file_bytes(path.as_ref())
@@ -260,6 +276,9 @@ impl DiskFile for FaultyFile {
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {
         let mut buffer = Vec::new();
         self.with(|state| {
+            let readable = state.check_readable(self.node, position.get(), len);
+            assert!(readable.is_ok(), "a bad sector was read through a map");
+            state.read_bytes += len as u64;
             buffer.extend_from_slice(state.range(self.node, position.get(), len)?);
             Ok(Bytes::from(buffer))
         })
@@ -267,13 +286,18 @@ impl DiskFile for FaultyFile {
 
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()> {
         self.with(|state| {
+            state.check_readable(self.node, position.get(), buffer.len())?;
+            state.read_bytes += buffer.len() as u64;
             buffer.copy_from_slice(state.range(self.node, position.get(), buffer.len())?);
             Ok(())
         })
     }
 
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
-        self.with(|state| state.range(self.node, position.get(), len).map(|_| ()))
+        self.with(|state| {
+            state.range(self.node, position.get(), len)?;
+            state.check_readable(self.node, position.get(), len)
+        })
     }
 
     fn sync(&self) -> io::Result<()> {

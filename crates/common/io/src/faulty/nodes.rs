@@ -147,6 +147,9 @@ pub(super) struct State {
     pub(super) syncs: u64,
     pub(super) failing_write: Option<u64>,
     pub(super) failing_sync: Option<u64>,
+    /// The positions that cannot be read, with their files.
+    pub(super) bad_sectors: Vec<(NodeId, u64)>,
+    pub(super) read_bytes: u64,
 }
 
 fn eio() -> io::Error {
@@ -172,6 +175,8 @@ impl State {
             syncs: 0,
             failing_write: None,
             failing_sync: None,
+            bad_sectors: Vec::new(),
+            read_bytes: 0,
         }
     }
 
@@ -191,6 +196,8 @@ impl State {
             syncs: self.syncs,
             failing_write: None,
             failing_sync: None,
+            bad_sectors: self.bad_sectors.clone(),
+            read_bytes: self.read_bytes,
         }
     }
 
@@ -466,6 +473,15 @@ impl State {
             .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
+    pub(super) fn check_readable(&self, id: NodeId, position: u64, len: usize) -> io::Result<()> {
+        let range = position..position.saturating_add(len as u64);
+        let is_hit = |(file, at): &(NodeId, u64)| *file == id && range.contains(at);
+        match self.bad_sectors.iter().any(is_hit) {
+            true => Err(eio()),
+            false => Ok(()),
+        }
+    }
+
     fn change(&mut self, id: NodeId, end: u64, change: Change) -> io::Result<()> {
         self.count_write()?;
         let allocated = *self.file_mut(id).3;
@@ -482,7 +498,10 @@ impl State {
 
     pub(super) fn write(&mut self, id: NodeId, position: u64, bytes: Vec<u8>) -> io::Result<()> {
         let end = position + bytes.len() as u64;
-        self.change(id, end, Change::Write { position, bytes })
+        self.change(id, end, Change::Write { position, bytes })?;
+        self.bad_sectors
+            .retain(|(file, at)| *file != id || !(position..end).contains(at));
+        Ok(())
     }
 
     pub(super) fn allocate(&mut self, id: NodeId, len: u64) -> io::Result<()> {
