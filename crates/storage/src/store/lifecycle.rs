@@ -58,8 +58,8 @@ impl Store {
             .collect()
     }
 
-    /// Creates directories and makes their names durable. If a partition has records but no
-    /// directory, recovery reports it as damaged.
+    /// Creates directories and makes their names durable. A directory that a crash has undone
+    /// would take synced segments with it.
     fn make_dirs(&self, dirs: impl Iterator<Item = PathBuf>) -> Result<(), OpenError> {
         let mut parents = BTreeSet::new();
         for dir in dirs {

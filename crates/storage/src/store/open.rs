@@ -1,7 +1,7 @@
 //! Opening and recovery of a data directory.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     io,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock, atomic::AtomicBool},
@@ -140,12 +140,25 @@ impl UnrecoveredStore {
             OpenMode::Write,
         )?;
         wal.metrics = self.metrics.0.clone();
+        let present: HashSet<_> = found.keys.iter().copied().collect();
+        let known = recovering.keys().copied();
+        let mut lost: BTreeSet<_> = known.filter(|key| !present.contains(key)).collect();
         wal.verify(after, &mut |record| {
+            if record.kind == RecordKind::Removed {
+                lost.remove(&record.key);
+            } else if record.kind != RecordKind::Mark && !present.contains(&record.key) {
+                lost.insert(record.key);
+            }
             if let Some(log) = recovering.get_mut(&record.key) {
                 log.preview(&record);
             }
             Ok(())
         })?;
+        if !lost.is_empty() {
+            drop((wal, recovering));
+            self.create_lost_directories(lost)?;
+            return self.recover();
+        }
         let (wal, replayed) = wal.replay(after, &*self.workers, &mut |record| {
             if record.kind == RecordKind::Mark {
                 return Ok(());
@@ -212,6 +225,16 @@ impl UnrecoveredStore {
             lock: Mutex::new(Some(self.lock)),
         };
         Ok((store, report))
+    }
+
+    /// Gives an empty directory to partitions that have lost theirs. The checkpoint and the
+    /// write-ahead log have their votes and name their segments, which a repair then fetches.
+    fn create_lost_directories(&self, lost: BTreeSet<PartitionKey>) -> Result<(), OpenError> {
+        lost.into_iter().map(partition_dir).try_for_each(|dir| {
+            tracing::warn!(path = %dir.display(), "the directory of a partition is missing: creating it again for a repair");
+            let created = self.disk.create_dir_all(&dir);
+            created.map_err(|error| io_error("creating", &dir, error))
+        })
     }
 
     /// Makes the names of the checkpoint and the partitions durable. The last process may have

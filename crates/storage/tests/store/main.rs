@@ -14,6 +14,7 @@ mod inspect;
 mod lazy_writer;
 mod log_model;
 mod log_transfer;
+mod missing_directory;
 mod old_entries;
 mod open;
 mod partitions;

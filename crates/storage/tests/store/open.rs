@@ -95,7 +95,7 @@ fn error_names_the_missing_file() {
 }
 
 #[test]
-fn partition_without_directory_is_damaged() {
+fn partition_without_directory_is_damaged_unless_the_wal_has_all_of_it() {
     for checkpointed in [false, true] {
         let disk = with_records(2);
         if checkpointed {
@@ -103,8 +103,9 @@ fn partition_without_directory_is_damaged() {
         }
         disk.remove_dir_all(dir(0).as_ref()).unwrap();
         let (store, report) = try_open(&disk).unwrap();
-        assert_eq!(report.damaged.len(), 1, "{checkpointed}");
-        assert!(store.partition(key(0)).unwrap().damage().is_some());
+        assert_eq!(report.damaged.len(), usize::from(checkpointed));
+        let read = values(&store.partition(key(0)).unwrap());
+        assert_eq!(read.ok().map(|it| it.len()), (!checkpointed).then_some(2));
     }
 }
 
