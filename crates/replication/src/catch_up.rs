@@ -121,7 +121,7 @@ impl Partition {
         Ok(copying)
     }
 
-    /// Resumes the current transfer if it matches the manifest. Otherwise, starts a new one.
+    /// Continues the current transfer with this manifest, or starts one.
     async fn open(
         &self,
         copying: TransferGuard,
@@ -136,8 +136,9 @@ impl Partition {
         }
         let manifest = manifest.clone();
         self.update_blocking(copying, move |incoming, replica| {
-            // Drop the old transfer first: the new one reuses its files.
-            *incoming = None;
+            if let Some(incoming) = incoming {
+                return incoming.retarget(manifest);
+            }
             let (log, key) = (Arc::clone(&replica.log), replica.log.key());
             let opened = incoming.insert(Box::new(LogTransfer::open(log, manifest)?));
             let manifest = opened.manifest();

@@ -264,11 +264,7 @@ impl Repair<'_> {
         let Some(damaged) = replica.log.damaged() else {
             return Ok(());
         };
-        let (node, leader, members) = (
-            offered.node,
-            offered.leader,
-            encode_stored_membership(&offered.members),
-        );
+        let (node, mut leader, mut members) = (offered.node, offered.leader, offered.members);
         let last = offered.manifest.last;
         // An unfinished catch-up uses the same files. Discard it.
         let mut copied = replica.log_transfer.lock().await;
@@ -283,8 +279,23 @@ impl Repair<'_> {
         let key = replica.log.key();
         tracing::warn!(topic_id = %key.topic, partition = %key.partition, %node, last_log_id = %last, "could not get the damaged data from other replicas: replacing the log by that of another node");
         while let Some((from, up_to)) = incoming.next_range() {
-            let batches = self.fetch(node, from, up_to, false).await;
-            let batches = batches.map_err(RepairFailure::Broken)?;
+            let batches = match self.fetch(node, from, up_to, false).await {
+                Ok(batches) => batches,
+                // The copy usually ends where retention has arrived meanwhile.
+                Err(error) => {
+                    let newer = self.request_log(node).await.ok();
+                    let start = incoming.manifest().start_offset;
+                    let newer = newer.filter(|it| it.manifest.start_offset > start);
+                    let newer = newer.ok_or(RepairFailure::Broken(error))?;
+                    (leader, members) = (newer.leader, newer.members);
+                    let retarget = move || incoming.retarget(newer.manifest).map(|()| incoming);
+                    incoming = self
+                        .run_unless_shut_down(retarget)
+                        .await?
+                        .map_err(RepairError::from)?;
+                    continue;
+                }
+            };
             let bytes = batches.len() as u64;
             let (filled, taken) = self
                 .run_unless_shut_down(move || {
@@ -296,6 +307,7 @@ impl Repair<'_> {
             taken.map_err(RepairError::from)?;
             self.record_fetched(bytes);
         }
+        let members = encode_stored_membership(&members);
         let replaced = self
             .run_unless_shut_down(move || damaged.replace(&incoming, members, leader))
             .await?;

@@ -100,7 +100,7 @@ impl PartitionLog {
         let names = disk.list(&dir).map_err(|error| (dir.clone(), error))?;
         let generation = self.next_generation(&names);
         let mut segments = Vec::new();
-        for received in &transfer.received {
+        for received in transfer.received.values() {
             let fetched = match received {
                 ReceivedSegment::Local(kept) => {
                     segments.push(Arc::clone(kept));
@@ -150,7 +150,7 @@ impl PartitionLog {
             ReceivedSegment::Local(kept) => inner.core.holds(kept),
             ReceivedSegment::Copied(_) => true,
         };
-        if transfer.is_complete() && transfer.received.iter().all(held) {
+        if transfer.is_complete() && transfer.received.values().all(held) {
             return Ok(());
         }
         let detail = "segments of another replica's log are missing: they must be copied again";

@@ -4,8 +4,12 @@
 //! The files are in the subdirectory `incoming` of the partition and have the same names as in a
 //! log. A complete segment has a seal. A segment without a seal was interrupted; its valid batches
 //! are kept.
+//!
+//! The newest segments are copied first. Retention deletes the oldest ones meanwhile, so no time is
+//! spent on them.
 
 use std::{
+    collections::{BTreeMap, HashSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -72,7 +76,7 @@ pub enum LogTransferError {
 pub(super) enum ReceivedSegment {
     /// The log itself contains an identical segment.
     Local(Arc<Segment>),
-    /// The segment was copied to a file beside the log.
+    /// The segment was copied to a file beside the log. The checksum is that of the file.
     Copied(ManifestSegment),
 }
 
@@ -82,15 +86,16 @@ pub(super) enum ReceivedSegment {
 pub struct LogTransfer {
     pub(super) log: Arc<PartitionLog>,
     pub(super) manifest: Manifest,
-    /// The complete segments: the first ones of the manifest, in order.
-    pub(super) received: Vec<ReceivedSegment>,
-    /// The next segment, if it is incomplete.
+    /// The complete segments of the manifest, by their base offsets.
+    pub(super) received: BTreeMap<Offset, ReceivedSegment>,
+    /// The segment that is being copied.
     partial: Option<PartialSegment>,
 }
 
 /// An incomplete segment.
 #[derive(Debug)]
 struct PartialSegment {
+    target: ManifestSegment,
     segment: Segment,
     expected_offset: Offset,
     epoch: LeaderEpoch,
@@ -115,12 +120,46 @@ impl LogTransfer {
         let mut transfer = Self {
             log,
             manifest,
-            received: Vec::new(),
+            received: BTreeMap::new(),
             partial: None,
         };
         transfer.prepare_dir()?;
         transfer.advance()?;
         Ok(transfer)
+    }
+
+    /// Continues with another manifest of the same partition, or after an error. What is verified
+    /// and still needed is neither copied nor read again. Blocks.
+    ///
+    /// # Errors
+    /// Returns an error if the disk fails.
+    pub fn retarget(&mut self, manifest: Manifest) -> Result<(), LogTransferError> {
+        let wanted = |had: &ManifestSegment| {
+            let at = manifest
+                .segments
+                .binary_search_by_key(&had.base, |it| it.base);
+            Some(manifest.segments[at.ok()?]).filter(|it| has_same_extent(it, had))
+        };
+        self.received.retain(|_, received| match received {
+            ReceivedSegment::Local(kept) => {
+                let at = manifest
+                    .segments
+                    .binary_search_by_key(&kept.base, |it| it.base);
+                let same = at
+                    .ok()
+                    .and_then(|at| self.log.find_identical(manifest.segments[at]));
+                same.is_some_and(|it| Arc::ptr_eq(&it, kept))
+            }
+            ReceivedSegment::Copied(had) => {
+                wanted(had).is_some_and(|it| it.checksum.is_none() || it.checksum == had.checksum)
+            }
+        });
+        self.partial.take_if(|partial| {
+            wanted(&partial.target).is_none_or(|it| it.checksum != partial.target.checksum)
+        });
+        self.manifest = manifest;
+        self.prepare_dir()?;
+        self.advance()
     }
 
     /// Returns the manifest of the log that is transferred.
@@ -137,7 +176,7 @@ impl LogTransfer {
     /// when a repair reopens the log.
     pub fn is_valid(&self) -> bool {
         let inner = self.log.inner.lock();
-        self.received.iter().all(|received| match received {
+        self.received.values().all(|received| match received {
             ReceivedSegment::Local(kept) => inner.core.holds(kept),
             ReceivedSegment::Copied(_) => true,
         })
@@ -145,11 +184,10 @@ impl LogTransfer {
 
     /// Returns the offsets that have to be copied next, as a start and an exclusive end. Returns
     /// `None` if the transfer is [complete](Self::is_complete), or after an error. After an error,
-    /// open the transfer again.
+    /// call [`Self::retarget`].
     pub fn next_range(&self) -> Option<(Offset, Offset)> {
         let partial = self.partial.as_ref()?;
-        let target = self.manifest.segments.get(self.received.len())?;
-        Some((partial.expected_offset, target.next_offset))
+        Some((partial.expected_offset, partial.target.next_offset))
     }
 
     /// Checks and writes batches of the [next range](Self::next_range). Blocks.
@@ -158,17 +196,16 @@ impl LogTransfer {
     /// Returns an error if the batches are invalid or the disk fails. Invalid batches are not
     /// written.
     pub fn append(&mut self, bytes: &Bytes) -> Result<(), LogTransferError> {
-        let Some(target) = self.manifest.segments.get(self.received.len()).copied() else {
-            return Ok(());
-        };
         let last = self.manifest.last.term;
         if let Some(partial) = &mut self.partial {
+            let target = partial.target;
             let headers = partial.check(bytes, target, last)?;
             let here = partial.segment.len();
             let too_long = here + bytes.len() as u64 > target.bytes;
             let too_short = bytes.is_empty() && here < target.bytes;
             if too_long || too_short {
-                self.discard_partial()?;
+                self.partial = None;
+                self.remove(target)?;
                 return Err(LogTransferError::Length { base: target.base });
             }
             let written = partial.segment.file.write_at(Position::new(here), &[bytes]);
@@ -181,23 +218,30 @@ impl LogTransfer {
         self.advance()
     }
 
-    /// Moves on to the first segment that is not complete.
+    /// Seals the current segment if it is whole, and moves on to the newest one that is missing.
     fn advance(&mut self) -> Result<(), LogTransferError> {
-        while let Some(target) = self.manifest.segments.get(self.received.len()).copied() {
-            if self.partial.is_none() {
-                if let Some(received) = self.find(target)? {
-                    self.received.push(received);
-                    continue;
-                }
-                let last = self.manifest.last.term;
-                self.partial = Some(PartialSegment::open(&self.log, target, last)?);
-            }
-            let whole = self.partial.as_ref().map(|partial| partial.segment.len());
-            if whole != Some(target.bytes) {
+        self.seal_if_whole()?;
+        for at in (0..self.manifest.segments.len()).rev() {
+            let target = self.manifest.segments[at];
+            if self.partial.is_some() {
                 return Ok(());
             }
-            self.seal(target)?;
+            if self.received.contains_key(&target.base) {
+                continue;
+            }
+            if let Some(received) = self.find(target)? {
+                self.received.insert(target.base, received);
+                continue;
+            }
+            let last = self.manifest.last.term;
+            self.partial = Some(PartialSegment::open(&self.log, target, last)?);
+            self.seal_if_whole()?;
         }
+        assert_eq!(
+            self.partial.is_none(),
+            self.is_complete(),
+            "a transfer has exactly the segments of its manifest"
+        );
         Ok(())
     }
 
@@ -214,26 +258,35 @@ impl LogTransfer {
         let Ok(seal) = read_file(disk, &transfer_path(&self.log, target, "seal")) else {
             return Ok(None);
         };
-        let same = Seal::decode(&seal).is_ok_and(|seal| {
+        let same = Seal::decode(&seal).ok().filter(|seal| {
             seal.base == target.base
                 && seal.next_offset == target.next_offset
                 && seal.data_bytes == target.bytes
                 && target.checksum.is_none_or(|sum| sum == seal.checksum())
-                && matches_seal(disk, &transfer_path(&self.log, target, "log"), &seal)
+                && matches_seal(disk, &transfer_path(&self.log, target, "log"), seal)
         });
-        if !same {
+        let Some(seal) = same else {
             self.remove(target)?;
             return Ok(None);
-        }
-        Ok(Some(ReceivedSegment::Copied(target)))
+        };
+        let checksum = Some(seal.checksum());
+        Ok(Some(ReceivedSegment::Copied(ManifestSegment {
+            checksum,
+            ..target
+        })))
     }
 
-    fn seal(&mut self, target: ManifestSegment) -> Result<(), LogTransferError> {
-        let Some(partial) = self.partial.take() else {
+    fn seal_if_whole(&mut self) -> Result<(), LogTransferError> {
+        let whole = self
+            .partial
+            .take_if(|it| it.segment.len() == it.target.bytes);
+        let Some(PartialSegment {
+            segment, target, ..
+        }) = whole
+        else {
             return Ok(());
         };
-        let PartialSegment { segment, .. } = partial;
-        let is_last = self.received.len() + 1 == self.manifest.segments.len();
+        let is_last = target.next_offset == self.manifest.end_offset;
         let producers = is_last.then(|| self.manifest.producers.clone());
         segment.publish(target.bytes, target.next_offset, TimestampMs::NONE);
         let disk = &*self.log.context.disk;
@@ -243,17 +296,10 @@ impl LogTransfer {
             self.remove(target)?;
             return Err(LogTransferError::Checksum { base: target.base });
         }
-        self.received.push(ReceivedSegment::Copied(target));
+        let checksum = segment.checksum();
+        let copied = ReceivedSegment::Copied(ManifestSegment { checksum, ..target });
+        self.received.insert(target.base, copied);
         Ok(())
-    }
-
-    /// Discards the incomplete segment.
-    fn discard_partial(&mut self) -> Result<(), LogTransferError> {
-        self.partial = None;
-        match self.manifest.segments.get(self.received.len()).copied() {
-            Some(target) => self.remove(target),
-            None => Ok(()),
-        }
     }
 
     fn remove(&self, target: ManifestSegment) -> Result<(), LogTransferError> {
@@ -274,14 +320,9 @@ impl LogTransfer {
     fn prepare_dir(&self) -> Result<(), LogTransferError> {
         let (disk, dir) = (&self.log.context.disk, self.log.dir().join(INCOMING_DIR));
         self.log.inner.lock().check_writable()?;
-        let is_target = |name: &String| {
-            let of = |segment: &ManifestSegment| {
-                let path = transfer_path(&self.log, *segment, "log");
-                let file = path.file_stem().and_then(|stem| stem.to_str());
-                file.is_some_and(|stem| name.split('.').next() == Some(stem))
-            };
-            self.manifest.segments.iter().any(of)
-        };
+        let path_of = |it: &ManifestSegment| segment_path(&dir, it.base, it.first.term, "log");
+        let targets: HashSet<_> = self.manifest.segments.iter().map(path_of).collect();
+        let is_target = |name: &String| targets.contains(&dir.join(name).with_extension("log"));
         let made = || {
             disk.create_dir_all(&dir)?;
             for name in disk.list(&dir)?.iter().filter(|name| !is_target(name)) {
@@ -291,6 +332,12 @@ impl LogTransfer {
         };
         made().map_err(|error| failed(&self.log, "create", &dir, error))
     }
+}
+
+/// Replicas create their segments at different times, so that field does not count.
+fn has_same_extent(one: &ManifestSegment, other: &ManifestSegment) -> bool {
+    let extent = |it: &ManifestSegment| (it.base, it.next_offset, it.first, it.bytes);
+    extent(one) == extent(other)
 }
 
 /// Converts the error of a failed operation. As everywhere in the store, failed operations are not
@@ -341,6 +388,7 @@ impl PartialSegment {
             .map_err(|error| failed(log, "create", &path, error))?;
         let named = (path.clone(), Arc::clone(&file));
         let mut partial = Self {
+            target,
             segment: Segment::new((target.base, target.first), named, target.created),
             expected_offset: target.base,
             epoch: target.first.term.leader_epoch(),

@@ -30,11 +30,11 @@ impl Cluster {
         wait_until(|| log.state().last_purged.is_some()).await;
     }
 
-    fn copied(&self) -> u64 {
+    pub(super) fn copied(&self) -> u64 {
         self.network.copied.load(Ordering::Relaxed)
     }
 
-    fn state(&self, of: NodeId) -> quipu_storage::LogState {
+    pub(super) fn state(&self, of: NodeId) -> quipu_storage::LogState {
         let store = &self.members[&of].store;
         store.partition(key()).unwrap().state()
     }

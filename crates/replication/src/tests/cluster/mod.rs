@@ -7,6 +7,7 @@ mod copy_corruption;
 mod elections;
 mod failover;
 mod faults;
+mod long_copies;
 mod members;
 mod old_copy;
 mod overload;
@@ -57,6 +58,8 @@ struct TestNetwork {
     copied: AtomicU64,
     /// The number of copy responses that may still arrive, if it is limited.
     copies_left: Mutex<Option<u64>>,
+    /// The time that each request for a copy takes.
+    copy_delay: Mutex<Duration>,
     /// Whether nodes that are cut off seem to answer other groups. They are then reachable again.
     is_only_slow: std::sync::atomic::AtomicBool,
     /// Whether all entries and heartbeats are lost.
@@ -166,9 +169,10 @@ impl Transport for TestTransport {
         self.network
             .challenges
             .fetch_add(is_challenge.into(), Ordering::Relaxed);
-        let mut may_arrive = true;
+        let (mut may_arrive, mut delay) = (true, Duration::ZERO);
         if let Request::Copy(copy) = &mut request {
             copy.max_bytes = 2000;
+            delay = *self.network.copy_delay.lock();
             if let Some(left) = self.network.copies_left.lock().as_mut() {
                 may_arrive = *left > 0;
                 *left = left.saturating_sub(1);
@@ -176,6 +180,9 @@ impl Transport for TestTransport {
         }
         let reached = self.reach(target, key);
         async move {
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
             let answer = tokio::time::timeout(timeout, reached?.receive(request))
                 .await
                 .map_err(|_| unreachable(target, "timed out"))?

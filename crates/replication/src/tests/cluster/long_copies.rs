@@ -1,0 +1,84 @@
+//! Tests of copies that take many times longer than the log stays unchanged.
+
+use std::time::Duration;
+
+use quipu_model::{NodeId, Offset};
+use tokio::time::sleep;
+
+use super::Cluster;
+
+const BACKLOG: u64 = 2400;
+/// The records that arrive in one step, and that retention deletes in it.
+const STEP: u64 = 60;
+const STEP_TIME: Duration = Duration::from_secs(10);
+
+/// Returns a cluster, and a follower that begins to copy the backlog over a slow link.
+async fn slow_copy() -> (Cluster, NodeId) {
+    let cluster = Cluster::start_with_segment_copies().await;
+    cluster.fill(0, 2).await;
+    let [behind, _] = cluster.followers().await;
+    cluster.cut_off(behind);
+    cluster.fill(2, BACKLOG).await;
+    cluster.purge_sealed_entries().await;
+    *cluster.network.copy_delay.lock() = Duration::from_millis(1500);
+    cluster.heal();
+    (cluster, behind)
+}
+
+/// Writes and deletes records until a follower is back. Returns the start and the end of the log.
+async fn load_until_back(cluster: &Cluster, behind: NodeId) -> (u64, u64) {
+    for start in (STEP..BACKLOG).step_by(STEP as usize) {
+        let end = start + BACKLOG;
+        cluster.fill(end - STEP, end).await;
+        let (_, leader) = cluster.leader().await;
+        leader.delete_before(Offset::new(start)).await.unwrap();
+        cluster.checkpoint();
+        sleep(STEP_TIME).await;
+        if cluster.state(behind).end_offset.get() == end {
+            assert!(start >= 4 * STEP, "the copy should outlast several lists");
+            return (start, end);
+        }
+    }
+    panic!("the follower is still behind");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_under_load_reads_nothing_again_and_skips_what_retention_deletes() {
+    let (cluster, behind) = slow_copy().await;
+    let read_before = cluster.disk(behind).read_bytes();
+    let (start, end) = load_until_back(&cluster, behind).await;
+    let read = cluster.disk(behind).read_bytes() - read_before;
+    let (size, copied) = (cluster.state(behind).size_bytes, cluster.copied());
+    assert!(
+        read <= size / 5 && copied <= size + size / 20,
+        "read {read} and copied {copied} bytes for {size}"
+    );
+    cluster.assert_replicas_equal(&[1, 2, 3], start, end).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_copy_continues_after_the_crash_of_its_source() {
+    let (mut cluster, behind) = slow_copy().await;
+    cluster.checkpoint();
+    sleep(4 * STEP_TIME).await;
+    let (source, _) = cluster.leader().await;
+    let (size, copied) = (cluster.state(source).size_bytes, cluster.copied());
+    assert!(
+        (size / 4..size * 3 / 4).contains(&copied),
+        "{copied} of {size}"
+    );
+    let read_before = cluster.disk(behind).read_bytes();
+    cluster.crash(source).await;
+    let (start, end) = load_until_back(&cluster, behind).await;
+    let (read, copied) = (
+        cluster.disk(behind).read_bytes() - read_before,
+        cluster.copied(),
+    );
+    assert!(
+        read + copied <= size + size / 5,
+        "read {read} and copied {copied} bytes for {size}"
+    );
+    cluster.assert_replicas_equal(&[1, 2, 3], start, end).await;
+    cluster.stop().await;
+}
