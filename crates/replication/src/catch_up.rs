@@ -127,15 +127,9 @@ impl Partition {
         copying: TransferGuard,
         manifest: &Manifest,
     ) -> Result<TransferGuard, AppendError> {
-        let can_resume = |at: &LogTransfer| {
-            let stopped = !at.is_complete() && at.next_range().is_none();
-            at.manifest() == manifest && !stopped && at.is_valid()
-        };
-        if copying.as_deref().is_some_and(can_resume) {
-            return Ok(copying);
-        }
         let manifest = manifest.clone();
         self.update_blocking(copying, move |incoming, replica| {
+            let manifest = replica.log.with_own_segments(manifest, replica.high_watermark());
             if let Some(incoming) = incoming {
                 return incoming.retarget(manifest);
             }

@@ -7,7 +7,9 @@ use bytes::{BufMut, Bytes};
 use quipu_model::{LogId, TimestampMs};
 
 use super::{
-    AppendError, Inner, LogTransfer, ManifestSegment, PartitionLog, STATE_FORMAT, SegmentState,
+    AppendError, Inner, LogTransfer, Manifest, ManifestSegment, PartitionLog, STATE_FORMAT,
+    SegmentState,
+    core::CoreError,
     reference::RemovedEntries,
     seal::Seal,
     segment::{EXTENSIONS, Segment, parse_generation},
@@ -43,9 +45,9 @@ impl PartitionLog {
         membership: Option<(LogId, Bytes)>,
         done: Completion,
     ) -> Result<(), AppendError> {
-        let manifest = &transfer.manifest;
         // If this fails, the copied files must stay in place, so that the next transfer finds them.
         self.check_complete(&self.inner.lock(), transfer)?;
+        let manifest = &self.with_base_producers(transfer)?;
         let segments = self
             .move_files(transfer)
             .map_err(|(path, error)| self.move_error(path, error))?;
@@ -79,6 +81,25 @@ impl PartitionLog {
         }
         self.context.share_checkpoint(Box::new(drop));
         Ok(())
+    }
+
+    /// Completes a manifest of [`Self::with_own_segments`]. This can read the segments that the
+    /// installation deletes, so it happens only once.
+    fn with_base_producers(&self, transfer: &LogTransfer) -> Result<Manifest, AppendError> {
+        let mut manifest = transfer.manifest.clone();
+        if manifest.base_producer_snapshot.is_empty()
+            && let Some((base, ReceivedSegment::Local(_))) = transfer.received.first_key_value()
+        {
+            let snapshots = self.inner.lock().core.producer_snapshots();
+            let known =
+                snapshots
+                    .at(*base, self.context.clock.now())
+                    .map_err(|(segment, error)| {
+                        self.append_error(CoreError::Segment(segment.path.clone(), error))
+                    })?;
+            manifest.base_producer_snapshot = known.encode().into();
+        }
+        Ok(manifest)
     }
 
     fn move_error(&self, path: PathBuf, error: io::Error) -> AppendError {

@@ -59,7 +59,8 @@ pub struct Manifest {
     pub segments: Vec<ManifestSegment>,
     /// The producer state at the end of the log, in the format of a `.producers` file.
     pub producers: Bytes,
-    /// The producer state at the start of the first segment, in the same format.
+    /// The producer state at the start of the first segment, in the same format. If it is empty and
+    /// the receiver keeps its own first segment, the receiver supplies it.
     pub base_producer_snapshot: Bytes,
     /// The newest list of objects. It can include entries after `last`, because the segments may
     /// have been evicted after them.
@@ -170,7 +171,7 @@ impl Manifest {
         Ok(Some(manifest))
     }
 
-    fn is_consistent(&self) -> bool {
+    pub(super) fn is_consistent(&self) -> bool {
         let segments = &self.segments;
         let mut expected_offset = segments.first().map_or(self.end_offset, |first| first.base);
         let chained = segments.iter().all(|segment| {
@@ -264,7 +265,7 @@ impl PartitionLog {
         })
     }
 
-    fn manifest_segment(
+    pub(super) fn manifest_segment(
         &self,
         segment: &Arc<Segment>,
         end: Offset,

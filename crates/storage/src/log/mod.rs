@@ -21,6 +21,7 @@ mod install;
 mod manifest;
 mod marker_index;
 mod old_entries;
+mod own_segments;
 mod positions;
 mod producer_snapshots;
 mod producers;

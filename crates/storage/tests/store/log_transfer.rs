@@ -42,7 +42,7 @@ pub(super) fn full_manifest(log: &PartitionLog) -> Manifest {
 }
 
 /// Copies at most `pieces` ranges, and returns the number of copied bytes.
-fn copy(
+pub(super) fn copy(
     from: &PartitionLog,
     to: &mut LogTransfer,
     pieces: usize,
@@ -59,7 +59,10 @@ fn copy(
     Ok(bytes)
 }
 
-fn install(log: &PartitionLog, incoming: &LogTransfer) -> Option<Result<(), StorageFailure>> {
+pub(super) fn install(
+    log: &PartitionLog,
+    incoming: &LogTransfer,
+) -> Option<Result<(), StorageFailure>> {
     let (sender, done) = mpsc::channel();
     let members = Some((LogId::new(2, 0), Bytes::from_static(b"members")));
     let done_with = Box::new(move |result| drop(sender.send(result)));

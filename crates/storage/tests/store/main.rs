@@ -17,6 +17,7 @@ mod log_transfer;
 mod missing_directory;
 mod old_entries;
 mod open;
+mod own_segments;
 mod partitions;
 mod reference_choice;
 mod references;
