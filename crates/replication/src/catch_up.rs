@@ -10,6 +10,7 @@
 //! During the copy, the replica votes and responds as before. If the copy is interrupted, it
 //! resumes when the leader sends the snapshot again.
 
+mod pieces;
 mod source;
 
 use std::{
@@ -18,10 +19,13 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesOrdered};
 use quipu_model::{NodeId, Offset};
 use quipu_storage::{LogTransfer, LogTransferError, Manifest, ReserveError};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
+use self::pieces::{MAX_COPY_BYTES, Window, pieces};
 use crate::{
     blocking::blocking,
     error::AppendError,
@@ -30,14 +34,20 @@ use crate::{
     protocol::messages::{CopyRequest, CopyResponse, Request},
 };
 
-/// The maximum number of bytes per request.
-const CHUNK_BYTES: u32 = 1 << 20;
-/// A chunk that took longer has waited for the source, so this disk needs no more rest for it.
-const MAX_CHUNK_TIME: Duration = Duration::from_millis(20);
+/// A piece that took longer has waited for the source, so this disk needs no more rest for it.
+const MAX_PIECE_TIME: Duration = Duration::from_millis(10);
 /// The timeout of a request. The source may serve other replicas first.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 type TransferGuard = tokio::sync::OwnedMutexGuard<Option<Box<LogTransfer>>>;
+
+/// The part of a copy that runs while the leader waits for the answer to one snapshot.
+struct Round {
+    from: NodeId,
+    window: Window,
+    /// Is closed when the leader no longer waits.
+    caller: oneshot::Sender<()>,
+}
 
 impl Partition {
     /// Copies the data that this log lacks from another replica. The copy takes effect only when
@@ -60,12 +70,21 @@ impl Partition {
         // held if the caller is cancelled during a disk operation.
         let copying = Arc::clone(&replica.log_transfer).lock_owned().await;
         let mut copying = self.open(copying, manifest).await?;
-        while let Some((next, up_to)) = copying.as_deref().and_then(LogTransfer::next_range) {
-            // The leader repeats its snapshot after a timeout. On a narrow link, no chunk would
-            // ever arrive if that cancelled it.
-            let copied = self.clone().copy_chunk(copying, from, next..up_to);
-            copying = tokio::spawn(copied).await.map_err(failed)??;
-        }
+        let (partition, (caller, _waiting)) = (self.clone(), oneshot::channel());
+        let mut round = Round {
+            from,
+            window: Window::default(),
+            caller,
+        };
+        // The leader repeats its snapshot after a timeout. On a narrow link, no piece would ever
+        // arrive if that cancelled it.
+        let task = tokio::spawn(async move {
+            while !round.caller.is_closed() && next_range(&copying).is_some() {
+                copying = partition.copy_segment(copying, &mut round).await?;
+            }
+            Ok::<_, AppendError>(copying)
+        });
+        let copying = task.await.map_err(failed)??;
         self.inner().copied_bytes.store(0, Relaxed);
         if !copying.as_deref().is_some_and(LogTransfer::is_valid) {
             return Err(failed(
@@ -75,50 +94,102 @@ impl Partition {
         Ok(())
     }
 
-    async fn copy_chunk(
-        self,
-        copying: TransferGuard,
-        from: NodeId,
-        Range {
-            start: next,
-            end: up_to,
-        }: Range<Offset>,
+    /// Copies the rest of the current segment. If the round ends, it only stores what is in flight.
+    async fn copy_segment(
+        &self,
+        mut copying: TransferGuard,
+        round: &mut Round,
     ) -> Result<TransferGuard, AppendError> {
-        let request = CopyRequest {
-            from: next,
-            up_to,
-            max_bytes: CHUNK_BYTES,
-            uncommitted: false,
+        let (from, offsets) = (round.from, next_range(&copying).unwrap_or_default());
+        let (end, bytes) = (
+            offsets.end,
+            copying.as_deref().map_or(0, LogTransfer::next_bytes),
+        );
+        let copies = &self.inner().node_replicas.status().copies;
+        let ask = |piece, permit| async move {
+            (Instant::now(), self.fetch_piece(from, piece).await, permit)
         };
-        let (network, began) = (&self.inner().network, Instant::now());
-        let copied = network
-            .call(from, Request::Copy(request), COPY_TIMEOUT)
-            .await;
-        let bytes = match copied.map_err(failed)? {
-            CopyResponse::Batches { bytes, .. } => bytes,
-            CopyResponse::OutOfRange { start, end } => {
-                return Err(failed(format!(
-                    "offset {next} is no longer in the log of node {from}, which holds {start} to {end}: its next snapshot begins later"
-                )));
+        let (mut unasked, mut asked) = (pieces(offsets, bytes), FuturesOrdered::new());
+        while next_range(&copying).is_some_and(|it| it.end == end) {
+            let (began, goes_on) = (Instant::now(), !round.caller.is_closed());
+            while goes_on && round.window.has_room(asked.len()) {
+                let permit = copies.try_extra_piece().filter(|_| !asked.is_empty());
+                if permit.is_none() && !asked.is_empty() {
+                    break;
+                }
+                let Some(piece) = unasked.next() else { break };
+                asked.push_back(ask(piece, permit));
             }
-        };
+            let Some((asked_at, answer, permit)) = asked.next().await else {
+                return match goes_on {
+                    // The source has fewer bytes than its manifest, which this reports.
+                    true => self.store_piece(copying, Bytes::new()).await,
+                    false => Ok(copying),
+                };
+            };
+            round.window.record_answer(asked_at);
+            let (batches, rest) = answer?;
+            if batches.is_empty() {
+                continue;
+            }
+            copying = self.store_piece(copying, batches).await?;
+            if !rest.is_empty() && (goes_on || !asked.is_empty()) {
+                asked.push_front(ask(rest, permit));
+            }
+            self.rest_after(began).await;
+        }
+        Ok(copying)
+    }
+
+    /// Returns the first batches of a piece, and the offsets that remain.
+    async fn fetch_piece(
+        &self,
+        from: NodeId,
+        piece: Range<Offset>,
+    ) -> Result<(Bytes, Range<Offset>), AppendError> {
+        let request = Request::Copy(CopyRequest {
+            from: piece.start,
+            up_to: piece.end,
+            max_bytes: MAX_COPY_BYTES,
+            uncommitted: false,
+        });
+        let answer = self.inner().network.call(from, request, COPY_TIMEOUT).await;
+        match answer.map_err(failed)? {
+            CopyResponse::Batches { bytes, next_offset } => Ok((bytes, next_offset..piece.end)),
+            CopyResponse::OutOfRange { start, end } => Err(failed(format!(
+                "offset {} is no longer in the log of node {from}, which holds {start} to {end}: its next snapshot begins later",
+                piece.start
+            ))),
+        }
+    }
+
+    async fn store_piece(
+        &self,
+        copying: TransferGuard,
+        batches: Bytes,
+    ) -> Result<TransferGuard, AppendError> {
         // The replica can have stopped meanwhile.
         self.view()?;
-        let len = bytes.len() as u64;
+        let len = batches.len() as u64;
         let copying = self
             .update_blocking(copying, move |incoming, _| match incoming {
-                Some(incoming) => incoming.append(&bytes),
+                Some(incoming) => incoming.append(&batches),
                 None => Ok(()),
             })
             .await?;
         self.inner().metrics.catch_up_received_bytes.inc_by(len);
-        self.inner().copied_bytes.fetch_add(len, Relaxed);
-        let took = began.elapsed().min(MAX_CHUNK_TIME);
+        let copied = copying.as_deref().map_or(0, LogTransfer::copied_bytes);
+        self.inner().copied_bytes.store(copied, Relaxed);
+        Ok(copying)
+    }
+
+    /// Leaves the disk to the flushes of producers, if the copy delays them.
+    async fn rest_after(&self, began: Instant) {
+        let took = began.elapsed().min(MAX_PIECE_TIME);
         let rest = took.mul_f64(self.log().slowdown() - 1.0);
         if !rest.is_zero() {
             tokio::time::sleep(rest).await;
         }
-        Ok(copying)
     }
 
     /// Continues the current transfer with this manifest, or starts one.
@@ -161,6 +232,11 @@ impl Partition {
             error => failed(error),
         })
     }
+}
+
+fn next_range(copying: &TransferGuard) -> Option<Range<Offset>> {
+    let (start, end) = copying.as_deref()?.next_range()?;
+    Some(start..end)
 }
 
 fn failed(error: impl std::fmt::Display) -> AppendError {

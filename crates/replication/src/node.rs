@@ -2,6 +2,7 @@
 
 pub(crate) mod checkpoints;
 pub(crate) mod completions;
+pub(crate) mod copies;
 pub(crate) mod leadership_changes;
 pub(crate) mod load;
 pub(crate) mod node_status;

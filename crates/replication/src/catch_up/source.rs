@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quipu_storage::{ReadError, ReserveError};
 
+use super::pieces::MAX_COPY_BYTES;
 use crate::{
     blocking::blocking,
     error::AppendError,
@@ -15,9 +16,6 @@ use crate::{
         type_config::{from_raft_id, to_raft_vote},
     },
 };
-
-/// The maximum size of a response, unless a single batch is larger.
-const MAX_COPY_BYTES: usize = 1 << 20;
 
 impl Partition {
     /// Counts a copy from this replica's disk, and returns the factor by which it must stretch its
@@ -50,13 +48,22 @@ impl Partition {
                 let start = self.log().state().start_offset;
                 return Ok(CopyResponse::OutOfRange { start, end });
             }
-            let max_bytes = MAX_COPY_BYTES.min(request.max_bytes as usize);
+            let max_bytes = MAX_COPY_BYTES.min(request.max_bytes) as usize;
             let log = Arc::clone(self.log());
             let reading = blocking(self.store(), move || {
                 if uncommitted {
                     return log.read_for_repair(from, max_bytes);
                 }
-                log.read_for_transfer(from, max_bytes, up_to)
+                let mut read = log.read_for_transfer(from, max_bytes, up_to)?;
+                // This saves the receiver a round trip that would return nothing.
+                if log
+                    .read_for_transfer(read.next_offset, 1, up_to)?
+                    .bytes
+                    .is_empty()
+                {
+                    read.next_offset = up_to;
+                }
+                Ok(read)
             });
             match reading.await.map_err(|error| failed(&error))? {
                 Ok(read) => {

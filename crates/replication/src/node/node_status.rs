@@ -14,6 +14,7 @@ use quipu_runtime::Agendas;
 use tokio::time::Instant;
 
 use crate::node::{
+    copies::Copies,
     leadership_changes::LeadershipChanges,
     load::{Level, Load},
     timing::Timing,
@@ -29,6 +30,7 @@ pub(crate) struct NodeStatus {
     /// Whether this node is known to have started on a copy of its files.
     pub(crate) is_copy: AtomicBool,
     pub(crate) load: Load,
+    pub(crate) copies: Copies,
     pub(crate) timing: Arc<Timing>,
     pub(crate) agendas: Agendas,
     pub(crate) leaderships: LeadershipChanges,

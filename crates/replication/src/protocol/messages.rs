@@ -295,7 +295,8 @@ pub enum CopyResponse {
         /// The batches. The first one may start before the requested offset. Empty at the end of
         /// the range.
         bytes: Bytes,
-        /// The offset at which the next request continues.
+        /// The offset at which the next request continues. It can be the end of the range if no
+        /// further batch ends within it.
         next_offset: Offset,
     },
     /// The replica does not have the complete range.

@@ -190,6 +190,24 @@ impl LogTransfer {
         Some((partial.expected_offset, partial.target.next_offset))
     }
 
+    /// Returns the size of the [next range](Self::next_range).
+    pub fn next_bytes(&self) -> u64 {
+        self.partial
+            .as_ref()
+            .map_or(0, |it| it.target.bytes - it.segment.len())
+    }
+
+    /// Returns the size of the batches that wait beside the log.
+    pub fn copied_bytes(&self) -> u64 {
+        let whole = self.received.values().map(|received| match received {
+            ReceivedSegment::Local(_) => 0,
+            ReceivedSegment::Copied(segment) => segment.bytes,
+        });
+        whole
+            .chain(self.partial.as_ref().map(|it| it.segment.len()))
+            .sum()
+    }
+
     /// Checks and writes batches of the [next range](Self::next_range). Blocks.
     ///
     /// # Errors

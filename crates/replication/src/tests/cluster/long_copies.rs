@@ -2,10 +2,18 @@
 
 use std::time::Duration;
 
-use quipu_model::{NodeId, Offset};
-use tokio::time::sleep;
+use quipu_model::{
+    NodeId, Offset, TopicConfig,
+    batch::{BatchBuilder, Compression},
+};
+use tokio::time::{Instant, sleep};
 
-use super::Cluster;
+use super::{
+    super::{NOW, TEST_TIMEOUT},
+    Cluster,
+    catch_up::wait_until,
+};
+use crate::Acks;
 
 const BACKLOG: u64 = 2400;
 /// The records that arrive in one step, and that retention deletes in it.
@@ -81,4 +89,59 @@ async fn a_copy_continues_after_the_crash_of_its_source() {
     );
     cluster.assert_replicas_equal(&[1, 2, 3], start, end).await;
     cluster.stop().await;
+}
+
+/// Copies one segment of 12 MiB whose batches have seven records of these sizes in turn. Returns
+/// the number of round trips after the first 4 MiB.
+async fn round_trips_of_copy(sizes: &[usize]) -> u128 {
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+    let cluster = Cluster::start_with_segment_copies().await;
+    let [behind, _] = cluster.followers().await;
+    cluster.cut_off(behind);
+    let (_, leader) = cluster.leader().await;
+    let mut sizes = sizes.iter().cycle();
+    // Raft's log keeps the last two segments, so small ones follow.
+    for (segment_bytes, total) in [(12 << 20, 11 << 20), (4096, 15 << 20)] {
+        leader.set_config(TopicConfig {
+            segment_bytes,
+            ..TopicConfig::default()
+        });
+        while leader.size_bytes() < total {
+            let (mut builder, value) = (
+                BatchBuilder::new(Compression::None),
+                vec![7; *sizes.next().unwrap()],
+            );
+            for _ in 0..7 {
+                builder.append(NOW, None, Some(&value), &[]);
+            }
+            leader
+                .append(builder.build().unwrap(), Acks::All, TEST_TIMEOUT)
+                .await
+                .unwrap();
+        }
+    }
+    cluster.purge_sealed_entries().await;
+    *cluster.network.max_copy_bytes.lock() = Some(u32::MAX);
+    *cluster.network.copy_delay.lock() = ROUND_TRIP;
+    cluster.heal();
+    wait_until(|| cluster.copied() > 4 << 20).await;
+    let began = Instant::now();
+    cluster
+        .assert_replicas_equal(&[1, 2, 3], 0, leader.end_offset().get())
+        .await;
+    let round_trips = began.elapsed().as_millis() / ROUND_TRIP.as_millis();
+    assert!((11 << 20..=leader.size_bytes()).contains(&cluster.copied()));
+    cluster.stop().await;
+    round_trips
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_distant_copy_has_many_requests_in_flight() {
+    let round_trips = round_trips_of_copy(&[30_000]).await;
+    assert!(round_trips <= 3, "{round_trips}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_of_uneven_sizes_are_copied_once() {
+    round_trips_of_copy(&[[140_000; 4], [10; 4], [10; 4], [10; 4], [10; 4]].concat()).await;
 }

@@ -58,6 +58,8 @@ struct TestNetwork {
     copied: AtomicU64,
     /// The number of copy responses that may still arrive, if it is limited.
     copies_left: Mutex<Option<u64>>,
+    /// Replaces the small size to which the answers of copies are limited.
+    max_copy_bytes: Mutex<Option<u32>>,
     /// The time that each request for a copy takes.
     copy_delay: Mutex<Duration>,
     /// Whether nodes that are cut off seem to answer other groups. They are then reachable again.
@@ -171,7 +173,7 @@ impl Transport for TestTransport {
             .fetch_add(is_challenge.into(), Ordering::Relaxed);
         let (mut may_arrive, mut delay) = (true, Duration::ZERO);
         if let Request::Copy(copy) = &mut request {
-            copy.max_bytes = 2000;
+            copy.max_bytes = self.network.max_copy_bytes.lock().unwrap_or(2000);
             delay = *self.network.copy_delay.lock();
             if let Some(left) = self.network.copies_left.lock().as_mut() {
                 may_arrive = *left > 0;
