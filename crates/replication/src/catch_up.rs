@@ -44,6 +44,8 @@ type TransferGuard = tokio::sync::OwnedMutexGuard<Option<Box<LogTransfer>>>;
 /// The part of a copy that runs while the leader waits for the answer to one snapshot.
 struct Round {
     from: NodeId,
+    /// Later records are newer than the catch-up, and nothing slows their copy.
+    backlog_end: Offset,
     window: Window,
     /// Is closed when the leader no longer waits.
     caller: oneshot::Sender<()>,
@@ -66,6 +68,8 @@ impl Partition {
         if replica.contains_entry(manifest.last) {
             return Ok(());
         }
+        let copies = &self.inner().node_replicas.status().copies;
+        let backlog_end = copies.backlog_end(self.key(), manifest.end_offset);
         // Only one copy runs at a time. The guard moves into the blocking task, so the lock stays
         // held if the caller is cancelled during a disk operation.
         let copying = Arc::clone(&replica.log_transfer).lock_owned().await;
@@ -73,6 +77,7 @@ impl Partition {
         let (partition, (caller, _waiting)) = (self.clone(), oneshot::channel());
         let mut round = Round {
             from,
+            backlog_end,
             window: Window::default(),
             caller,
         };
@@ -106,8 +111,13 @@ impl Partition {
             copying.as_deref().map_or(0, LogTransfer::next_bytes),
         );
         let copies = &self.inner().node_replicas.status().copies;
+        let is_new = end > round.backlog_end;
         let ask = |piece, permit| async move {
-            (Instant::now(), self.fetch_piece(from, piece).await, permit)
+            (
+                Instant::now(),
+                self.fetch_piece(from, piece, is_new).await,
+                permit,
+            )
         };
         let (mut unasked, mut asked) = (pieces(offsets, bytes), FuturesOrdered::new());
         while next_range(&copying).is_some_and(|it| it.end == end) {
@@ -136,7 +146,9 @@ impl Partition {
             if !rest.is_empty() && (goes_on || !asked.is_empty()) {
                 asked.push_front(ask(rest, permit));
             }
-            self.rest_after(began).await;
+            if !is_new {
+                self.rest_after(began).await;
+            }
         }
         Ok(copying)
     }
@@ -146,12 +158,14 @@ impl Partition {
         &self,
         from: NodeId,
         piece: Range<Offset>,
+        is_new: bool,
     ) -> Result<(Bytes, Range<Offset>), AppendError> {
         let request = Request::Copy(CopyRequest {
             from: piece.start,
             up_to: piece.end,
             max_bytes: MAX_COPY_BYTES,
             uncommitted: false,
+            is_new,
         });
         let answer = self.inner().network.call(from, request, COPY_TIMEOUT).await;
         match answer.map_err(failed)? {

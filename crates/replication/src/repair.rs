@@ -407,6 +407,7 @@ impl Repair<'_> {
             up_to,
             max_bytes: FETCH_BYTES,
             uncommitted,
+            is_new: false,
         };
         let network = &self.repairer.network;
         let copying = network.call(node, Request::Copy(request), FETCH_TIMEOUT);

@@ -284,6 +284,9 @@ pub struct CopyRequest {
     /// Whether to include uncommitted batches, and the valid batches of a damaged log. Only a
     /// repair sets this, because it can identify the correct entries.
     pub uncommitted: bool,
+    /// Whether the batches are newer than the catch-up. They do not count against its rate, because
+    /// it could otherwise not outrun the producers.
+    pub is_new: bool,
 }
 
 /// The response to a [`CopyRequest`].

@@ -163,8 +163,9 @@ impl Transport for LinkTransport {
             {
                 return Err(failed(target, "the request is dropped"));
             }
+            let is_new = matches!(&request, Request::Copy(copy) if copy.is_new);
             let response = route.replica()?.receive(request).await;
-            if let Ok(Response::Copy(CopyResponse::Batches { bytes, .. })) = &response {
+            if !is_new && let Ok(Response::Copy(CopyResponse::Batches { bytes, .. })) = &response {
                 self.pace_catch_up(target, bytes.len(), 1.0).await;
             }
             route.answer(response).await

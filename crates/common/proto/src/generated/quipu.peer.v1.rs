@@ -710,6 +710,9 @@ pub struct Copy {
     /// batches of a corrupt log.
     #[prost(bool, tag = "4")]
     pub uncommitted: bool,
+    /// Set for batches that are newer than the catch-up. They do not count against its rate.
+    #[prost(bool, tag = "5")]
+    pub is_new: bool,
 }
 /// Requests a snapshot of everything that a replica has applied. Sent by a replica whose log is
 /// corrupt.

@@ -91,6 +91,29 @@ async fn a_copy_continues_after_the_crash_of_its_source() {
     cluster.stop().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_limited_copy_ends_beside_producers_that_exceed_its_rate() {
+    let cluster = Cluster::start_with_segment_copies().await;
+    let [behind, _] = cluster.followers().await;
+    cluster.cut_off(behind);
+    let mut end = 400;
+    cluster.fill(0, end).await;
+    cluster.purge_sealed_entries().await;
+    // In each step, the rate allows 4 kB, and the producers add 8 kB.
+    *cluster.network.copy_delay.lock() = STEP_TIME / 2;
+    cluster.heal();
+    while cluster.state(behind).end_offset.get() < end {
+        assert!(end < 2400, "the follower is still behind");
+        cluster.fill(end, end + 200).await;
+        end += 200;
+        cluster.checkpoint();
+        sleep(STEP_TIME).await;
+    }
+    assert!(end >= 1000, "the rate should limit the backlog");
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, end).await;
+    cluster.stop().await;
+}
+
 /// Copies one segment of 12 MiB whose batches have seven records of these sizes in turn. Returns
 /// the number of round trips after the first 4 MiB.
 async fn round_trips_of_copy(sizes: &[usize]) -> u128 {

@@ -60,7 +60,7 @@ struct TestNetwork {
     copies_left: Mutex<Option<u64>>,
     /// Replaces the small size to which the answers of copies are limited.
     max_copy_bytes: Mutex<Option<u32>>,
-    /// The time that each request for a copy takes.
+    /// The time that each request for the copy of a backlog takes.
     copy_delay: Mutex<Duration>,
     /// Whether nodes that are cut off seem to answer other groups. They are then reachable again.
     is_only_slow: std::sync::atomic::AtomicBool,
@@ -174,7 +174,9 @@ impl Transport for TestTransport {
         let (mut may_arrive, mut delay) = (true, Duration::ZERO);
         if let Request::Copy(copy) = &mut request {
             copy.max_bytes = self.network.max_copy_bytes.lock().unwrap_or(2000);
-            delay = *self.network.copy_delay.lock();
+            if !copy.is_new {
+                delay = *self.network.copy_delay.lock();
+            }
             if let Some(left) = self.network.copies_left.lock().as_mut() {
                 may_arrive = *left > 0;
                 *left = left.saturating_sub(1);

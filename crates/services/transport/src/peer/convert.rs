@@ -326,6 +326,7 @@ fn to_copy(request: CopyRequest) -> v1::Copy {
         up_to_offset: request.up_to.get(),
         max_bytes: request.max_bytes,
         uncommitted: request.uncommitted,
+        is_new: request.is_new,
     }
 }
 
@@ -335,6 +336,7 @@ fn from_copy(copy: v1::Copy) -> CopyRequest {
         up_to: Offset::new(copy.up_to_offset),
         max_bytes: copy.max_bytes,
         uncommitted: copy.uncommitted,
+        is_new: copy.is_new,
     }
 }
 
@@ -441,6 +443,7 @@ mod tests {
             up_to: Offset::new(900),
             max_bytes: 77,
             uncommitted: true,
+            is_new: true,
         };
         assert_eq!(super::from_copy(super::to_copy(copy)), copy);
 

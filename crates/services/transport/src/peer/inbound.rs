@@ -254,14 +254,16 @@ impl InboundLink {
         self.finish(call, answer.unwrap_or_else(failed));
     }
 
-    /// Handles a call with a single request. Copies are subject to the rate limit for catch-up.
+    /// Handles a call with a single request. The rate for catch-up limits the copy of a backlog.
     async fn respond(
         &self,
         partition: Partition,
         kind: Option<Kind>,
     ) -> Result<answer::Kind, String> {
-        let permit = match kind {
-            Some(Kind::Copy(_)) => Some(self.host.catch_up_throttle().acquire().await),
+        let permit = match &kind {
+            Some(Kind::Copy(copy)) if !copy.is_new => {
+                Some(self.host.catch_up_throttle().acquire().await)
+            }
             _ => None,
         };
         let response = partition.receive(convert::from_request(kind)?).await;

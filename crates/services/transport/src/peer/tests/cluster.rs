@@ -180,6 +180,7 @@ async fn every_replica_serves_committed_batches() {
             up_to: Offset::new(up_to),
             max_bytes: 1 << 20,
             uncommitted: false,
+            is_new: false,
         };
         let target = cluster.nodes[to].id;
         // The link may not be connected yet.
