@@ -11,9 +11,6 @@ use quipu_node::{MeasureSpace, Space};
 use quipu_storage::StoreConfig;
 use quipu_transport::{ListenerProtocol, tls::TlsConfig};
 
-/// 64 MiB/s, a fifth of the throughput of a low-cost disk.
-const DEFAULT_CATCH_UP_RATE: NonZeroU64 = NonZeroU64::MIN.saturating_add((64 << 20) - 1);
-
 /// The cluster that a node belongs to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Membership {
@@ -81,7 +78,7 @@ pub struct BrokerConfig {
     /// retryable overload error. Connections of other brokers do not count.
     pub max_connections: usize,
     /// The maximum rate, in bytes per second, at which this node sends older records to replicas
-    /// that are catching up.
+    /// that are catching up. By default, only the pace of the disks limits it.
     pub catch_up_rate: NonZeroU64,
     /// How long a shutdown waits for in-flight requests.
     pub shutdown_grace: Duration,
@@ -134,7 +131,7 @@ impl BrokerConfig {
             default_partitions: 1,
             memory_bytes: 512 << 20,
             max_connections: 4096,
-            catch_up_rate: DEFAULT_CATCH_UP_RATE,
+            catch_up_rate: NonZeroU64::MAX,
             shutdown_grace: Duration::from_secs(10),
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),

@@ -128,8 +128,8 @@ pub(crate) struct NodeSettings {
     /// limit of a container, the default is a share of that limit [default: 512MiB]
     #[arg(long, env = "QUIPU_MEMORY", value_name = "BYTES")]
     pub(crate) memory: Option<String>,
-    /// The maximum number of bytes per second that this node sends to replicas that catch up
-    /// [default: 64MiB]
+    /// The maximum number of bytes per second that this node sends to replicas that catch up. New
+    /// records do not count [default: no limit]
     #[arg(long, env = "QUIPU_CATCH_UP_RATE", value_name = "BYTES")]
     pub(crate) catch_up_rate: Option<String>,
     /// The maximum number of bytes per second that compaction reads and writes. 0 disables
