@@ -17,7 +17,7 @@ use quipu_replication::{
 };
 use quipu_runtime::Agenda;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Mutex, Notify, watch},
     time::{Instant, MissedTickBehavior},
 };
 
@@ -43,6 +43,8 @@ pub(crate) struct ReassignmentController {
 
 /// The moving partitions that this node leads, with the epoch of each.
 type LedMoves = HashMap<PartitionKey, LeaderEpoch>;
+/// The answers of the nodes that one pass has asked whether they have applied the metadata.
+type Reconciled = Mutex<HashMap<NodeId, bool>>;
 
 /// The reason why this node should lead no partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,8 +76,8 @@ impl ReassignmentController {
     /// delay the reassignments.
     const IDLE_TRANSFER_TIME: Duration = Duration::from_secs(3);
     const TIMEOUT: Duration = Duration::from_secs(10);
-    /// The number of partitions that an unfit node gives up at a time.
-    const MAX_TRANSFERS: usize = 16;
+    /// The number of partitions whose members or leaders a node changes at a time.
+    const MAX_CHANGES: usize = 16;
 
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
@@ -165,31 +167,45 @@ impl ReassignmentController {
     }
 
     async fn advance_reassignments(&self, confirmed: &LedMoves) {
-        let mut reconciled = HashMap::new();
-        for entry in self.node.table.snapshot().moving() {
-            for (assignment, running) in entry.assigned() {
-                let partition = &running.partition;
-                if !assignment.is_moving()
-                    || !partition.is_leader()
-                    || confirmed.get(&partition.key()) != Some(&partition.leader().1)
-                    || self.is_data_moving(partition)
-                {
-                    continue;
-                }
-                match self
-                    .advance_reassignment(assignment, partition, &mut reconciled)
-                    .await
-                {
-                    Ok(true) => {
-                        tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, replicas = ?assignment.replicas, "partition reassigned");
-                    }
-                    Ok(false) => {}
-                    Err(error) => {
-                        tracing::info!(topic = %entry.topic.name, partition = %partition.key().partition, %error, "the reassignment of a partition is not complete yet");
-                    }
-                }
+        let (table, reconciled) = (self.node.table.snapshot(), Reconciled::default());
+        let mut moves = Vec::new();
+        for entry in table.moving() {
+            for (assignment, running) in entry.assigned().filter(|it| it.0.is_moving()) {
+                let place = (&entry.topic.name, assignment, &running.partition);
+                moves.push(self.advance_if_led(place, confirmed, &reconciled));
             }
         }
+        let moves = futures::stream::iter(moves);
+        moves.buffer_unordered(Self::MAX_CHANGES).count().await;
+    }
+
+    fn advance_if_led<'a>(
+        &'a self,
+        (topic, assignment, partition): (&'a TopicName, &'a Assignment, &'a Partition),
+        confirmed: &'a LedMoves,
+        reconciled: &'a Reconciled,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let key = partition.key();
+            if !partition.is_leader()
+                || confirmed.get(&key) != Some(&partition.leader().1)
+                || self.is_data_moving(partition)
+            {
+                return;
+            }
+            match self
+                .advance_reassignment(assignment, partition, reconciled)
+                .await
+            {
+                Ok(true) => {
+                    tracing::info!(%topic, partition = %key.partition, replicas = ?assignment.replicas, "partition reassigned");
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::info!(%topic, partition = %key.partition, %error, "the reassignment of a partition is not complete yet");
+                }
+            }
+        })
     }
 
     /// Returns whether this is a state partition of queue groups whose data partition still moves.
@@ -202,13 +218,12 @@ impl ReassignmentController {
     }
 
     /// Takes the next steps of a reassignment that are possible now. Returns whether the
-    /// reassignment is finished. `reconciled` has the answers of the nodes that were asked in this
-    /// pass.
+    /// reassignment is finished.
     async fn advance_reassignment(
         &self,
         assignment: &Assignment,
         partition: &Partition,
-        reconciled: &mut HashMap<NodeId, bool>,
+        reconciled: &Reconciled,
     ) -> Result<bool, ReassignmentError> {
         let (_, epoch) = partition.leader();
         let target: BTreeSet<NodeId> = assignment.replicas.iter().copied().collect();
@@ -282,7 +297,8 @@ impl ReassignmentController {
     }
 
     /// Asks a node once in each pass, whose answers are in `known`.
-    async fn has_reconciled(&self, node: NodeId, known: &mut HashMap<NodeId, bool>) -> bool {
+    async fn has_reconciled(&self, node: NodeId, known: &Reconciled) -> bool {
+        let mut known = known.lock().await;
         if let Some(answer) = known.get(&node) {
             return *answer;
         }
@@ -376,10 +392,7 @@ impl ReassignmentController {
             }
         }
         let transfers = futures::stream::iter(transfers);
-        transfers
-            .buffer_unordered(Self::MAX_TRANSFERS)
-            .count()
-            .await;
+        transfers.buffer_unordered(Self::MAX_CHANGES).count().await;
     }
 
     fn transfer_away<'a>(
@@ -418,7 +431,7 @@ impl ReassignmentController {
     async fn elect_preferred_leaders(&self, agenda: &Agenda) {
         let due = agenda.next_round(self.node.now());
         let deadline = Instant::now() + Self::IDLE_TRANSFER_TIME;
-        let mut reconciled = HashMap::new();
+        let reconciled = Reconciled::default();
         for (entry, partition) in self.node.table.snapshot().replicas(due) {
             let (topic, key) = (&entry.topic, partition.key());
             let Some(assignment) = topic.assignments.get(key.partition.get() as usize) else {
@@ -441,7 +454,7 @@ impl ReassignmentController {
                 && !self.is_in_maintenance(preferred)
                 && self.may_vote(assignment, partition, preferred)
                 // A node that still starts replicas has no coordinators, and accepts no login.
-                && self.has_reconciled(preferred, &mut reconciled).await
+                && self.has_reconciled(preferred, &reconciled).await
                 && (!partition.is_quiesced() || partition.wake_in_turn(deadline).await)
             {
                 self.queues.drain(key).await;
