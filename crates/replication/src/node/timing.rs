@@ -6,7 +6,7 @@
 mod peak;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -29,6 +29,10 @@ const HEALTHY_DELAY: Duration = Duration::from_millis(250);
 const MARGIN: u32 = 4;
 /// A longer delay counts as this one. It is a pause or a hang, for which nothing should wait.
 const MAX_DELAY: Duration = HEALTHY_DELAY.saturating_mul(Stretch::MAX_FACTOR);
+/// A longer stall of one node earns it no more patience while a majority without it is quick.
+const MAX_OWN_STALL: Duration = HEALTHY_DELAY.saturating_mul(2);
+/// A delay that this many pings in a row have had is that of the link, and no stall.
+const LASTING_PINGS: usize = 4;
 /// A disk hangs if one flush takes this long.
 const HANGING_FLUSH: Duration = Duration::from_secs(5);
 /// A disk is stuck if one flush takes this long. The metadata of its node can be as old by then.
@@ -77,9 +81,19 @@ fn factor(delay: Duration) -> u32 {
 #[derive(Debug, Default)]
 struct Peer {
     round_trip: Peak,
+    /// The last [`LASTING_PINGS`] round trips.
+    recent: VecDeque<Duration>,
     report: PeerReport,
     /// The first of its reports in a row that it cannot reach this node.
     one_way_since: Option<Instant>,
+}
+
+impl Peer {
+    /// Returns the round trip without long stalls.
+    fn steady_round_trip(&self) -> Duration {
+        let lasting = self.recent.iter().min().copied().unwrap_or_default();
+        self.round_trip.get().min(lasting.max(MAX_OWN_STALL))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -105,6 +119,22 @@ impl Measured {
         let measured = self.peers.get(&node).map(|it| it.round_trip.get());
         let late = self.lateness.get();
         late.max(measured.unwrap_or_default()).min(MAX_DELAY)
+    }
+
+    /// Returns whether this node and its quick peers are a majority of `size` nodes.
+    fn has_quick_majority<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>, size: usize) -> bool {
+        let is_quick =
+            |it: &&NodeId| self.peers.contains_key(it) && self.round_trip(**it) <= HEALTHY_DELAY;
+        nodes.filter(is_quick).count() >= size / 2
+    }
+
+    /// Returns the round trip that decides when a silent node is given up. Each stall would
+    /// otherwise allow a longer one, although the others can continue without the node.
+    fn patience(&self, node: NodeId, has_quick_majority: bool) -> Duration {
+        match self.peers.get(&node).filter(|_| has_quick_majority) {
+            Some(peer) => peer.steady_round_trip().min(MAX_DELAY),
+            None => self.round_trip(node),
+        }
     }
 
     fn flush_of(&self, node: NodeId) -> Duration {
@@ -135,7 +165,8 @@ impl Measured {
     /// Changes when the [`Stretch`] of a group can have changed.
     fn level(&self) -> u32 {
         let peers = self.peers.values();
-        let delays = peers.flat_map(|it| [it.round_trip.get(), it.report.disk]);
+        let delays =
+            peers.flat_map(|it| [it.round_trip.get(), it.steady_round_trip(), it.report.disk]);
         let delays = delays.chain([self.lateness.get(), self.flush.get()]);
         delays.map(|delay| factor(delay) - 1).sum()
     }
@@ -191,6 +222,8 @@ impl Timing {
         self.update(|measured| {
             let peer = measured.peers.entry(node).or_default();
             peer.round_trip.record(round_trip);
+            peer.recent.truncate(LASTING_PINGS - 1);
+            peer.recent.push_front(round_trip);
             peer.report = report;
             let since = peer.one_way_since.unwrap_or_else(Instant::now);
             peer.one_way_since = report.cannot_reach_back.then_some(since);
@@ -212,6 +245,14 @@ impl Timing {
     /// needs no disk.
     pub fn for_answer(&self, node: NodeId, healthy: Duration) -> Duration {
         healthy + self.round_trip(node) * MARGIN
+    }
+
+    /// Returns how long a node may be silent before it counts as lost, if that is `healthy` on
+    /// healthy machines.
+    pub fn for_silence(&self, node: NodeId, healthy: Duration) -> Duration {
+        let measured = self.measured.borrow();
+        let is_quick = measured.has_quick_majority(measured.peers.keys(), measured.peers.len() + 1);
+        healthy + measured.patience(node, is_quick) * MARGIN
     }
 
     /// Returns how long a request waits for an election that takes at most `healthy` on healthy
@@ -275,7 +316,8 @@ impl Timing {
             return Stretch::NONE;
         }
         let voters = members().voters;
-        let round_trips = voters.iter().map(|it| measured.round_trip(*it));
+        let is_quick = measured.has_quick_majority(voters.iter(), voters.len());
+        let round_trips = voters.iter().map(|it| measured.patience(*it, is_quick));
         let round_trip = round_trips.max().unwrap_or_default();
         // An election needs the disks of the fastest majority.
         let connected = voters.iter().filter(|it| measured.peers.contains_key(it));
@@ -398,6 +440,26 @@ mod tests {
         assert_eq!(factors(&timing, &[1, 2]), (1, 1));
         timing.forget(NodeId::new(3));
         assert_eq!(factors(&timing, &[1, 2, 3]), (1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalls_earn_a_node_little_patience_beside_a_quick_majority() {
+        for (suspect_ms, other_ms, expected) in [
+            ([1, 1, 7000, 1], Some(1), (2, 2000)),
+            ([1, 1000, 3000, 7000], Some(1), (2, 2000)),
+            ([2000, 2000, 7000, 2000], Some(1), (8, 8000)),
+            ([1, 1, 7000, 1], Some(600), (28, 28_000)),
+            ([1, 1, 7000, 1], None, (28, 28_000)),
+        ] {
+            let timing = Timing::default();
+            other_ms.into_iter().for_each(|it| ping(&timing, 2, it, 0));
+            suspect_ms
+                .into_iter()
+                .for_each(|it| ping(&timing, 3, it, 0));
+            let silence = timing.for_silence(NodeId::new(3), Duration::ZERO);
+            let found = (factors(&timing, &[1, 2, 3]).0, silence.as_millis());
+            assert_eq!(found, expected, "{suspect_ms:?} beside {other_ms:?}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -420,7 +420,7 @@ impl Peer {
     async fn ping(&self, link: &Link, handshake: Duration) -> String {
         let (mut silent_since, mut next_ping) = (Instant::now(), Instant::now() + PING_INTERVAL);
         loop {
-            let mut limit = self.host.timing().for_answer(self.node, SILENCE_TIMEOUT);
+            let mut limit = self.host.timing().for_silence(self.node, SILENCE_TIMEOUT);
             if !link.with_pings(|it| it.has_round_trip()) {
                 limit += handshake * 2;
             }
