@@ -422,7 +422,8 @@ impl Peer {
         loop {
             let mut limit = self.host.timing().for_silence(self.node, SILENCE_TIMEOUT);
             if !link.with_pings(|it| it.has_round_trip()) {
-                limit += handshake * 2;
+                // A longer handshake has included a pause or a wait for a disk.
+                limit += handshake.min(HELLO_TIMEOUT) * 2;
             }
             silent_since = self
                 .last_message_at()
