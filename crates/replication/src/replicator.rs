@@ -226,12 +226,19 @@ impl Replicator {
     ///
     /// Must be called within a Tokio runtime.
     pub fn node_lost(&self, node: NodeId) {
-        let replacing = self.begin_failover(node).after_silence();
+        self.node_replicas.status().record_lost_node(node);
+        self.replace_idle_leaders(node);
+    }
+
+    /// Replaces the idle leaders on a node that is lost, or is one of [`Timing::mute_peers`].
+    ///
+    /// Must be called within a Tokio runtime.
+    pub fn replace_idle_leaders(&self, node: NodeId) {
+        let replacing = self.failover(node).after_silence();
         self.tasks().spawn("failover", Box::pin(replacing));
     }
 
-    fn begin_failover(&self, node: NodeId) -> Failover {
-        self.node_replicas.status().record_lost_node(node);
+    fn failover(&self, node: NodeId) -> Failover {
         Failover {
             node,
             node_replicas: Arc::clone(&self.node_replicas),
@@ -262,7 +269,8 @@ impl Replicator {
     ///
     /// Must be called within a Tokio runtime.
     pub fn node_exited(&self, node: NodeId) {
-        let replacing = self.begin_failover(node).after_exit();
+        self.node_replicas.status().record_lost_node(node);
+        let replacing = self.failover(node).after_exit();
         self.tasks().spawn("failover", Box::pin(replacing));
     }
 

@@ -91,8 +91,14 @@ impl ReassignmentController {
     /// Transfers the leaderships that this node cannot serve, and never returns. It runs beside the
     /// other steps, because each of them can wait for the same failure.
     async fn give_way(&self) {
+        let mut mute = Vec::new();
         loop {
             tokio::time::sleep(Self::RECONCILE_INTERVAL).await;
+            // A node without outgoing links cannot give way itself.
+            let known = std::mem::replace(&mut mute, self.replicator.timing().mute_peers());
+            for node in mute.iter().filter(|it| !known.contains(it)) {
+                self.replicator.replace_idle_leaders(*node);
+            }
             if self.replicator.timing().is_disk_hanging() {
                 self.transfer_all_leaders(Unfit::DiskHangs).await;
             } else if !self.replicator.timing().one_way_peers().is_empty() {

@@ -256,10 +256,10 @@ impl ReplicaHandle {
         })
     }
 
-    /// Returns the last known leader if it is on a lost node.
+    /// Returns the last known leader if its node is lost, or cannot connect to this one.
     pub(crate) fn lost_leader(&self) -> Option<NodeId> {
         let leader = self.lifecycle.current_leadership().leader;
-        leader.filter(|leader| self.node_status.is_lost(*leader))
+        leader.filter(|leader| self.node_status.is_unheard(*leader))
     }
 
     pub(crate) fn is_leader_lost(&self) -> bool {

@@ -55,6 +55,11 @@ impl NodeStatus {
         self.lost.lock().contains(&node)
     }
 
+    /// Returns whether the heartbeats of leaders on a node would not arrive.
+    pub(crate) fn is_unheard(&self, node: NodeId) -> bool {
+        self.is_lost(node) || self.timing.mute_peers().contains(&node)
+    }
+
     /// Records the loss of a node. Until the node reconnects, no replica quiesces if its leader is
     /// on that node.
     pub(crate) fn record_lost_node(&self, node: NodeId) {

@@ -277,6 +277,17 @@ impl Timing {
         measured.one_way_peers().collect()
     }
 
+    /// Returns those one-way peers that are at fault themselves, because most nodes do connect.
+    pub fn mute_peers(&self) -> Vec<NodeId> {
+        let measured = self.measured.borrow();
+        let connecting = measured
+            .peers
+            .values()
+            .filter(|it| it.one_way_since.is_none());
+        let is_reached = 2 * connecting.count() >= measured.peers.len();
+        measured.one_way_peers().filter(|_| is_reached).collect()
+    }
+
     /// Returns whether the disk of this node hangs, and those of a majority of a group are quick.
     pub(crate) fn hangs_alone(&self, members: impl FnOnce() -> Members) -> bool {
         if !self.is_disk_hanging() {

@@ -116,7 +116,7 @@ impl Failover {
         // Nodes that wake the same group should do so at different times.
         sleep(spread.mul_f64(random.hash_one(self.node) as f64 / u64::MAX as f64) / count).await;
         for replica in led {
-            if self.node_replicas.status().is_lost(self.node) {
+            if self.node_replicas.status().is_unheard(self.node) {
                 replica.wake();
                 sleep(spread / count).await;
             } else {

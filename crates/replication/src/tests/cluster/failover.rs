@@ -136,3 +136,37 @@ async fn a_leader_whose_disk_hangs_refuses_batches_after_its_transfer() {
     workers.release_flushes();
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_leader_without_outgoing_links_is_replaced() {
+    let cluster = Cluster::start_with_idle_timeout(Duration::from_secs(1)).await;
+    cluster.fill(0, 2).await;
+    let ((mute, _), [one, other]) = (cluster.leader().await, cluster.followers().await);
+    super::catch_up::wait_until(|| {
+        cluster
+            .members
+            .values()
+            .all(|it| it.partition.is_quiesced())
+    })
+    .await;
+    cluster.cut_off(mute);
+    for (own, peer) in [(one, other), (other, one), (one, mute), (other, mute)] {
+        let report = crate::PeerReport {
+            cannot_reach_back: peer == mute,
+            disk: Duration::ZERO,
+        };
+        cluster.members[&own]
+            .replicator
+            .timing()
+            .record_ping(peer, Duration::ZERO, report);
+    }
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    for own in [one, other] {
+        let replicator = &cluster.members[&own].replicator;
+        assert_eq!(replicator.timing().mute_peers(), [mute]);
+        replicator.replace_idle_leaders(mute);
+    }
+    let replaced = tokio::time::timeout(Duration::from_secs(3), cluster.fill(2, 4)).await;
+    replaced.unwrap();
+    cluster.stop().await;
+}
