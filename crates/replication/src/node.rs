@@ -3,6 +3,7 @@
 pub(crate) mod checkpoints;
 pub(crate) mod completions;
 pub(crate) mod copies;
+mod flapping;
 pub(crate) mod leadership_changes;
 pub(crate) mod load;
 pub(crate) mod node_status;

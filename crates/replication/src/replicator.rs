@@ -263,6 +263,11 @@ impl Replicator {
         }
     }
 
+    /// Returns whether a node has been lost repeatedly, and should not get its leaderships yet.
+    pub fn is_flapping(&self, node: NodeId) -> bool {
+        self.node_replicas.status().flapping.is_on_probation(node)
+    }
+
     /// Reports that the process of a node has exited. The groups that it led do not wait for an
     /// election timeout, whether they are quiesced or not. They elect new leaders at once if a
     /// majority of their voters received the same report.

@@ -457,6 +457,7 @@ impl ReassignmentController {
             if voter
                 && up
                 && !disk_full
+                && !self.replicator.is_flapping(preferred)
                 && !self.is_in_maintenance(preferred)
                 && self.may_vote(assignment, partition, preferred)
                 // A node that still starts replicas has no coordinators, and accepts no login.

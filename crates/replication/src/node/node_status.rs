@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::node::{
     copies::Copies,
+    flapping::Flapping,
     leadership_changes::LeadershipChanges,
     load::{Level, Load},
     timing::Timing,
@@ -31,6 +32,7 @@ pub(crate) struct NodeStatus {
     pub(crate) is_copy: AtomicBool,
     pub(crate) load: Load,
     pub(crate) copies: Copies,
+    pub(crate) flapping: Flapping,
     pub(crate) timing: Arc<Timing>,
     pub(crate) agendas: Agendas,
     pub(crate) leaderships: LeadershipChanges,
@@ -73,6 +75,7 @@ impl NodeStatus {
         let (mut lost, now) = (self.lost.lock(), Instant::now());
         lost.remove(&node).then(|| {
             self.returning.lock().insert(node, now);
+            self.flapping.record_return(node);
             now
         })
     }
