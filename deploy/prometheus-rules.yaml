@@ -68,6 +68,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "node {{ $labels.follower }} does not catch up with the partition leaders"
+      - alert: QuipuCatchUpStalls
+        expr: >-
+          sum by (follower) (quipu_catch_up_remaining_bytes)
+          >= (sum by (follower) (quipu_catch_up_remaining_bytes offset 5m) > 64 * 2^20)
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "node {{ $labels.follower }} lacks records and gains no ground: check its disk and its link, or slow the producers with a quota"
       - alert: QuipuNodeUnreachable
         expr: quipu_nodes_unreachable > 0
         for: 5m

@@ -216,3 +216,15 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, mirror: old}
             exp_annotations: {summary: "a producer writes to the source of mirror old after its promotion"}
+  - interval: 15s
+    input_series:
+      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="2"}', values: 900000000-1000000x60}
+      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="3"}', values: 900000000+1000000x60}
+      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="4"}', values: 0x60}
+    alert_rule_test:
+      - {alertname: QuipuCatchUpStalls, eval_time: 9m, exp_alerts: []}
+      - alertname: QuipuCatchUpStalls
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: page, follower: "3"}
+            exp_annotations: {summary: "node 3 lacks records and gains no ground: check its disk and its link, or slow the producers with a quota"}

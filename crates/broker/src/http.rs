@@ -157,7 +157,7 @@ async fn metrics(
         .count_partitions(running.map(|running| &running.partition));
     let (sample, ()) = tokio::join!(
         sampler::scrape(&services.sampler),
-        shared.health.update(&services.health)
+        shared.health.update(&services.health, &services.observer)
     );
     match encode_metrics(&shared.registry.lock(), sample) {
         Ok(body) => reply(

@@ -271,11 +271,13 @@ impl<'a> OperationCalls<'a> {
             let moves = moves.collect();
             let in_maintenance = image.nodes.iter().filter(|it| it.1.maintenance);
             let maintenance: BTreeSet<_> = in_maintenance.map(|it| *it.0).collect();
+            let catch_ups = observer.describe_catch_ups(&image, &seen);
             // Without a quorum, no plan is carried out.
             let mut notes = match node.lost_metadata_quorum() {
                 Some(lost) => vec![format!("the cluster metadata cannot be changed: {lost}")],
                 None => observer.plan(Arc::clone(&image), seen).await.notes,
             };
+            notes.extend(catch_ups);
             notes.extend(quipu_backup::delivery_note(&image));
             notes.extend(crate::owners::notes(&image));
             notes.extend(self.session.access().notes());

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use futures::future::BoxFuture;
-use quipu_model::RaftIndex;
+use quipu_model::{Offset, RaftIndex};
 use quipu_storage::{ControlKind, ReadError};
 
 use crate::partition::Partition;
@@ -21,8 +21,17 @@ impl Partition {
 
     /// Returns the size of the log, and of the batches that an unfinished catch-up has copied.
     pub fn received_bytes(&self) -> u64 {
-        self.size_bytes()
-            .max(self.inner().copied_bytes.load(Relaxed))
+        self.size_bytes().max(self.copied_bytes())
+    }
+
+    /// Returns the size of the batches that an unfinished catch-up has copied.
+    pub fn copied_bytes(&self) -> u64 {
+        self.inner().copied_bytes.load(Relaxed)
+    }
+
+    /// Returns the first offset on the disk. The bucket can have earlier ones.
+    pub fn local_start_offset(&self) -> Offset {
+        self.log().state().start_offset
     }
 
     /// Returns whether this replica has a log with which it can take part in an election.

@@ -1,6 +1,7 @@
 //! What a node knows about the condition of its cluster: problems, statistics and recent events.
 #![forbid(unsafe_code)]
 
+mod catch_ups;
 pub mod checks;
 mod events;
 mod observer;

@@ -13,7 +13,10 @@ use quipu_storage::Stores;
 use quipu_transport::MAX_MESSAGE_BYTES;
 use tokio::time::{Instant, timeout_at};
 
-use super::usage;
+use super::{
+    catch_ups::{CatchUps, lacks},
+    usage,
+};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -24,6 +27,7 @@ pub struct Observer {
     volumes: Volumes,
     /// The time since which each unreachable node has been silent.
     silent_since: Mutex<BTreeMap<NodeId, Instant>>,
+    catch_ups: CatchUps,
 }
 
 impl Observer {
@@ -33,6 +37,7 @@ impl Observer {
             stores,
             volumes,
             silent_since: Mutex::default(),
+            catch_ups: CatchUps::default(),
         }
     }
 
@@ -80,6 +85,11 @@ impl Observer {
             silent,
             loads: None,
         }
+    }
+
+    /// Describes the progress of each node whose replicas catch up. The rate needs an earlier call.
+    pub fn describe_catch_ups(&self, image: &MetadataImage, seen: &Observations) -> Vec<String> {
+        self.catch_ups.describe(lacks(image, seen, &|_| true))
     }
 
     async fn ask(&self, node: NodeId) -> Option<NodeUsage> {

@@ -70,6 +70,10 @@ pub struct ReplicaReport {
     pub bytes: u64,
     /// The bytes that clients have produced and fetched since the replica started.
     pub served_bytes: u64,
+    /// The size of an unfinished copy beside the log.
+    pub copied_bytes: u64,
+    /// The first offset on the disk, if the node reports it.
+    pub local_start_offset: Option<Offset>,
     pub end_offset: Offset,
     pub last_term: Term,
     pub can_vote: bool,

@@ -3126,6 +3126,12 @@ pub struct ReplicaUsage {
     /// The term of the last entry. 0 from a node below feature level 10.
     #[prost(uint64, tag = "11")]
     pub last_term: u64,
+    /// The first offset on the disk. A node of 0.5 or before does not report it.
+    #[prost(uint64, optional, tag = "12")]
+    pub local_start_offset: ::core::option::Option<u64>,
+    /// The size of an unfinished copy beside the log.
+    #[prost(uint64, tag = "13")]
+    pub copied_bytes: u64,
 }
 /// Each decision of a group needs a majority of each of its sets.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
