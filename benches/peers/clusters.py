@@ -37,6 +37,7 @@ group.share.min.heartbeat.interval.ms=500
 group.share.heartbeat.interval.ms=500
 log.initial.task.delay.ms=100
 log.segment.delete.delay.ms=100
+log.retention.check.interval.ms=30000
 """
 
 

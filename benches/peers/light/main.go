@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -99,7 +100,12 @@ func main() {
 	settled := func() (map[int32][]int32, error) { return placement(admin) }
 	switch flag.Arg(0) {
 	case "create":
-		must(admin.CreateTopic(ctx, int32(*partitions), int16(*replicas), nil, *topic))
+		settings := map[string]*string{}
+		for _, setting := range flag.Args()[1:] {
+			name, value, _ := strings.Cut(setting, "=")
+			settings[name] = &value
+		}
+		must(admin.CreateTopic(ctx, int32(*partitions), int16(*replicas), settings, *topic))
 		eventually(settled)
 		count(admin)
 	case "produce":
@@ -119,7 +125,7 @@ func main() {
 		probe(client)
 	case "state":
 		metadata := eventually(func() (kadm.Metadata, error) { return admin.Metadata(ctx, *topic) })
-		state := map[string]int{"epochs": 0, "in sync": 0}
+		state := map[string]int{"epochs": 0, "in sync": 0, "first leader": int(metadata.Topics[*topic].Partitions[0].Leader)}
 		for _, it := range metadata.Topics[*topic].Partitions {
 			state["epochs"] += int(it.LeaderEpoch)
 			state["in sync"] += len(it.ISR)
