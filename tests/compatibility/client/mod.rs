@@ -131,6 +131,7 @@ fn any<T>() -> T {
     unreachable!("the checks only compile")
 }
 
+mod release_1c47ca7c;
 mod release_23414e22;
 mod release_40231c5;
 mod release_40231c5_reexports;
