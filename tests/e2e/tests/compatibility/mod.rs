@@ -3,4 +3,5 @@
 mod data;
 mod grpc;
 mod metrics;
+mod registry;
 mod routes;
