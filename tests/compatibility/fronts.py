@@ -2,10 +2,12 @@
 
 import base64
 import json
+import os
 import socket
 
 import amqp_calls as amqp
 from node import PATIENCE, until
+from steps import json_step
 
 YEAR_2200 = 7258118400
 
@@ -97,14 +99,48 @@ def write_amqp(writer):
     writer.stays(holds("billing:invoices", "invoice", vhost="shop"))
 
 
+def declare(writer, name, auto_delete=False):
+    queue = {"name": name, "vhost": "/", "durable": True, "auto_delete": auto_delete}
+    (writer.directory / "queue.json").write_text(json.dumps({"queues": [queue]}))
+    writer.ok("amqp import queue.json")
+
+
+def publish_as_guest(writer, queue, body):
+    """Returns the call that expects the message with its user id."""
+    publish = amqp.publish("", queue, body, user="guest")
+    amqp.perform(writer.node.amqp, amqp.session([publish])).close()
+    return amqp.get(queue, body, user="guest")
+
+
 def write_signed_queue(writer):
     """A replicated auto-delete queue, whose key has signed the user id of a message."""
-    queue = {"name": "signed", "vhost": "/", "durable": True, "auto_delete": True, "arguments": {}}
-    (writer.directory / "signed.json").write_text(json.dumps({"queues": [queue]}))
-    writer.ok("amqp import signed.json")
-    publish = amqp.publish("", "signed", "by guest", user="guest")
-    amqp.perform(writer.node.amqp, amqp.session([publish])).close()
-    writer.stays(amqp_step(amqp.get("signed", "by guest", user="guest")))
+    declare(writer, "signed", auto_delete=True)
+    writer.stays(amqp_step(publish_as_guest(writer, "signed", "by guest")))
+
+
+def write_unsigned_queue(writer):
+    """A queue from below feature level 10 gets its key at level 11. The node must be new."""
+    os.environ["QUIPU_HOLD_FEATURE_LEVEL"] = "9"
+    writer.start()
+    del os.environ["QUIPU_HOLD_FEATURE_LEVEL"]
+    declare(writer, "early")
+    publish_as_guest(writer, "early", "unsigned")
+    writer.node.stop()
+
+
+def write_late_signature(writer):
+    """The message from before the key keeps its user id."""
+    signed = publish_as_guest(writer, "early", "signed")
+    assert writer.ok("consume early --format json").count("quipu-amqp-signature") == 1
+    writer.stays(amqp_step(amqp.get("early", "unsigned", user="guest"), signed))
+
+
+def write_long_name(writer):
+    """The metadata has the name of a queue that is too long for a topic."""
+    name = "long:" * 50
+    declare(writer, name)
+    writer.stays(amqp_step(publish_as_guest(writer, name, "named")))
+    writer.stays(json_step(f"topic describe {name} --json", {"owner": name}))
 
 
 def write_unacknowledged(writer):
@@ -128,11 +164,15 @@ def redis_step(command, response):
     return {"kind": "redis", "request": resp(command.split()), "response": response}
 
 
-def send_redis(writer, command):
+def send_resp(writer, request):
     host, port = writer.node.redis.split(":")
     with socket.create_connection((host, int(port)), PATIENCE) as connection:
-        connection.sendall((resp(command.split()) + resp(["QUIT"])).encode())
-        reply = connection.makefile("rb").read().decode().removesuffix("+OK\r\n")
+        connection.sendall((request + resp(["QUIT"])).encode())
+        return connection.makefile("rb").read().decode().removesuffix("+OK\r\n")
+
+
+def send_redis(writer, command):
+    reply = send_resp(writer, resp(command.split()))
     assert not reply.startswith("-"), (command, reply)
     return reply
 

@@ -9,6 +9,8 @@ import struct
 TIMESTAMP = 1_700_000_000_000
 TRANSACTIONAL = 0x10
 NO_PRODUCER = struct.pack(">qh", -1, -1)
+# The end of a response with one partition, which has the index 0 and no error.
+SHARE_GROUP_IS_RESET = b"\2" + bytes(10)
 
 
 def string(text):
@@ -106,6 +108,13 @@ def commit_offset(group, topic, offset, metadata):
     partition = struct.pack(">iq", 0, offset) + string(metadata)
     member = struct.pack(">i", -1) + string("") + struct.pack(">q", -1)
     return request(8, 2, string(group) + member + one(string(topic) + one(partition)))
+
+
+def reset_share_group(group, topic):
+    """AlterShareGroupOffsets has compact lengths, and a zero after each structure."""
+    group, topic = (bytes([len(it) + 1]) + it.encode() for it in (group, topic))
+    partition = struct.pack(">iq", 0, 0)
+    return request(91, 0, b"\0" + group + b"\2" + topic + b"\2" + partition + bytes(3))
 
 
 def fetch_offset(group, topic):

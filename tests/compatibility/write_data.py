@@ -8,26 +8,32 @@ data.rs describes the steps. They must hold at any later date, so no topic has a
 no step depends on a lock or a transaction being open.
 """
 
-import base64
 import itertools
 import json
-import shlex
 import shutil
 import subprocess
 import sys
 import tempfile
 import urllib.request
+from contextlib import contextmanager
 from pathlib import Path
 
 import kafka_requests as kafka
 from fronts import (
     write_amqp,
     write_expiring_streams,
+    write_late_signature,
+    write_long_name,
     write_redis,
     write_signed_queue,
     write_unacknowledged,
+    write_unsigned_queue,
 )
+from keyspace import write_keyspace, write_rewritten_keyspace, write_unsent_pop
+from mirrors import expect_paused_mirror, write_mirrors
 from node import Node, run, until
+from registry import expect_next_id, write_schemas
+from steps import json_step, kafka_step, lines, refused_step, text_step, words
 
 FOREVER = 2**63 - 1
 # The metadata has the absolute path of the bucket. This one is valid wherever the archive is
@@ -38,33 +44,10 @@ ADMIN = "--certs-dir data/certs/users/admin"
 ADA = "--tls-ca data/certs/ca.crt --user ada --password-file ada.password"
 
 
-def lines(values):
-    return "".join(f"{value}\n" for value in values)
-
-
-def words(command):
-    """Commands print only the values of records, unless they have a format."""
-    prints_records = command.startswith(("consume", "queue receive", "queue claim"))
-    is_raw = prints_records and "--format" not in command
-    return shlex.split(command) + (["--format", "raw"] if is_raw else [])
-
-
-def text_step(command, output=None, text=""):
-    return {"kind": "text", "arguments": words(command), "input": text, "output": output}
-
-
-def json_step(command, *output):
-    return {"kind": "json", "arguments": words(command), "output": output}
-
-
-def kafka_step(request, response):
-    request, response = (base64.b64encode(it).decode() for it in (request, response))
-    return {"kind": "kafka", "request": request, "response": response}
-
-
 class Writer:
-    def __init__(self, binary, directory):
+    def __init__(self, binary, directory, is_killed):
         self.binary = binary
+        self.is_killed = is_killed
         self.directory = directory
         self.node = Node(directory / "data")
         self.checks = {"stored": [], "writes": [], "written": [], "secure": [], "options": []}
@@ -73,6 +56,18 @@ class Writer:
         self.commands = self.ok("--help").split()
         # The feature levels 9 and 10 came with the same release as this command.
         self.has_level_10 = self.run("cluster release --help").returncode == 0
+        self.has_level_11 = "mirror" in self.commands
+
+    @contextmanager
+    def other_cluster(self):
+        """A running node whose data is not part of the archive."""
+        with tempfile.TemporaryDirectory() as name:
+            other = Writer(self.binary, Path(name), is_killed=True)
+            try:
+                other.start()
+                yield other
+            finally:
+                other.node.kill()
 
     def run(self, command, text=""):
         return run(self.binary, self.node.grpc, words(command), text, self.directory)
@@ -250,12 +245,11 @@ def write_users(writer):
     ]:
         writer.ok(f"{command} {ADMIN}")
     assert writer.ok(f"consume public {ADA}") == "public\n"
-    refused = words(f"consume private {ADA}")
     writer.checks["secure"] += [
         writer.recorded(f"user list --json {ADMIN}"),
         writer.recorded(f"acl list --json {ADMIN}"),
         text_step(f"consume public {ADA}", "public\n"),
-        {"kind": "refused", "arguments": refused, "error": "User:ada"},
+        refused_step(f"consume private {ADA}", "User:ada"),
     ]
     writer.node.stop()
     shutil.rmtree(writer.directory / "data/certs")
@@ -376,6 +370,49 @@ def write_export(writer):
     produce(0, range(20, 30))
 
 
+def write_typed_exports(writer):
+    """older_release.rs also continues these exports, without repeating their options."""
+    writer.create("local")
+    rows = [{"at": "2026-03-04 10:00:00", "note": it} for it in ("first", "NA")]
+    writer.ok("produce local", lines(map(json.dumps, rows)))
+    writer.ok("export local --out out --infer-types --time-zone America/Lima --null NA")
+    writer.ok("export visits --out out")
+
+
+def write_one_time_schedules(writer):
+    """One schedule is cancelled, and the test cancels another one by its id."""
+    writer.create("alarms")
+    for day in (1, 2, 3):
+        writer.ok(f"schedule create alarms day-{day} --key k --at 2200-01-0{day}T00:00:00Z")
+    listing = "schedule list alarms --once --json"
+    first, second, third = writer.recorded(listing)["output"]
+    writer.ok(f"schedule delete alarms {second['id']}")
+    cancel = text_step(f"schedule delete alarms {first['id']}")
+    writer.changes(json_step(listing, first, third), [cancel], json_step(listing, third))
+
+
+def write_late_group(writer):
+    """A group that began at the latest record reads an added partition from its start."""
+    writer.create("growing")
+    writer.ok("produce growing", "skipped\n")
+    consume = "consume growing --group late --from latest"
+    assert writer.ok(consume) == ""
+    writer.ok("topic alter growing --partitions 2")
+    writer.ok("produce growing --partition 1", "added\n")
+    writer.checks["writes"].append(text_step(consume, "added\n"))
+
+
+def write_share_group(writer):
+    """The metadata has the topic of a share group, so no other queue may endanger its records."""
+    for topic in ("shared", "unshared"):
+        writer.create(topic)
+    request = kafka.reset_share_group("sharers", "shared")
+    until("the share group", lambda: writer.send(request).endswith(kafka.SHARE_GROUP_IS_RESET))
+    create = "queue create unshared --group sharers --config quipu.share.overflow=drop-oldest"
+    assert "share group" in (done := writer.run(create)).stderr, done
+    writer.stays(refused_step(create, "share group"))
+
+
 def write_due_record(writer):
     """The record is due after the node has ended, so the next version must publish it, once."""
     writer.create("due", "--partitions 1")
@@ -435,6 +472,9 @@ def write_bucket(writer):
     if writer.has_level_10:
         for part in (write_signed_queue, write_open_transaction):
             part(writer)
+    if writer.has_level_11:
+        for part in (write_keyspace, write_schemas, write_mirrors):
+            part(writer)
     writer.stays(text_step("remote verify --all-bytes"))
     writer.ok("remote save")
     restore = text_step(f"cluster restore --from {BUCKET} --take-over --yes")
@@ -445,9 +485,13 @@ def write_bucket(writer):
     write_producer(writer, "logged")
     for name in ("data", "data-b"):
         assert len(list(writer.directory.glob(f"{name}/topics/*/*"))) > 1, f"{name} is unused"
+    if writer.has_level_11 and not writer.is_killed:
+        write_unsent_pop(writer)
 
 
 def write(writer):
+    if writer.has_level_11:
+        write_unsigned_queue(writer)
     if "user" in writer.commands:
         write_users(writer)
     writer.start()
@@ -457,6 +501,10 @@ def write(writer):
         writer.ok("cluster config --set log.roll.ms=172800000")
     values = write_segments(writer)
     write_producer(writer, "checkpointed")
+    if writer.has_level_11:
+        # These delete records, which causes a checkpoint.
+        for part in (write_rewritten_keyspace, write_mirrors, expect_paused_mirror):
+            part(writer)
     # A log uses references only after a checkpoint.
     writer.create("large")
     writer.node.stop()
@@ -480,6 +528,19 @@ def write(writer):
     if writer.has_level_10:
         for part in (write_roles, write_operations, write_signed_queue):
             part(writer)
+    if writer.has_level_11:
+        for part in (
+            write_keyspace,
+            write_schemas,
+            expect_next_id,
+            write_typed_exports,
+            write_one_time_schedules,
+            write_late_group,
+            write_share_group,
+            write_late_signature,
+            write_long_name,
+        ):
+            part(writer)
     if "amqp" in writer.commands:
         write_settings(writer)
     if writer.has_level_10:
@@ -497,7 +558,7 @@ def main(release, binary):
     for (kind, fill), (ending, end) in itertools.product(kinds, endings):
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
-            writer = Writer(Path(binary).resolve(), directory)
+            writer = Writer(Path(binary).resolve(), directory, is_killed=end is Node.kill)
             try:
                 fill(writer)
                 end(writer.node)

@@ -22,6 +22,8 @@ use quipu_tests::{
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::schemas::rest::Rest;
+
 const PATIENCE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -69,10 +71,12 @@ enum Step {
     Attempt { arguments: Vec<String> },
     /// A request and its exact response, in Base64.
     Kafka { request: String, response: String },
-    /// A command and the start of its response, in RESP.
+    /// Commands and the start of their responses, in RESP.
     Redis { request: String, response: String },
     /// The calls of one connection.
     Amqp { calls: Vec<AmqpCall> },
+    /// A method and a path of the schema registry, and its response. Later versions may add fields.
+    Registry { request: String, response: Value },
 }
 
 /// A request, and the parts that each frame of its reply must contain, in Base64.
@@ -88,6 +92,7 @@ struct Target<'a> {
     broker: Broker,
     amqp: String,
     redis: String,
+    registry: Rest,
     directory: &'a Path,
 }
 
@@ -104,10 +109,12 @@ impl<'a> Target<'a> {
             .argument(&format!("--amqp-listen={amqp}"))
             .argument(&format!("--redis-listen={redis}"));
         let launch = options.iter().fold(launch, |all, it| all.argument(it));
+        let registry = Rest::new();
         Ok(Self {
-            broker: configure(launch).start()?,
+            broker: configure(registry.serve(launch)).start()?,
             amqp,
             redis,
+            registry,
             directory,
         })
     }
@@ -197,6 +204,10 @@ impl<'a> Target<'a> {
                 ensure!(received.starts_with(response), "the reply is {received:?}");
             }
             Step::Amqp { calls } => self.amqp(calls)?,
+            Step::Registry { request, response } => {
+                let received = self.registry.send(request, "")?;
+                ensure!(contains(&received, response), "the response is {received}");
+            }
         }
         Ok(())
     }
@@ -337,7 +348,7 @@ fn the_data_of_each_release_opens_whole_and_accepts_writes() -> Result<()> {
         let file = entry?.file_name().display().to_string();
         names.extend(file.strip_suffix(".tar.gz").map(str::to_owned));
     }
-    ensure!(names.len() >= 12, "archives are missing: {names:?}");
+    ensure!(names.len() >= 16, "archives are missing: {names:?}");
     thread::scope(|scope| {
         let open = |name: &String| opens_whole(name).with_context(|| name.clone());
         let threads = names.iter().map(|name| scope.spawn(move || open(name)));
