@@ -1,13 +1,14 @@
-"""Writes mirrors for write_data.py.
-
-Each mirror ends paused, so that no node of a test calls the address that its source had.
-"""
+"""Writes mirrors for write_data.py. Each ends paused, because the archive lacks its source."""
 
 import json
 
 import kafka_requests as kafka
 from node import until
 from steps import json_step, kafka_step, lines, refused_step, text_step
+
+# A paused mirror still calls its source to measure the lag, and must not reach another test's node.
+# This port is above those of the tests, and below those that Linux assigns.
+SOURCE = "127.0.0.55:32005"
 
 
 def status(writer, mirror):
@@ -36,7 +37,7 @@ def fill_source(source):
 def write_mirror(writer, source):
     """One topic has failed over. The test fails the others over, which aborts a transaction."""
     options = "--topics 'east.*' --exclude-topics east.tmp --groups moved --rate 50MiB"
-    writer.ok(f"mirror create east --source {source.node.kafka} {options}")
+    writer.ok(f"mirror create east --source {SOURCE} {options}")
     fetch = kafka.fetch_offset("moved", "east.orders")
     offset = kafka.fetched_offset("east.orders", 4, "note")
     until("the offsets", lambda: writer.send(fetch) == offset)
@@ -66,7 +67,7 @@ def write_mirror(writer, source):
 
 def write_failed_mirror(writer, source):
     """The source deletes records that the copy lacks. The mirror skips them once, then stops."""
-    writer.ok(f"mirror create west --source {source.node.kafka} --topics 'west.*' --own-retention")
+    writer.ok(f"mirror create west --source {SOURCE} --topics 'west.*' --own-retention")
 
     def miss(offset, option):
         writer.ok("mirror pause west")
@@ -89,7 +90,7 @@ def write_failed_mirror(writer, source):
 
 
 def write_mirrors(writer):
-    with writer.other_cluster() as source:
+    with writer.other_cluster(SOURCE) as source:
         fill_source(source)
         write_mirror(writer, source)
         write_failed_mirror(writer, source)

@@ -59,10 +59,11 @@ class Writer:
         self.has_level_11 = "mirror" in self.commands
 
     @contextmanager
-    def other_cluster(self):
+    def other_cluster(self, kafka_address):
         """A running node whose data is not part of the archive."""
         with tempfile.TemporaryDirectory() as name:
             other = Writer(self.binary, Path(name), is_killed=True)
+            other.node.kafka = kafka_address
             try:
                 other.start()
                 yield other
