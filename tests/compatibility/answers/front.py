@@ -4,6 +4,7 @@ import http.client
 import json
 import shlex
 
+from answers import metrics
 from node import PATIENCE, Node, run, until
 
 
@@ -57,9 +58,12 @@ class Front:
         self.node.start(self.binary, "dev", *self.options, directory=self.directory)
         until("the start", is_ready)
 
+    def kill(self):
+        self.node.kill()
+
     def dispatch(self, request):
         prefix, _, rest = request.partition(" ")
-        shared = {"quipu": self.command, "http": self.http}
+        shared = {"quipu": self.command, "http": self.http, "metric": self.metric}
         return shared[prefix](rest) if prefix in shared else self.ask(request)
 
     def ask(self, request):
@@ -75,13 +79,16 @@ class Front:
         answer = {"status": done.returncode, "out": parsed(done.stdout), "err": done.stderr}
         return answer, done.returncode != 0
 
-    def http(self, request):
+    def http(self, request, address=None):
         method, path, body = [*request.split(" ", 2), ""][:3]
-        response, text = exchange(self.node.http, method, path, body, {})
+        response, text = exchange(address or self.node.http, method, path, body, {})
         kind = response.getheader("Content-Type", "")
         # The pages of the console are for people.
         body = None if kind.startswith("text/html") else parsed(text)
         return {"status": response.status, "type": kind, "body": body}, response.status >= 400
+
+    def metric(self, name):
+        return metrics.names(self).get(name), False
 
     def scrape(self, context=None):
         response, text = exchange(self.node.http, "GET", "/metrics", "", {}, context)

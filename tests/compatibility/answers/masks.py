@@ -1,4 +1,5 @@
 """Replaces what differs between two runs of one binary: ids, times, ports and measurements.
+It also replaces the versions of the binaries.
 
 A mask names the type of its value, so that a retyped field is still a difference.
 """
@@ -6,6 +7,8 @@ A mask names the type of its value, so that a retyped field is still a differenc
 import re
 import time
 from datetime import datetime
+
+from node import run
 
 # The times in the requests are further from the present.
 NEAR_SECONDS = 30 * 86400
@@ -45,12 +48,20 @@ def mask_date(match):
     return "<date>" if is_near(datetime.fromisoformat(match[0]).timestamp()) else match[0]
 
 
+def version_pattern(binaries):
+    """Matches the versions of these binaries, with the commit that a build from git adds."""
+    versions = {run(it, "", ["--version"]).stdout.split()[1] for it in binaries}
+    choices = "|".join(map(re.escape, sorted(versions, key=len, reverse=True)))
+    return re.compile(rf"(?<![\d.])({choices})(?!\.?\d)( \([0-9a-f]+\))?")
+
+
 class Masks:
     def __init__(self, front):
         node = front.node
         self.random_fields = front.random_fields
         self.directory = str(front.directory)
-        names = ("grpc", "kafka", "http", "sqs", "amqp", "redis")
+        self.versions = version_pattern({front.binary, front.release.binary})
+        names = ("grpc", "kafka", "http", "sqs", "amqp", "redis", "schemas")
         self.ports = {getattr(node, it).split(":")[1]: f"<{it} port>" for it in names}
 
     def apply(self, value, field=""):
@@ -70,6 +81,7 @@ class Masks:
 
     def text(self, text):
         text = text.replace(self.directory, "<directory>")
+        text = self.versions.sub("<version>", text)
         text = re.sub(ADDRESS_PORT, lambda it: self.ports.get(it[0], "<port>"), text)
         for pattern, mask in RANDOM_TEXTS.items():
             text = re.sub(pattern, mask, text)

@@ -37,3 +37,7 @@ class Redis(Front):
         self.stream.flush()
         reply = read(self.stream)
         return {"reply": reply}, isinstance(reply, dict) and "-" in reply
+
+
+class Keyspace(Redis):
+    requests = "keyspace"

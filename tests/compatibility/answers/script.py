@@ -1,7 +1,8 @@
 """Plays a file of requests/ to a front.
 
 Each line is a request in the notation of its front. These prefixes select a front that every file
-can use: `quipu ARGUMENTS` and `http METHOD PATH [BODY]`. A line can end with, in this order:
+can use: `quipu ARGUMENTS`, `http METHOD PATH [BODY]`, and `metric NAME` for a metric's type and
+labels. A line can end with, in this order:
 
   ` => NAME=PATH …`  keeps fields of the answer, which later lines use as `${NAME}`
   ` ~~ PATTERN`      repeats the request until its answer, as JSON, matches the regular expression
