@@ -138,8 +138,10 @@ function! { SchemaRegistry::writer: async fn(it: &SchemaRegistry, version: Schem
 Result<SchemaWriter> }
 
 implements! { SchemaWriter: Clone + Debug + Send + Sync + Unpin }
-function! { SchemaWriter::avro: fn(it: &SchemaWriter, value: &impl serde::Serialize) -> Result<Vec<u8>> }
-function! { SchemaWriter::json: fn(it: &SchemaWriter, value: &impl serde::Serialize) -> Result<Vec<u8>> }
+function! { SchemaWriter::avro: fn(it: &SchemaWriter, value: &impl serde::Serialize) ->
+Result<Vec<u8>> }
+function! { SchemaWriter::json: fn(it: &SchemaWriter, value: &impl serde::Serialize) ->
+Result<Vec<u8>> }
 function! { SchemaWriter::protobuf: fn(it: &SchemaWriter, path: &[u32], message: &impl
 prost::Message) -> Result<Vec<u8>> }
 
