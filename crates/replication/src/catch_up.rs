@@ -184,6 +184,8 @@ impl Partition {
     ) -> Result<TransferGuard, AppendError> {
         // The replica can have stopped meanwhile.
         self.view()?;
+        // The copy does not fetch the segments that this log has too.
+        self.log().hold_compaction();
         let len = batches.len() as u64;
         let copying = self
             .update_blocking(copying, move |incoming, _| match incoming {

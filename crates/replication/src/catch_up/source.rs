@@ -54,6 +54,7 @@ impl Partition {
                 if uncommitted {
                     return log.read_for_repair(from, max_bytes);
                 }
+                log.hold_compaction();
                 let mut read = log.read_for_transfer(from, max_bytes, up_to)?;
                 // This saves the receiver a round trip that would return nothing.
                 if log

@@ -133,6 +133,8 @@ pub struct PartitionLog {
     on_sealed: OnceLock<SealedHook>,
     /// Held by each step of a compaction, which uses the directory without the lock `inner`.
     compacting: Mutex<()>,
+    /// The monotonic time in milliseconds until which compaction waits for a copy.
+    compaction_held_until: AtomicU64,
 }
 
 /// The last entry that Raft has applied, and the current membership with the entry that set it.

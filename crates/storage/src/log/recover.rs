@@ -491,6 +491,7 @@ impl RecoveringLog {
             has_unreplayed_records,
             on_sealed: OnceLock::new(),
             compacting: Mutex::default(),
+            compaction_held_until: 0.into(),
             files: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),

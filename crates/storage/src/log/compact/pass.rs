@@ -26,7 +26,7 @@ use crate::{
 /// pass starts from the beginning.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompactionError {
-    /// The log was trimmed, truncated, replaced or removed during the pass.
+    /// The log was trimmed, truncated, replaced or removed during the pass, or a copy has begun.
     #[error("the log changed during the compaction")]
     Changed,
     #[error("no room to write a compacted segment: {0}")]
@@ -144,6 +144,7 @@ impl CompactionPass {
         }
         self.log.check_undamaged()?;
         let stepped = match &self.phase {
+            _ if log.is_compaction_held() => Err(CompactionError::Changed),
             Phase::Mapping(..) => self.map(),
             Phase::Cleaning(_) => self.clean(),
         };

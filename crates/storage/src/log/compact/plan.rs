@@ -1,6 +1,9 @@
 //! The selection of segments for compaction, and the decision when it is due.
 
-use std::sync::Arc;
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use quipu_model::{LogId, Offset, RaftIndex, TimestampMs, TopicConfig};
 
@@ -9,6 +12,9 @@ use crate::log::{
     core::{ClosedSegment, LogCore},
     segment::Segment,
 };
+
+/// A copy has ended if it takes no step for this time. Its leader resumes it every ten seconds.
+const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The task of a compaction pass.
 #[derive(Debug)]
@@ -44,6 +50,19 @@ struct CompactableRange {
 }
 
 impl PartitionLog {
+    /// Keeps the segments unchanged for the next steps of a copy from or to this log. The copy of a
+    /// segment that compaction rewrites would start again.
+    pub fn hold_compaction(&self) {
+        let until = self.context.clock.monotonic() + COPY_TIMEOUT;
+        self.compaction_held_until
+            .store(until.as_millis() as u64, Relaxed);
+    }
+
+    pub(super) fn is_compaction_held(&self) -> bool {
+        let until = Duration::from_millis(self.compaction_held_until.load(Relaxed));
+        self.context.clock.monotonic() < until
+    }
+
     /// Returns the compaction state of the partition.
     pub(crate) fn compaction_status(&self, now: TimestampMs) -> CompactionStatus {
         let inner = self.inner.lock();
@@ -56,7 +75,8 @@ impl PartitionLog {
         let sealed = core.compactable_range(now, |segment, last| {
             segment.is_sealed() && Some(last) <= purged
         });
-        let plan = sealed.is_due.then(|| CompactionPlan {
+        let may_begin = sealed.is_due && !self.is_compaction_held();
+        let plan = may_begin.then(|| CompactionPlan {
             segments: core.closed[..sealed.segments]
                 .iter()
                 .map(|closed| Arc::clone(&closed.segment))
@@ -71,7 +91,7 @@ impl PartitionLog {
         });
         CompactionStatus {
             dirty_ratio: sealed.dirty_ratio,
-            is_unsealed: purgeable.is_due && plan.is_none(),
+            is_unsealed: purgeable.is_due && !sealed.is_due,
             plan,
         }
     }

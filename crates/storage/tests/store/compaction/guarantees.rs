@@ -328,3 +328,34 @@ fn removal_of_the_partition_at_any_step_ends_the_pass_and_not_the_store() {
         assert!(failure.is_none(), "after {steps} steps: {failure:?}");
     }
 }
+
+#[test]
+fn a_copy_keeps_the_segments_until_it_has_ended() {
+    // The copy begins before each step of the pass in turn.
+    for steps in 0.. {
+        let mut harness = Harness::new(1, 1 << 20);
+        for number in 0..40 {
+            harness.append(
+                &[key_value(number % 3, &[number; 400])],
+                Compression::None,
+                -1,
+            );
+        }
+        harness.purge();
+        if !(0..steps).all(|_| harness.manual_compactor.step()) {
+            assert!(steps > 5, "the pass has only {steps} steps");
+            break;
+        }
+        let before = keys(&harness);
+        for _ in 0..3 {
+            harness.log.hold_compaction();
+            harness.clock.advance(ms(20_000));
+            harness.compact();
+            assert_eq!(keys(&harness), before, "after {steps} steps");
+        }
+        harness.clock.advance(ms(10_000));
+        harness.compact();
+        harness.check();
+        harness.check_compact();
+    }
+}
