@@ -64,11 +64,14 @@ enum RepairFailure {
 }
 
 impl RepairFailure {
-    /// Returns whether the other replicas may have different data at these offsets, or none.
+    /// Returns whether the batches of other replicas cannot complete this log.
     fn needs_full_copy(&self) -> bool {
         matches!(
             self,
-            Self::NotFound { .. } | Self::Storage(RepairError::DataMismatch { .. })
+            Self::NotFound { .. }
+                | Self::Storage(
+                    RepairError::DataMismatch { .. } | RepairError::NotRepairable { .. }
+                )
         )
     }
 }

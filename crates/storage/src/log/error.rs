@@ -83,7 +83,7 @@ pub enum RepairError {
     /// The damage is not limited to the bytes of segments, so batches from other replicas cannot
     /// repair it.
     #[error(
-        "{damage}; it cannot be repaired in place: move the partition to another node, and back if necessary"
+        "{damage}; it cannot be repaired in place, and this node frees no disk space until the log of another replica has replaced it: start the other replicas, or restore the file from a backup"
     )]
     NotRepairable {
         /// The damage.

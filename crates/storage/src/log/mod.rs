@@ -127,9 +127,6 @@ pub struct PartitionLog {
     /// The first offset of the oldest transaction whose marker is not known to be committed, or
     /// `u64::MAX`. It is written under the lock and read without it.
     first_unstable: AtomicU64,
-    /// Whether recovery could not apply all records of the write-ahead log to this log. The records
-    /// must then stay in the write-ahead log.
-    has_unreplayed_records: bool,
     on_sealed: OnceLock<SealedHook>,
     /// Held by each step of a compaction, which uses the directory without the lock `inner`.
     compacting: Mutex<()>,
@@ -171,6 +168,9 @@ struct Inner {
     obsolete: Vec<PathBuf>,
     /// Segments that could not be opened. The log is damaged, and they have to be repaired.
     unopened_segments: Vec<SegmentState>,
+    /// The newest entry that the replica can have acknowledged, if recovery could not apply all
+    /// records of the write-ahead log. These must stay there until another log replaces this one.
+    unreplayed_to: Option<Box<LogId>>,
 }
 
 impl PartitionLog {
@@ -294,7 +294,7 @@ impl PartitionLog {
 
     /// Returns whether some acknowledged data of the partition is only in the write-ahead log.
     pub(crate) fn has_unreplayed_records(&self) -> bool {
-        self.has_unreplayed_records
+        self.inner.lock().unreplayed_to.is_some()
     }
 
     /// Marks the partition as damaged because acknowledged data is corrupt. The partition is no

@@ -56,8 +56,6 @@ use crate::{
 pub(super) struct RecoveredLog {
     pub(super) inner: Inner,
     pub(super) damage: Option<PartitionDamage>,
-    /// See [`PartitionLog::has_unreplayed_records`].
-    has_unreplayed_records: bool,
 }
 
 /// A partition's log during recovery. It is not checked or served yet.
@@ -66,6 +64,8 @@ pub(crate) struct RecoveringLog {
     core: LogCore,
     applied: Applied,
     lsn: Lsn,
+    /// The newest entry that a record names, even if damage prevents its replay.
+    newest_entry: Option<LogId>,
     damage: Option<PartitionDamage>,
     /// Damage that was recorded before the restart and is not repaired.
     marked_damage: Option<PartitionDamage>,
@@ -101,6 +101,7 @@ impl RecoveringLog {
             core,
             applied: (None, None),
             lsn: Lsn::default(),
+            newest_entry: None,
             damage: None,
             marked_damage: None,
             unloadable: Vec::new(),
@@ -256,7 +257,14 @@ impl RecoveringLog {
             self.remove(record.lsn);
             return Ok(());
         }
-        if self.damage.is_some() && record.kind != RecordKind::Install {
+        if matches!(
+            record.kind,
+            RecordKind::Batch | RecordKind::Control | RecordKind::Purge
+        ) {
+            self.newest_entry = self.newest_entry.max(Some(record.log_id));
+        }
+        // The vote outlasts the log that a repair replaces.
+        if self.damage.is_some() && !matches!(record.kind, RecordKind::Install | RecordKind::Vote) {
             return Ok(());
         }
         self.lsn = record.lsn;
@@ -473,11 +481,7 @@ impl RecoveringLog {
     pub(crate) fn finish(mut self, context: Arc<Context>) -> io::Result<Arc<PartitionLog>> {
         let key = self.core.key;
         let needed = std::mem::take(&mut self.needed);
-        let RecoveredLog {
-            mut inner,
-            damage,
-            has_unreplayed_records,
-        } = self.verify()?;
+        let RecoveredLog { mut inner, damage } = self.verify()?;
         remove_unneeded(&context, &mut inner, &needed)?;
         if damage.is_none() {
             let core = &inner.core;
@@ -488,7 +492,6 @@ impl RecoveringLog {
             key,
             context,
             damage: DamageLatch::new(damage),
-            has_unreplayed_records,
             on_sealed: OnceLock::new(),
             compacting: Mutex::default(),
             compaction_held_until: 0.into(),
@@ -500,7 +503,8 @@ impl RecoveringLog {
 
     /// Checks the log. Damage is part of the result, not an error.
     pub(super) fn verify(mut self) -> io::Result<RecoveredLog> {
-        let has_unreplayed_records = self.has_unreplayed_records();
+        let newest = self.newest_entry.max(self.core.last).unwrap_or_default();
+        let unreplayed_to = self.has_unreplayed_records().then(|| Box::new(newest));
         let mut unopened_segments = Vec::new();
         for (segment, path, detail) in std::mem::take(&mut self.unloadable) {
             unopened_segments.push(segment);
@@ -538,11 +542,11 @@ impl RecoveringLog {
             removed: false,
             obsolete,
             unopened_segments,
+            unreplayed_to,
         };
         Ok(RecoveredLog {
             inner,
             damage: self.damage,
-            has_unreplayed_records,
         })
     }
 

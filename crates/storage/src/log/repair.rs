@@ -79,7 +79,8 @@ impl DamagedLog {
     ///
     /// # Errors
     /// Returns [`RepairError::NotRepairable`] if the damage is not limited to the bytes of
-    /// segments, or an error if the disk fails or is full.
+    /// segments. Another log must then [replace](Self::start_transfer) this one. Also returns an
+    /// error if the disk fails or is full.
     pub fn examine(&self) -> Result<Vec<SegmentRepair>, RepairError> {
         let log = &self.log;
         if log.has_unreplayed_records() {
@@ -124,12 +125,8 @@ impl DamagedLog {
     /// can be committed. This is the case if the last committed entry of the other log is not older
     /// than the last entry of this log.
     fn check_source_reaches_end(&self, manifest: &Manifest) -> Result<(), RepairError> {
-        if self.log.has_unreplayed_records() {
-            return Err(RepairError::NotRepairable {
-                damage: Arc::clone(&self.damage),
-            });
-        }
-        match self.log.state().last {
+        let unreplayed_to = self.log.inner.lock().unreplayed_to.as_deref().copied();
+        match self.log.state().last.max(unreplayed_to) {
             Some(last) if manifest.last < last => Err(RepairError::SourceBehind {
                 source_last: manifest.last,
                 last,

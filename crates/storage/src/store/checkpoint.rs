@@ -42,7 +42,7 @@ pub(super) fn run(
 ) -> Result<(), StorageFailure> {
     let mut base = context.checkpointing.lock();
     // If a damaged partition could not replay all of its records, they exist only in the
-    // write-ahead log. No part of the log may be recycled until this partition is removed.
+    // write-ahead log. No part of the log may be recycled until its log is replaced or removed.
     if partitions
         .read()
         .values()

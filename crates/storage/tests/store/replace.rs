@@ -226,3 +226,61 @@ fn replaced_log_keeps_its_vote() {
         assert_eq!(values(&log).unwrap(), values(&other).unwrap());
     }
 }
+
+/// Returns the disk of a crash whose replay must truncate a damaged segment, and the disk of a
+/// replica that has only the first of the entries after that truncation.
+fn crash_with_unreplayed_records(original: &FaultyDisk, vote: Vote) -> (FaultyDisk, FaultyDisk) {
+    let store = open(original);
+    let log = store.partition(key(0)).unwrap();
+    let active = segments(original) - 1;
+    let last = log.state().last.unwrap();
+    append(&log, last.term.get(), b"uncommitted");
+    store.checkpoint().unwrap();
+    log.truncate_after(Some(last)).unwrap();
+    append(&log, 6, b"first");
+    let behind = original.fork(4);
+    log.save_vote(vote, Box::new(drop)).unwrap();
+    append(&log, 6, b"second");
+    let crashed = original.fork(3);
+    crashed.crash();
+    crashed.break_sector(file(&crashed, active, "log"), 0);
+    (crashed, behind)
+}
+
+#[test]
+fn a_log_that_cannot_be_replayed_is_replaced_without_a_loss() {
+    let vote = Vote {
+        term: Term::new(9),
+        ..LEADER
+    };
+    for crashes_afterwards in [false, true] {
+        let (original, _) = replica();
+        let (mut disk, behind) = crash_with_unreplayed_records(&original, vote);
+        let ((_whole, whole), (_behind, behind)) = (donor(&original), donor(&behind));
+        let (mut store, log) = open_corrupt(&disk);
+        let in_place = log.damaged().unwrap().examine();
+        assert!(
+            matches!(in_place, Err(RepairError::NotRepairable { .. })),
+            "{in_place:?}"
+        );
+        let early = replace(&log, &behind);
+        assert!(
+            matches!(early, Err(RepairError::SourceBehind { .. })),
+            "{early:?}"
+        );
+        replace(&log, &whole).unwrap();
+        if crashes_afterwards {
+            disk = disk.fork(5);
+            disk.crash();
+            store = open(&disk);
+        }
+        assert_eq!(store.partition(key(0)).unwrap().vote(), Some(vote));
+
+        let neighbour = store.create_partition(key(1), small_segments()).unwrap();
+        (0..20).for_each(|n| append(&neighbour, 1, &value(n, 500)));
+        neighbour.trim(Offset::new(15)).unwrap();
+        store.checkpoint().unwrap();
+        assert!(!neighbour.has_obsolete_files());
+        assert_replaced(store, &disk, &whole, "an unreplayed log");
+    }
+}
