@@ -69,13 +69,13 @@ groups:
         annotations:
           summary: "node {{ $labels.follower }} does not catch up with the partition leaders"
       - alert: QuipuCatchUpStalls
-        expr: >-
-          sum by (follower) (quipu_catch_up_remaining_bytes)
-          >= (sum by (follower) (quipu_catch_up_remaining_bytes offset 5m) > 64 * 2^20)
+        expr: max by (node_id, kind) (quipu_catch_up_remaining_bytes > 0 and quipu_catch_up_gain_bytes_per_second <= 0)
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "node {{ $labels.follower }} lacks records and gains no ground: check its disk and its link, or slow the producers with a quota"
+          summary: >-
+            the {{ $labels.kind }} of node {{ $labels.node_id }} gains no ground, and its limit is:
+            {{ with printf "quipu_catch_up_limit{node_id='%s'} > 0" $labels.node_id | query }}{{ . | first | label "limit" }}{{ end }}
       - alert: QuipuNodeUnreachable
         expr: quipu_nodes_unreachable > 0
         for: 5m

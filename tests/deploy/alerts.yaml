@@ -218,13 +218,18 @@ tests:
             exp_annotations: {summary: "a producer writes to the source of mirror old after its promotion"}
   - interval: 15s
     input_series:
-      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="2"}', values: 900000000-1000000x60}
-      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="3"}', values: 900000000+1000000x60}
-      - {series: 'quipu_catch_up_remaining_bytes{instance="a",follower="4"}', values: 0x60}
+      - {series: 'quipu_catch_up_remaining_bytes{node_id="2",kind="drain"}', values: 900000000-1000000x60}
+      - {series: 'quipu_catch_up_gain_bytes_per_second{node_id="2",kind="drain"}', values: 66000x60}
+      - {series: 'quipu_catch_up_remaining_bytes{node_id="3",kind="catch-up"}', values: 900000000x60}
+      - {series: 'quipu_catch_up_gain_bytes_per_second{node_id="3",kind="catch-up"}', values: 0x60}
+      - {series: 'quipu_catch_up_limit{node_id="3",limit="disk"}', values: 1x10 stale}
+      - {series: 'quipu_catch_up_limit{node_id="3",limit="rate"}', values: _x11 1x49}
+      - {series: 'quipu_catch_up_remaining_bytes{node_id="4",kind="catch-up"}', values: 0x60}
+      - {series: 'quipu_catch_up_gain_bytes_per_second{node_id="4",kind="catch-up"}', values: 0x60}
     alert_rule_test:
-      - {alertname: QuipuCatchUpStalls, eval_time: 9m, exp_alerts: []}
+      - {alertname: QuipuCatchUpStalls, eval_time: 4m, exp_alerts: []}
       - alertname: QuipuCatchUpStalls
-        eval_time: 12m
+        eval_time: 7m
         exp_alerts:
-          - exp_labels: {severity: page, follower: "3"}
-            exp_annotations: {summary: "node 3 lacks records and gains no ground: check its disk and its link, or slow the producers with a quota"}
+          - exp_labels: {severity: page, node_id: "3", kind: catch-up}
+            exp_annotations: {summary: "the catch-up of node 3 gains no ground, and its limit is: rate"}

@@ -128,7 +128,7 @@ impl Parts {
             failure.send_replace(Some(cause.into()));
         });
         let node = Arc::new(node(&host, environment, &bootstrap));
-        let services = Opaque::new(services(config, environment, &node, registry));
+        let services = Opaque::new(services(config, environment, &node, &host, registry));
         let parts = Self {
             services: services.clone(),
             host: Arc::clone(&host),
@@ -349,6 +349,7 @@ fn services(
     config: &BrokerConfig,
     environment: &Environment,
     node: &Arc<Node>,
+    host: &Arc<NodeHost>,
     registry: &mut Registry,
 ) -> Services {
     let node = || Arc::clone(node);
@@ -465,6 +466,8 @@ fn services(
             node(),
             environment.stores.clone(),
             Volumes::new(config.data_dirs(), config.measure_space),
+            environment.replicator.clone(),
+            Arc::clone(host) as _,
         )),
         default_partitions: config.default_partitions,
         schemas,

@@ -30,6 +30,7 @@ use crate::{
     blocking::blocking,
     error::AppendError,
     log::replica::Replica,
+    node::copies::CopyLimit,
     partition::Partition,
     protocol::messages::{CopyRequest, CopyResponse, Request},
 };
@@ -130,7 +131,9 @@ impl Partition {
                 let Some(piece) = unasked.next() else { break };
                 asked.push_back(ask(piece, permit));
             }
-            let Some((asked_at, answer, permit)) = asked.next().await else {
+            let Some((asked_at, answer, permit)) =
+                copies.time(CopyLimit::Source, asked.next()).await
+            else {
                 return match goes_on {
                     // The source has fewer bytes than its manifest, which this reports.
                     true => self.store_piece(copying, Bytes::new()).await,
@@ -142,12 +145,15 @@ impl Partition {
             if batches.is_empty() {
                 continue;
             }
-            copying = self.store_piece(copying, batches).await?;
+            let storing = self.store_piece(copying, batches);
+            copying = copies.time(CopyLimit::Disk, storing).await?;
             if !rest.is_empty() && (goes_on || !asked.is_empty()) {
                 asked.push_front(ask(rest, permit));
             }
             if !is_new {
-                self.rest_after(began).await;
+                copies
+                    .time(CopyLimit::Producers, self.rest_after(began))
+                    .await;
             }
         }
         Ok(copying)

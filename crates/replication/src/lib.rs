@@ -34,6 +34,7 @@ mod tests;
 
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
+pub use node::copies::CopyLimit;
 pub use node::leadership_changes::LeadershipChanges;
 pub use node::timing::{Delays, PeerReport, Timing};
 pub use opaque::Opaque;

@@ -133,6 +133,11 @@ impl Replicator {
         self.wakes.is_comparing()
     }
 
+    /// Returns what the copies to this node wait for most, unless none runs.
+    pub fn copy_limit(&self) -> Option<crate::CopyLimit> {
+        self.node_replicas.status().copies.limit()
+    }
+
     /// Returns the changes of leadership of all replicas.
     pub fn leadership_changes(&self) -> &LeadershipChanges {
         &self.node_replicas.status().leaderships

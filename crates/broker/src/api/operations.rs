@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
-use quipu_health::checks::check_resilience;
+use quipu_health::{CatchUp, checks::check_resilience};
 use quipu_metadata::{
     BrokerError, ClusterConfig, ClusterSetting, IDENTITY_LEVEL, LIFECYCLE_LEVEL, METADATA_KEY,
     Reason, Resilience, UPGRADE_ADVICE, lost_partitions, partitions_to_replicate, shortened_topics,
@@ -271,13 +271,13 @@ impl<'a> OperationCalls<'a> {
             let moves = moves.collect();
             let in_maintenance = image.nodes.iter().filter(|it| it.1.maintenance);
             let maintenance: BTreeSet<_> = in_maintenance.map(|it| *it.0).collect();
-            let catch_ups = observer.describe_catch_ups(&image, &seen);
+            let catch_ups = observer.catch_ups(&image, &seen);
             // Without a quorum, no plan is carried out.
             let mut notes = match node.lost_metadata_quorum() {
                 Some(lost) => vec![format!("the cluster metadata cannot be changed: {lost}")],
                 None => observer.plan(Arc::clone(&image), seen).await.notes,
             };
-            notes.extend(catch_ups);
+            notes.extend(catch_ups.iter().map(CatchUp::to_string));
             notes.extend(quipu_backup::delivery_note(&image));
             notes.extend(crate::owners::notes(&image));
             notes.extend(self.session.access().notes());

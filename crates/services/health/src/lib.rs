@@ -10,5 +10,6 @@ pub mod statistics;
 mod usage;
 mod voter_sets;
 
+pub use catch_ups::{CatchUp, CatchUpKind, Limit};
 pub use events::{EventLog, NodeEvent};
 pub use observer::Observer;

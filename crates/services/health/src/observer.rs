@@ -8,13 +8,13 @@ use quipu_metadata::{MetadataImage, NodeReport, Observations, UpkeepPlan, plan_u
 use quipu_model::NodeId;
 use quipu_node::{Node, Volumes};
 use quipu_proto::peer::v1::{NodeUsage, ReportUsageRequest, health_client::HealthClient};
-use quipu_replication::blocking;
+use quipu_replication::{Replicator, blocking};
 use quipu_storage::Stores;
-use quipu_transport::MAX_MESSAGE_BYTES;
+use quipu_transport::{MAX_MESSAGE_BYTES, peer::Host};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    catch_ups::{CatchUps, lacks},
+    catch_ups::{CatchUp, CatchUps},
     usage,
 };
 
@@ -25,17 +25,27 @@ pub struct Observer {
     pub node: Arc<Node>,
     pub stores: Stores,
     volumes: Volumes,
+    replicator: Replicator,
+    host: Arc<dyn Host>,
     /// The time since which each unreachable node has been silent.
     silent_since: Mutex<BTreeMap<NodeId, Instant>>,
     catch_ups: CatchUps,
 }
 
 impl Observer {
-    pub fn new(node: Arc<Node>, stores: Stores, volumes: Volumes) -> Self {
+    pub fn new(
+        node: Arc<Node>,
+        stores: Stores,
+        volumes: Volumes,
+        replicator: Replicator,
+        host: Arc<dyn Host>,
+    ) -> Self {
         Self {
             node,
             stores,
             volumes,
+            replicator,
+            host,
             silent_since: Mutex::default(),
             catch_ups: CatchUps::default(),
         }
@@ -45,7 +55,11 @@ impl Observer {
     pub async fn own_usage(&self) -> Option<NodeUsage> {
         self.volumes.refresh().await;
         let is_ready = *self.node.ready.borrow();
-        is_ready.then(|| usage::measure(&self.node, &self.stores, &self.volumes))
+        is_ready.then(|| NodeUsage {
+            is_throttled: self.host.catch_up_throttle().is_limiting(),
+            copy_limit: usage::encode_limit(self.replicator.copy_limit()).into(),
+            ..usage::measure(&self.node, &self.stores, &self.volumes)
+        })
     }
 
     /// Returns the unreachable nodes, each with the time since the first call that found it so.
@@ -87,9 +101,9 @@ impl Observer {
         }
     }
 
-    /// Describes the progress of each node whose replicas catch up. The rate needs an earlier call.
-    pub fn describe_catch_ups(&self, image: &MetadataImage, seen: &Observations) -> Vec<String> {
-        self.catch_ups.describe(lacks(image, seen, &|_| true))
+    /// Returns the progress of each catch-up, rebuild and drain. A rate needs an earlier call.
+    pub fn catch_ups(&self, image: &MetadataImage, seen: &Observations) -> Vec<CatchUp> {
+        self.catch_ups.observe(image, seen)
     }
 
     async fn ask(&self, node: NodeId) -> Option<NodeUsage> {

@@ -5,7 +5,8 @@ use std::collections::HashMap;
 use quipu_metadata::{DiskReport, NodeReport, ReplicaReport};
 use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, Term, TopicId};
 use quipu_node::{Node, Volumes};
-use quipu_proto::peer::v1::{DiskUsage, NodeUsage, ReplicaUsage};
+use quipu_proto::peer::v1::{self, DiskUsage, NodeUsage, ReplicaUsage};
+use quipu_replication::CopyLimit;
 use quipu_storage::Stores;
 
 use crate::voter_sets;
@@ -62,7 +63,22 @@ pub(super) fn measure(node: &Node, stores: &Stores, volumes: &Volumes) -> NodeUs
     usage
 }
 
+pub(super) fn encode_limit(limit: Option<CopyLimit>) -> v1::CopyLimit {
+    match limit {
+        None => v1::CopyLimit::Unspecified,
+        Some(CopyLimit::Source) => v1::CopyLimit::Source,
+        Some(CopyLimit::Disk) => v1::CopyLimit::Disk,
+        Some(CopyLimit::Producers) => v1::CopyLimit::Producers,
+    }
+}
+
 pub(super) fn decode(usage: NodeUsage) -> NodeReport {
+    let copy_limit = match usage.copy_limit() {
+        v1::CopyLimit::Unspecified => None,
+        v1::CopyLimit::Source => Some(CopyLimit::Source),
+        v1::CopyLimit::Disk => Some(CopyLimit::Disk),
+        v1::CopyLimit::Producers => Some(CopyLimit::Producers),
+    };
     let replicas = usage.replicas.into_iter().filter_map(|it| {
         let key = PartitionKey {
             topic: TopicId::from_bytes(it.topic_id[..].try_into().ok()?),
@@ -98,5 +114,7 @@ pub(super) fn decode(usage: NodeUsage) -> NodeReport {
     NodeReport {
         disks: disks.collect(),
         replicas: replicas.collect(),
+        is_throttled: usage.is_throttled,
+        copy_limit,
     }
 }

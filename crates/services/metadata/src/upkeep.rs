@@ -20,6 +20,7 @@ use std::{
 
 use quipu_model::{NodeId, Offset, PartitionKey, Term, TimestampMs};
 use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
+use quipu_replication::CopyLimit;
 
 use self::layout::Layout;
 use crate::{
@@ -46,6 +47,9 @@ pub struct Observations {
 pub struct NodeReport {
     pub disks: Vec<DiskReport>,
     pub replicas: HashMap<PartitionKey, ReplicaReport>,
+    /// Whether its rate for catch-ups delays what it sends.
+    pub is_throttled: bool,
+    pub copy_limit: Option<CopyLimit>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]

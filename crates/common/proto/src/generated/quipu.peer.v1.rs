@@ -3085,6 +3085,11 @@ pub struct NodeUsage {
     /// Nodes below feature level 9 report only the sums.
     #[prost(message, repeated, tag = "5")]
     pub disks: ::prost::alloc::vec::Vec<DiskUsage>,
+    /// Whether the node's rate for catch-ups delays what it sends.
+    #[prost(bool, tag = "6")]
+    pub is_throttled: bool,
+    #[prost(enumeration = "CopyLimit", tag = "7")]
+    pub copy_limit: i32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DiskUsage {
@@ -3192,6 +3197,40 @@ pub struct PartitionTiers {
     pub unstable: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "10")]
     pub epochs: ::core::option::Option<super::super::internal::v1::EpochStarts>,
+}
+/// What the copies to a node wait for most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum CopyLimit {
+    /// No copy runs, or the node is of 0.5 or before.
+    Unspecified = 0,
+    Source = 1,
+    Disk = 2,
+    Producers = 3,
+}
+impl CopyLimit {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "COPY_LIMIT_UNSPECIFIED",
+            Self::Source => "COPY_LIMIT_SOURCE",
+            Self::Disk => "COPY_LIMIT_DISK",
+            Self::Producers => "COPY_LIMIT_PRODUCERS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "COPY_LIMIT_UNSPECIFIED" => Some(Self::Unspecified),
+            "COPY_LIMIT_SOURCE" => Some(Self::Source),
+            "COPY_LIMIT_DISK" => Some(Self::Disk),
+            "COPY_LIMIT_PRODUCERS" => Some(Self::Producers),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -12,10 +12,10 @@ use quipu_model::NodeId;
 use quipu_node::entries_behind;
 
 use super::{
-    HealthChecker, cluster::encode, node::check_node, problems::Problems, report::ProblemKind,
-    resilience::check_with, slowness::DelayMetrics,
+    HealthChecker, catch_up_metrics::CatchUpMetrics, cluster::encode, node::check_node,
+    problems::Problems, report::ProblemKind, resilience::check_with, slowness::DelayMetrics,
 };
-use crate::{Observer, catch_ups::lacks};
+use crate::Observer;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct FollowerLabels {
@@ -40,7 +40,7 @@ pub struct HealthMetrics {
     clock_difference: Gauge<f64, AtomicU64>,
     delays: DelayMetrics,
     lag: Family<FollowerLabels, Gauge>,
-    remaining: Family<FollowerLabels, Gauge>,
+    catch_ups: CatchUpMetrics,
     /// The number of times that a replica on this node became leader.
     pub leader_changes: Counter,
 }
@@ -130,11 +130,7 @@ impl HealthMetrics {
             "Largest number of log entries (mostly record batches) that a follower lacks of any partition led by this node, by the follower's node id. If it keeps growing, the follower is too slow",
             metrics.lag.clone(),
         );
-        registry.register(
-            "catch_up_remaining_bytes",
-            "Estimated bytes that a follower lacks of the partitions led by this node, by the follower's node id. A follower that does not answer has no series",
-            metrics.remaining.clone(),
-        );
+        metrics.catch_ups.register(registry);
         registry.register(
             "leader_changes",
             "Times that a replica on this node became leader. A steady increase means that nodes restart or lose connections",
@@ -154,7 +150,8 @@ impl HealthMetrics {
         let own = async {
             let health = check_node(checker).await;
             self.update_problems(&health.problems);
-            self.update_remaining(observer, &health.problems, followers)
+            self.catch_ups
+                .update(observer, &health.problems, &followers)
                 .await;
             encode(checker.node.id, health)
         };
@@ -191,26 +188,6 @@ impl HealthMetrics {
         }
     }
 
-    /// Asks the other nodes only while a follower is behind or joins.
-    async fn update_remaining(
-        &self,
-        observer: &Observer,
-        problems: &Problems,
-        followers: Vec<NodeId>,
-    ) {
-        let (node, kinds) = (
-            &observer.node,
-            [ProblemKind::ReplicaBehind, ProblemKind::PartitionMoving],
-        );
-        let remaining = if kinds.into_iter().any(|it| problems.partitions(it) > 0) {
-            let seen = observer.observe().await;
-            lacks(&node.metadata.image(), &seen, &|it| it == node.id)
-        } else {
-            followers.into_iter().map(|it| (it, 0)).collect()
-        };
-        set_by_follower(&self.remaining, &remaining);
-    }
-
     /// Returns the followers of this node.
     fn update_lag(&self, checker: &HealthChecker) -> Vec<NodeId> {
         let (mut quiesced, mut asleep) = (0, 0);
@@ -226,19 +203,14 @@ impl HealthMetrics {
         }
         self.quiesced.set(quiesced);
         self.asleep.set(asleep);
-        set_by_follower(&self.lag, &lags);
+        self.lag.clear();
+        for (node, lag) in &lags {
+            let node = node.get();
+            let lag = i64::try_from(*lag).unwrap_or(i64::MAX);
+            self.lag
+                .get_or_create(&FollowerLabels { follower: node })
+                .set(lag);
+        }
         lags.into_keys().collect()
-    }
-}
-
-fn set_by_follower(family: &Family<FollowerLabels, Gauge>, values: &BTreeMap<NodeId, u64>) {
-    family.clear();
-    for (node, value) in values {
-        let labels = FollowerLabels {
-            follower: node.get(),
-        };
-        family
-            .get_or_create(&labels)
-            .set(i64::try_from(*value).unwrap_or(i64::MAX));
     }
 }

@@ -6,6 +6,7 @@
 //! single member can detect ([`check_cluster`]): members that do not respond, and partitions
 //! without a leader. The same reports show what the cluster survives ([`check_resilience`]).
 
+mod catch_up_metrics;
 mod checker;
 mod cluster;
 mod cut_off;

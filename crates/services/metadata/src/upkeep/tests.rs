@@ -181,6 +181,7 @@ impl World {
                         size_bytes,
                     }],
                     replicas: replicas.collect(),
+                    ..NodeReport::default()
                 },
             );
         }

@@ -15,6 +15,8 @@ use tokio::{
 /// A turn that starts this late is not charged for it. Otherwise, the resolution of the timer would
 /// limit the rate.
 const TIMER_LATENESS: Duration = Duration::from_millis(2);
+/// The rate counts as the limit for this time after a caller has waited for it.
+const RECENT_WAIT: Duration = Duration::from_secs(10);
 
 /// A rate limit. Callers take turns in the order of their requests.
 #[derive(Debug)]
@@ -24,6 +26,8 @@ pub struct Throttle {
     replacement: AtomicU64,
     /// The earliest time at which the rate limit allows the next caller to send.
     ready_at: Mutex<Instant>,
+    /// The end of the last wait for the rate.
+    waited_until: parking_lot::Mutex<Option<Instant>>,
 }
 
 /// The permission to send bytes now.
@@ -39,6 +43,7 @@ impl Throttle {
             bytes_per_second,
             replacement: AtomicU64::new(0),
             ready_at: Mutex::new(Instant::now()),
+            waited_until: None.into(),
         }
     }
 
@@ -48,11 +53,19 @@ impl Throttle {
             .store(bytes_per_second.map_or(0, NonZeroU64::get), Relaxed);
     }
 
+    /// Returns whether callers wait for the rate.
+    pub fn is_limiting(&self) -> bool {
+        self.waited_until
+            .lock()
+            .is_some_and(|it| it.elapsed() < RECENT_WAIT)
+    }
+
     /// Waits for the next turn. The bytes of a turn delay only the turns after it, so a large
     /// request does not wait longer than a small one.
     pub(super) async fn acquire(&self) -> ThrottlePermit<'_> {
         let ready_at = self.ready_at.lock().await;
         if *ready_at > Instant::now() {
+            *self.waited_until.lock() = Some(*ready_at);
             sleep_until(*ready_at).await;
         }
         ThrottlePermit {
@@ -92,6 +105,19 @@ mod tests {
         assert!(hasty.is_err());
         drop(throttle.acquire().await);
         assert_eq!(began.elapsed(), Duration::from_secs(2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_rate_that_callers_wait_for_is_the_limit() {
+        for (rate, is_limiting) in [(u64::MAX, false), (1000, true)] {
+            let throttle = Throttle::new(NonZeroU64::new(rate).unwrap());
+            for _ in 0..3 {
+                throttle.acquire().await.consume(1 << 20, 4.0);
+            }
+            assert_eq!(throttle.is_limiting(), is_limiting);
+            tokio::time::sleep(super::RECENT_WAIT).await;
+            assert!(!throttle.is_limiting());
+        }
     }
 
     #[tokio::test(start_paused = true)]
