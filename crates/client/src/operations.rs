@@ -1,6 +1,7 @@
 //! The settings of a cluster, its own activity, and its recovery.
 
 mod bucket_owner;
+mod catch_ups;
 pub mod mirrors;
 mod owners;
 mod resilience;
@@ -25,6 +26,7 @@ use quipu_proto::v1::{
 
 pub use self::{
     bucket_owner::ReclaimOptions,
+    catch_ups::CatchUp,
     owners::TopicOwner,
     resilience::{NodeVerdict, Resilience, Survives},
 };

@@ -289,6 +289,18 @@ impl<'a> OperationCalls<'a> {
         })
     }
 
+    /// Asks all nodes for the progress of the catch-ups, rebuilds and drains.
+    ///
+    /// # Errors
+    /// Returns an error if the client is not authorized or the node is starting.
+    pub fn catch_ups(self) -> BoxFuture<'a, Result<Vec<CatchUp>, BrokerError>> {
+        Box::pin(async move {
+            let Services { node, observer, .. } = self.authorize(Operation::Describe)?;
+            let (image, seen) = (node.metadata.image(), observer.observe().await);
+            Ok(observer.catch_ups(&image, &seen))
+        })
+    }
+
     /// Removes nodes whose data is lost, unless `is_dry_run`. Returns the partitions that have no
     /// majority without them. The cluster then continues these with their remaining replicas.
     ///

@@ -12,7 +12,10 @@ use quipu_client::Client;
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, PROPAGATION_TIMEOUT, can_stop};
-use crate::{connect::ConnectArgs, progress};
+use crate::{
+    connect::ConnectArgs,
+    progress::{self, CatchUpBar},
+};
 
 /// The time without a finished move after which the command looks for the cause.
 const EXPLANATION_INTERVAL: Duration = Duration::from_secs(10);
@@ -72,6 +75,7 @@ pub(super) async fn run(args: DecommissionArgs) -> Result<()> {
 async fn wait_until_empty(client: &Client, node: u64) -> Result<()> {
     let (mut left, mut explained) = (u32::MAX, None);
     let (started, mut changed) = (Instant::now(), Instant::now());
+    let mut bar = CatchUpBar::default();
     loop {
         let cluster = client.admin().describe_cluster().await?;
         let Some(state) = cluster
@@ -100,7 +104,8 @@ async fn wait_until_empty(client: &Client, node: u64) -> Result<()> {
             }
             explained = reason;
         }
-        progress::show(&format!("{left} replica(s) left to move"))?;
+        let replicas = format!("{left} replica(s) left to move");
+        bar.show(client, |it| it.node == node, &replicas).await?;
         sleep(POLL_INTERVAL).await;
     }
 }

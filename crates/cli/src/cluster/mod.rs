@@ -17,11 +17,16 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use quipu_client::{Admin, ClusterDescription, NodeState};
+use quipu_client::{Admin, Client, ClusterDescription, NodeState};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::{connect::ConnectArgs, progress, table, units::parse_timeout};
+use crate::{
+    connect::ConnectArgs,
+    progress::{self, CatchUpBar},
+    table,
+    units::parse_timeout,
+};
 
 /// How often the progress of a move is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -181,7 +186,7 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
                 writeln!(stdout(), "partition {partition} of topic {topic} is moving")?;
                 return Ok(());
             }
-            wait_for_move(&admin, &topic, partition, &replicas).await
+            wait_for_move(&client, &topic, partition, &replicas).await
         }
         ClusterCommand::Release {
             topic,
@@ -278,8 +283,8 @@ fn print_nodes(cluster: &ClusterDescription, maintenance: &[u64], json: bool) ->
     Ok(())
 }
 
-async fn wait_for_move(admin: &Admin, topic: &str, partition: u32, wanted: &[u64]) -> Result<()> {
-    let started = Instant::now();
+async fn wait_for_move(client: &Client, topic: &str, partition: u32, wanted: &[u64]) -> Result<()> {
+    let (admin, started, mut bar) = (client.admin(), Instant::now(), CatchUpBar::default());
     loop {
         let description = admin.describe_topic(topic).await?;
         let state = description.partitions.get(partition as usize);
@@ -301,10 +306,10 @@ async fn wait_for_move(admin: &Admin, topic: &str, partition: u32, wanted: &[u64
             )?;
             return Ok(());
         }
-        progress::show(&format!(
-            "moving: joining {:?}, leaving {:?}",
-            state.joining, state.leaving
-        ))?;
+        let (joining, leaving) = (&state.joining, &state.leaving);
+        let moving = format!("moving: joining {joining:?}, leaving {leaving:?}");
+        bar.show(client, |it| joining.contains(&it.node), &moving)
+            .await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -102,7 +102,8 @@ async fn execute_plan(client: &Client, plan: RebalancePlan, concurrency: usize) 
         }
         moving = still_moving(admin, moving).await?;
         let done = total.saturating_sub(waiting.len() + moving.len());
-        progress::show(&format!("{done} of {total} partitions changed"))?;
+        let bar = progress::bar(done as u64, total as u64);
+        progress::show(&format!("{bar} {done} of {total} partitions changed"))?;
         if !moving.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

@@ -8,14 +8,18 @@ use std::{
 
 use anyhow::{Result, ensure};
 use quipu_client::{
-    ClusterHealth, ErrorKind, HealthProblem, ProblemKind,
+    Admin, ClusterHealth, ErrorKind, HealthProblem, ProblemKind,
     operations::{Activity, Resilience},
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{admin, can_stop, older_nodes};
-use crate::{connect::ConnectArgs, progress, units::format_bytes};
+use super::{can_stop, older_nodes};
+use crate::{
+    connect::ConnectArgs,
+    progress::{self, CatchUpBar},
+    units::format_bytes,
+};
 
 /// The interval between health checks while waiting.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -34,10 +38,17 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<()> {
     let deadline = Instant::now() + wait.unwrap_or_default();
-    let mut was_contradicted = false;
+    let (mut was_contradicted, mut bar) = (false, CatchUpBar::default());
     let (health, ignored, activity, resilience) = loop {
         let mut ignored = Vec::new();
-        let health = check(connect, ignores_bucket.then_some(&mut ignored)).await;
+        let (client, health) = match connect.connect().await {
+            Ok(client) => {
+                let ignored = ignores_bucket.then_some(&mut ignored);
+                let health = check(connect, &client.admin(), ignored).await;
+                (Some(client), health)
+            }
+            Err(error) => (None, Err(error)),
+        };
         let is_healthy = health
             .as_ref()
             .is_ok_and(|health| count_faults(health) == 0);
@@ -52,7 +63,11 @@ pub(super) async fn run(
             }
             was_contradicted = true;
         }
-        progress::show("the cluster is not healthy yet")?;
+        let waiting = "the cluster is not healthy yet";
+        match client {
+            Some(client) => bar.show(&client, |_| true, waiting).await?,
+            None => progress::show(waiting)?,
+        }
         tokio::time::sleep(CHECK_INTERVAL).await;
     };
     progress::show("")?;
@@ -124,9 +139,9 @@ fn take_bucket_problems(health: &mut ClusterHealth) -> Vec<HealthProblem> {
 /// Moves the problems with the bucket to `ignored`, if that is given.
 async fn check(
     connect: &ConnectArgs,
+    admin: &Admin,
     ignored: Option<&mut Vec<HealthProblem>>,
 ) -> Result<ClusterHealth> {
-    let admin = admin(connect).await?;
     match admin.check_health().await {
         Err(error) if error.kind() == ErrorKind::Malformed => {
             older_nodes::check(connect, admin.describe_cluster().await?).await

@@ -14,7 +14,7 @@ use quipu_console::Owners;
 use super::{Shared, list, print_warnings};
 use crate::{
     confirm::{ConfirmArgs, name_cluster},
-    progress,
+    progress::{self, CatchUpBar},
     values::{parse_setting, to_map},
 };
 
@@ -108,6 +108,7 @@ async fn replicate_all(shared: &Shared, factor: u32) -> Result<()> {
 }
 
 async fn replicate(client: &Client, topic: Option<&str>, factor: u32) -> Result<()> {
+    let mut bar = CatchUpBar::default();
     loop {
         let remaining = client
             .operations()
@@ -116,9 +117,9 @@ async fn replicate(client: &Client, topic: Option<&str>, factor: u32) -> Result<
         if remaining == 0 {
             return Ok(progress::show("")?);
         }
-        progress::show(&format!(
-            "{remaining} partition(s) remain: `quipu cluster status` shows the moves"
-        ))?;
+        let moves =
+            format!("{remaining} partition(s) remain: `quipu cluster status` shows the moves");
+        bar.show(client, |_| true, &moves).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

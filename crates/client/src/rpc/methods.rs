@@ -100,6 +100,7 @@ services! {
         ALTER_CONNECTION_QUOTA = "AlterConnectionQuota"(ConnectionQuota) -> AlterUsageQuotaResponse;
         LIST_USAGE_QUOTAS = "ListUsageQuotas"(ListUsageQuotasRequest) -> UsageQuotas;
         DESCRIBE_ACTIVITY = "DescribeActivity"(DescribeActivityRequest) -> DescribeActivityResponse;
+        LIST_CATCH_UPS = "ListCatchUps"(ListCatchUpsRequest) -> ListCatchUpsResponse;
         RECOVER_PARTITIONS = "RecoverPartitions"(RecoverPartitionsRequest) -> RecoverPartitionsResponse;
         DESCRIBE_BUCKET = "DescribeBucket"(DescribeBucketRequest) -> BucketStatus;
         CREATE_RESTORE_POINT = "CreateRestorePoint"(CreateRestorePointRequest) -> RestorePointSummary;

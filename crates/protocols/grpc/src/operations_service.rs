@@ -4,17 +4,17 @@ use quipu_broker::api::{Phase, Survives};
 use quipu_model::{NodeId, PartitionId};
 use quipu_proto::v1::{
     AlterClusterConfigRequest, AlterClusterConfigResponse, AlterUsageQuotaResponse, BucketStatus,
-    CancelDrainRequest, CancelDrainResponse, ClusterSetting, ConnectionQuota,
+    CancelDrainRequest, CancelDrainResponse, CatchUp, ClusterSetting, ConnectionQuota,
     CreateRestorePointRequest, DescribeActivityRequest, DescribeActivityResponse,
     DescribeBucketRequest, DescribeClusterConfigRequest, DescribeClusterConfigResponse,
-    DescribeResilienceRequest, GroupOwner, ListTopicOwnersRequest, ListTopicOwnersResponse,
-    ListUsageQuotasRequest, LostPartition, MoveProgress, NodeVerdict, ReclaimBucketRequest,
-    ReclaimBucketResponse, RecoverPartitionsRequest, RecoverPartitionsResponse,
-    ReleasePlacementRequest, ReleasePlacementResponse, RequestQuota, Resilience,
-    RestorePointSummary, RestoreRequest, RestoreResponse, ReviewTopicRequest, ReviewTopicResponse,
-    SetMaintenanceRequest, SetMaintenanceResponse, SetReplicationFactorRequest,
-    SetReplicationFactorResponse, TopicOwner, UsageQuotas, VerifyBucketRequest,
-    VerifyBucketResponse, operations_server::Operations,
+    DescribeResilienceRequest, GroupOwner, ListCatchUpsRequest, ListCatchUpsResponse,
+    ListTopicOwnersRequest, ListTopicOwnersResponse, ListUsageQuotasRequest, LostPartition,
+    MoveProgress, NodeVerdict, ReclaimBucketRequest, ReclaimBucketResponse,
+    RecoverPartitionsRequest, RecoverPartitionsResponse, ReleasePlacementRequest,
+    ReleasePlacementResponse, RequestQuota, Resilience, RestorePointSummary, RestoreRequest,
+    RestoreResponse, ReviewTopicRequest, ReviewTopicResponse, SetMaintenanceRequest,
+    SetMaintenanceResponse, SetReplicationFactorRequest, SetReplicationFactorResponse, TopicOwner,
+    UsageQuotas, VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -145,6 +145,25 @@ impl Operations for OperationsService {
             moves: moves.collect(),
             notes: activity.notes,
             maintenance: numbers(&activity.maintenance),
+        }))
+    }
+
+    async fn list_catch_ups(
+        &self,
+        request: Request<ListCatchUpsRequest>,
+    ) -> Result<Response<ListCatchUpsResponse>, Status> {
+        let (session, _) = accept(request)?;
+        let all = session.operations().catch_ups().await?;
+        let catch_ups = all.iter().map(|it| CatchUp {
+            node_id: it.node.get(),
+            kind: it.kind.name().to_owned(),
+            remaining_bytes: it.remaining_bytes,
+            bytes_per_second: it.bytes_per_second,
+            limit: it.limit.map(|it| it.name().to_owned()),
+            description: it.to_string(),
+        });
+        Ok(Response::new(ListCatchUpsResponse {
+            catch_ups: catch_ups.collect(),
         }))
     }
 

@@ -8216,6 +8216,35 @@ pub struct MoveProgress {
     #[prost(uint64, tag = "6")]
     pub total_bytes: u64,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListCatchUpsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListCatchUpsResponse {
+    /// Sorted by node.
+    #[prost(message, repeated, tag = "1")]
+    pub catch_ups: ::prost::alloc::vec::Vec<CatchUp>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CatchUp {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// "catch-up" if the node lacks records. "rebuild" or "drain" if other nodes take its replicas.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// An estimate. It leaves out the partitions without a leader.
+    #[prost(uint64, tag = "3")]
+    pub remaining_bytes: u64,
+    /// The ground gained on the producers. It needs an earlier call to the same broker, between five
+    /// seconds and two minutes before.
+    #[prost(double, optional, tag = "4")]
+    pub bytes_per_second: ::core::option::Option<f64>,
+    /// "rate", "link", "disk" or "producers", if it is known.
+    #[prost(string, optional, tag = "5")]
+    pub limit: ::core::option::Option<::prost::alloc::string::String>,
+    /// These facts and the expected time in one line.
+    #[prost(string, tag = "6")]
+    pub description: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoverPartitionsRequest {
     /// The nodes whose data is lost. They can never join the cluster again.
@@ -8789,6 +8818,31 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "DescribeActivity"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns the progress of each catch-up, rebuild and drain that has 64 MiB or more left.
+        pub async fn list_catch_ups(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListCatchUpsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCatchUpsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Operations/ListCatchUps",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Operations", "ListCatchUps"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Removes nodes whose data is lost, and restores the partitions that had their majority on them.
         /// Acknowledged records can be lost. Fails with INVALID_REQUEST if one of the nodes is reachable,
         /// or if all partitions have a majority without the nodes.
@@ -9167,6 +9221,14 @@ pub mod operations_server {
             request: tonic::Request<super::DescribeActivityRequest>,
         ) -> std::result::Result<
             tonic::Response<super::DescribeActivityResponse>,
+            tonic::Status,
+        >;
+        /// Returns the progress of each catch-up, rebuild and drain that has 64 MiB or more left.
+        async fn list_catch_ups(
+            &self,
+            request: tonic::Request<super::ListCatchUpsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListCatchUpsResponse>,
             tonic::Status,
         >;
         /// Removes nodes whose data is lost, and restores the partitions that had their majority on them.
@@ -9686,6 +9748,51 @@ pub mod operations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DescribeActivitySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Operations/ListCatchUps" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListCatchUpsSvc<T: Operations>(pub Arc<T>);
+                    impl<
+                        T: Operations,
+                    > tonic::server::UnaryService<super::ListCatchUpsRequest>
+                    for ListCatchUpsSvc<T> {
+                        type Response = super::ListCatchUpsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListCatchUpsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operations>::list_catch_ups(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListCatchUpsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -228,6 +228,7 @@ fn admin_methods() -> Vec<Method> {
             (),
         ),
         method("Operations/DescribeActivity", &[cluster(Describe)], ()),
+        method("Operations/ListCatchUps", &[cluster(Describe)], ()),
         method("Operations/RecoverPartitions", &[cluster(Alter)], ()),
         method(
             "Operations/ReviewTopic",
