@@ -3,5 +3,6 @@
 pub(crate) mod node_replicas;
 pub(crate) mod quiescence;
 mod rejoin;
+pub(crate) mod rest;
 pub(crate) mod returns;
 pub(crate) mod wakes;

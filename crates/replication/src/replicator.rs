@@ -20,7 +20,10 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use crate::{
     blocking::blocking,
     error::AppendError,
-    idle::{node_replicas::NodeReplicas, quiescence::ReplicaHandle, returns::Return, wakes::Wakes},
+    idle::{
+        node_replicas::NodeReplicas, quiescence::ReplicaHandle, rest::Rest, returns::Return,
+        wakes::Wakes,
+    },
     instance::{
         factory::{ReplicaFactory, StartedRaft},
         lifecycle::{Lifecycle, RunState},
@@ -97,9 +100,11 @@ impl Replicator {
             wakes: Arc::new(wakes),
             rounds: Arc::new(Rounds::new(DEFAULT_MAX_BUSY_GROUPS)),
             options: ReplicaOptions {
-                idle_timeout: DEFAULT_IDLE_TIMEOUT,
+                rest: Rest {
+                    quiesce: DEFAULT_IDLE_TIMEOUT,
+                    sleep: DEFAULT_SLEEP_TIMEOUT,
+                },
                 catch_up_threshold_bytes: DEFAULT_CATCH_UP_THRESHOLD_BYTES,
-                sleep_timeout: DEFAULT_SLEEP_TIMEOUT,
             },
             announces_commits: false,
             awaits_restore: false,
@@ -149,14 +154,14 @@ impl Replicator {
     /// A quiesced group sends no messages until something wakes it. The first append then waits for
     /// responses from a quorum.
     pub fn quiesce_after(mut self, idle_timeout: Duration) -> Self {
-        self.options.idle_timeout = idle_timeout.min(MAX_IDLE_TIMEOUT);
+        self.options.rest.quiesce = idle_timeout.min(MAX_IDLE_TIMEOUT);
         self
     }
 
     /// Sets the time after which a quiesced replica, or an idle one without followers, ends its
     /// Raft instance. The default is 50 s, and it is at least two leases.
     pub fn sleep_after(mut self, idle_timeout: Duration) -> Self {
-        self.options.sleep_timeout = idle_timeout;
+        self.options.rest.sleep = idle_timeout;
         self
     }
 

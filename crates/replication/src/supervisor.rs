@@ -18,6 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use self::{pulse::Pulse, requests::Requests, sleep::Drowsiness, trims::Trims};
 use crate::{
+    idle::rest::Rest,
     instance::{
         factory::{ReplicaFactory, StartedRaft},
         first_entry::FIRST_ENTRY_TIMEOUT,
@@ -44,19 +45,17 @@ const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReplicaOptions {
-    /// The time without traffic after which the group quiesces.
-    pub(crate) idle_timeout: Duration,
+    /// The idle times on a node with few replicas.
+    pub(crate) rest: Rest,
     /// The minimum number of bytes of entries that Raft's log keeps for followers.
     pub(crate) catch_up_threshold_bytes: u64,
-    /// The time after which a quiesced replica ends its instance.
-    pub(crate) sleep_timeout: Duration,
 }
 
 type BackgroundTask = Fuse<BoxFuture<'static, ()>>;
 
 /// Supervises a replica until it is shut down. Restarts it after a failure, sets its times,
 /// notifies the watchers of the leadership and the members, sends heartbeats, quiesces the group
-/// after `idle_timeout` without traffic, and executes the trims and purges that are requested.
+/// after a time without traffic, and executes the trims and purges that are requested.
 ///
 /// A run lasts until the replica falls asleep.
 pub(crate) struct Supervisor {
@@ -75,7 +74,7 @@ impl Supervisor {
     ) -> Self {
         Self {
             requests: Requests::of(&inner),
-            drowsiness: Drowsiness::new(options.sleep_timeout),
+            drowsiness: Drowsiness::new(options.rest),
             inner,
             factory,
             options,
@@ -135,9 +134,8 @@ async fn event_loop(
     mut raft_handle: RaftHandle,
     (requests, drowsiness): (&mut Requests, &mut Drowsiness),
     ReplicaOptions {
-        idle_timeout,
+        rest,
         catch_up_threshold_bytes,
-        ..
     }: ReplicaOptions,
 ) -> Option<()> {
     let _counted = inner.node_replicas.status().load.instances.add();
@@ -154,7 +152,7 @@ async fn event_loop(
     let mut quiescing: BackgroundTask = Fuse::terminated();
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut pulse = Pulse::new(idle_timeout, inner.replica.log.state().end_offset);
+    let mut pulse = Pulse::new(rest, inner.replica.log.state().end_offset);
     let mut timing_changes = inner.network.timing.changes();
     let beat_timer = sleep_until(pulse.next_beat(inner));
     let sleep_timer = sleep_until(drowsiness.next_check());

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use parking_lot::{Mutex, Once};
@@ -11,14 +10,9 @@ use quipu_model::PartitionKey;
 use quipu_runtime::{Agenda, Jobs, Sleepers, TaskOwner};
 
 use crate::{
-    idle::quiescence::ReplicaHandle,
+    idle::{quiescence::ReplicaHandle, rest::Crowding},
     node::{checkpoints::SleepCheckpoints, load::Level, node_status::NodeStatus, timing::Timing},
 };
-
-/// The interval at which a leader checks whether its group can quiesce.
-pub(crate) const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Over this time, the heartbeats of a group cost more than it does to quiesce and wake it.
-const SPARSE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The replicas on this node, each represented by its [`ReplicaHandle`].
 #[derive(Debug, Default)]
@@ -93,13 +87,11 @@ impl NodeReplicas {
         all.values().filter_map(Weak::upgrade).collect()
     }
 
-    /// Returns the time without traffic after which a group quiesces. `idle_timeout` is the time if
-    /// few replicas are awake, and `pause` is the time between the last two entries of the group.
-    pub(crate) fn idle_timeout(&self, idle_timeout: Duration, pause: Duration) -> Duration {
-        let is_sparse = pause >= SPARSE_INTERVAL && self.status.load.instances.level() > Level::Few;
-        match is_sparse || self.status.are_many_awake() {
-            true => idle_timeout.min(IDLE_CHECK_INTERVAL),
-            false => idle_timeout,
+    pub(crate) fn crowding(&self) -> Crowding {
+        Crowding {
+            awake: self.status.load.awake.level(),
+            instances: self.status.load.instances.level(),
+            lacks_memory: self.exceed_memory(),
         }
     }
 }
@@ -108,22 +100,5 @@ impl Sleepers for NodeReplicas {
     fn is_asleep(&self, key: PartitionKey) -> Option<bool> {
         let replica = self.all.lock().get(&key)?.upgrade()?;
         Some(replica.lifecycle().is_asleep())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_sparse_traffic_on_a_node_with_many_groups_quiesces_at_once() {
-        let (replicas, usual) = (NodeReplicas::default(), Duration::from_secs(10));
-        assert_eq!(replicas.idle_timeout(usual, SPARSE_INTERVAL), usual);
-        let _counted = vec![replicas.status.load.instances.add(); 65];
-        assert_eq!(replicas.idle_timeout(usual, SPARSE_INTERVAL / 2), usual);
-        assert_eq!(
-            replicas.idle_timeout(usual, SPARSE_INTERVAL),
-            IDLE_CHECK_INTERVAL
-        );
     }
 }

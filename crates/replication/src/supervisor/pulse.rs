@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     config::{HEARTBEAT_INTERVAL, LEASE, MAX_SILENCE},
-    idle::node_replicas::IDLE_CHECK_INTERVAL,
+    idle::rest::{History, IDLE_CHECK_INTERVAL, Rest, rest_after},
     instance::{
         raft_handle::RaftHandle,
         raft_view::{QuiescePoint, RaftView},
@@ -23,7 +23,7 @@ const MAX_CROWDED_SILENCE: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
 pub(super) struct Pulse {
-    idle_timeout: Duration,
+    usual: Rest,
     /// The state of the idle group, and the time at which it was first seen.
     idle: Option<(QuiescePoint, Instant)>,
     /// The last entry that was seen, with its time and the time since the one before it.
@@ -35,9 +35,9 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    pub(super) fn new(idle_timeout: Duration, first_end: Offset) -> Self {
+    pub(super) fn new(usual: Rest, first_end: Offset) -> Self {
         Self {
-            idle_timeout,
+            usual,
             idle: None,
             last_entry: None,
             written_at: Instant::now(),
@@ -57,7 +57,7 @@ impl Pulse {
             true => IDLE_CHECK_INTERVAL,
             false => HEARTBEAT_INTERVAL,
         };
-        tick_after(interval.min(self.idle_timeout) * heartbeat_factor(inner))
+        tick_after(interval.min(self.usual.quiesce) * heartbeat_factor(inner))
     }
 
     /// Sends a heartbeat if one is due. Returns the state in which the group should quiesce.
@@ -91,14 +91,10 @@ impl Pulse {
         }
         let unchanged = previous.filter(|(seen, _)| *seen == point);
         let since = unchanged.map_or(now, |(_, since)| since);
-        let is_unused = inner.replica.log.state().end_offset == self.first_end;
-        let timeout = match is_unused && inner.node_replicas.exceed_memory() {
-            // Thousands of groups can wait for an election like the one that has woken this one.
-            true => self.idle_timeout.min(IDLE_CHECK_INTERVAL),
-            false => inner
-                .node_replicas
-                .idle_timeout(self.idle_timeout, self.pause),
-        };
+        let mut history = History::default();
+        history.is_unused = inner.replica.log.state().end_offset == self.first_end;
+        history.pause = self.pause;
+        let timeout = rest_after(self.usual, inner.node_replicas.crowding(), history).quiesce;
         let (point, _) = self.idle.insert((point, since));
         (now - since >= timeout && may_agree(inner, view, point)).then(|| point.clone())
     }

@@ -15,20 +15,14 @@ use openraft::{alias::VoteOf, async_runtime::watch::WatchReceiver as _};
 use tokio::time::Instant;
 
 use crate::{
-    config::LEASE,
+    idle::rest::{History, MIN_SOLE_IDLE_TIME, Rest, Role, rest_after},
     instance::{lifecycle::RunState, raft_handle::RaftHandle, raft_view::RaftView},
-    node::load::Level,
     partition::Inner,
     protocol::{phase::Phase, type_config::TypeConfig},
 };
 
 /// The longest interval at which an idle replica checks whether it can fall asleep.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The shortest idle time before a sleep. No lease outlasts it.
-const MIN_IDLE_TIME: Duration = LEASE.saturating_mul(2);
-/// The shortest idle time of a replica without other members, which has granted no lease. It keeps
-/// a burst over many partitions from having all their instances at once.
-const MIN_SOLE_IDLE_TIME: Duration = Duration::from_millis(20);
 
 /// Changes with any activity of a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -89,30 +83,25 @@ async fn flush_or_give_way(inner: &Inner) -> Result<(), String> {
 /// Decides when a replica falls asleep.
 #[derive(Debug)]
 pub(crate) struct Drowsiness {
-    idle_timeout: Duration,
+    usual: Rest,
+    history: History,
     idle: Option<Activity>,
     /// The replica has been in that state since this time, or has started then.
     idle_since: Instant,
     /// `None` if the replica is awake, or has started asleep.
     asleep_since: Option<Instant>,
-    /// The idle time before a sleep on a crowded node. It grows if sleeps are short, so that slow
-    /// traffic does not start an instance for each record.
-    patience: Duration,
-    /// The duration of the last sleep.
-    slept: Option<Duration>,
     /// The time until the next check. It grows while the replica stays awake.
     interval: Duration,
 }
 
 impl Drowsiness {
-    pub(crate) fn new(idle_timeout: Duration) -> Self {
+    pub(crate) fn new(usual: Rest) -> Self {
         Self {
-            idle_timeout,
+            usual,
+            history: History::default(),
             idle: None,
             idle_since: Instant::now(),
             asleep_since: None,
-            patience: Duration::ZERO,
-            slept: None,
             interval: MIN_SOLE_IDLE_TIME / 2,
         }
     }
@@ -121,23 +110,13 @@ impl Drowsiness {
     pub(crate) fn end_sleep(&mut self) -> Instant {
         let silent_since = self.idle_since;
         if let Some(since) = self.asleep_since {
-            self.note_sleep(since.elapsed());
+            self.history.note_sleep(since.elapsed(), self.usual);
+            *self = Self {
+                history: self.history,
+                ..Self::new(self.usual)
+            };
         }
         silent_since
-    }
-
-    fn note_sleep(&mut self, duration: Duration) {
-        // The first sleep ends with the first use, which says nothing about the next one.
-        let is_short = self.slept.is_some() && duration < self.idle_timeout;
-        let doubled = self.patience.saturating_add(duration).saturating_mul(2);
-        *self = Self {
-            patience: match is_short {
-                true => doubled.min(self.idle_timeout),
-                false => Duration::ZERO,
-            },
-            slept: Some(duration),
-            ..Self::new(self.idle_timeout)
-        };
     }
 
     /// Returns the time of the next call of [`Self::is_due`].
@@ -151,20 +130,13 @@ impl Drowsiness {
         let Some(idle_time) = self.observe(activity(inner, view)) else {
             return false;
         };
-        let is_sole = view.leading().is_ok() && !view.leads_others();
-        let mut level = inner.node_replicas.status().load.instances.level();
-        let lacks_member = view.progress().iter().any(|it| it.matched != it.last);
-        if lacks_member && inner.node_replicas.exceed_memory() {
-            // Only a sleeping leader catches that member up without a wake of the whole group.
-            level = level.max(Level::Crowded);
-        }
-        let follows = view.leading().is_err() && inner.handle.phase() == Phase::Quiesced;
-        let timeout = match level == Level::Full && follows && self.slept.is_none() {
-            // A returning node starts thousands of instances in a second, each for one message.
-            true => MIN_SOLE_IDLE_TIME,
-            false => self.timeout(level, is_sole),
+        self.history.role = match view.leading() {
+            Ok(_) if !view.leads_others() => Role::Sole,
+            Err(_) if inner.handle.phase() == Phase::Quiesced => Role::QuiescedFollower,
+            _ => Role::Other,
         };
-        idle_time >= timeout
+        self.history.lacks_member = view.progress().iter().any(|it| it.matched != it.last);
+        idle_time >= rest_after(self.usual, inner.node_replicas.crowding(), self.history).sleep
     }
 
     /// Returns the time since an earlier call has seen the same state. The supervisor reports a
@@ -176,22 +148,6 @@ impl Drowsiness {
             return None;
         }
         seen.map(|_| self.idle_since.elapsed())
-    }
-
-    fn timeout(&self, instances: Level, is_sole: bool) -> Duration {
-        let timeout = match (instances, is_sole) {
-            (Level::Few, _) | (Level::Many, false) => self.idle_timeout,
-            (Level::Many, true) | (Level::Crowded, _) => self.patience.min(self.idle_timeout),
-            // Patience must not let a scan of all partitions keep all their instances.
-            (Level::Full, _) => match self.slept.is_some_and(|it| it < MIN_IDLE_TIME) {
-                true => self.patience.min(MIN_IDLE_TIME),
-                false => Duration::ZERO,
-            },
-        };
-        timeout.max(match is_sole {
-            true => MIN_SOLE_IDLE_TIME,
-            false => MIN_IDLE_TIME,
-        })
     }
 
     /// Ends the instance of a replica that is due, unless something happens meanwhile. Returns
@@ -233,20 +189,12 @@ mod tests {
 
     const USUAL: Duration = Duration::from_secs(50);
 
-    #[test]
-    fn only_a_replica_without_other_members_sleeps_within_a_lease() {
-        let drowsiness = Drowsiness::new(USUAL);
-        assert_eq!(drowsiness.timeout(Level::Few, true), USUAL);
-        assert_eq!(drowsiness.timeout(Level::Many, true), MIN_SOLE_IDLE_TIME);
-        assert_eq!(drowsiness.timeout(Level::Many, false), USUAL);
-        for instances in [Level::Crowded, Level::Full] {
-            assert_eq!(drowsiness.timeout(instances, false), MIN_IDLE_TIME);
-        }
-    }
-
     #[tokio::test(start_paused = true)]
     async fn a_state_has_no_idle_time_until_it_is_seen_again() {
-        let mut drowsiness = Drowsiness::new(USUAL);
+        let mut drowsiness = Drowsiness::new(Rest {
+            quiesce: USUAL,
+            sleep: USUAL,
+        });
         for last_index in [Some(1), Some(2)] {
             let seen = Some(Activity {
                 vote: VoteOf::<TypeConfig>::new(1, 1),
@@ -257,23 +205,5 @@ mod tests {
             tokio::time::advance(USUAL).await;
             assert_eq!(drowsiness.observe(seen), Some(USUAL));
         }
-    }
-
-    #[test]
-    fn many_short_sleeps_keep_an_instance_for_the_usual_time() {
-        let mut drowsiness = Drowsiness::new(USUAL);
-        (0..200).for_each(|_| drowsiness.note_sleep(Duration::from_secs(5)));
-        assert_eq!(drowsiness.timeout(Level::Crowded, false), USUAL);
-    }
-
-    #[test]
-    fn slow_traffic_keeps_its_instance_after_two_sleeps() {
-        let (mut drowsiness, pause) = (Drowsiness::new(USUAL), Duration::from_secs(5));
-        (0..2).for_each(|_| drowsiness.note_sleep(pause));
-        assert!(drowsiness.timeout(Level::Crowded, true) > pause);
-        // On a node with twice its instances, only traffic with shorter pauses does.
-        assert_eq!(drowsiness.timeout(Level::Full, true), MIN_SOLE_IDLE_TIME);
-        drowsiness.note_sleep(Duration::from_secs(1));
-        assert_eq!(drowsiness.timeout(Level::Full, true), MIN_IDLE_TIME);
     }
 }
