@@ -143,12 +143,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
+        let (log, next) = (&self.replica.log, from_raft_vote(vote));
+        let stored = log.vote();
+        assert!(
+            stored.is_none_or(|it| it.term <= next.term),
+            "{} stores {next:?} after {stored:?}",
+            log.key()
+        );
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |result| drop(tx.send(result)));
-        self.replica
-            .log
-            .save_vote(from_raft_vote(vote), done)
-            .map_err(io::Error::other)?;
+        log.save_vote(next, done).map_err(io::Error::other)?;
         let _timed = self.timing.time_flush();
         self.clock
             .while_storing_vote(vote.is_committed(), rx)
@@ -210,6 +214,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         });
         let appending = self.replica.append(entries, reservation, done);
         appending.await.map_err(io::Error::other)?;
+        debug_assert_eq!(
+            self.replica.log.state().end_offset,
+            end,
+            "producers learn the offsets that the log has assigned"
+        );
         for pending_append in pending_appends {
             pending_append.appended();
         }

@@ -53,7 +53,12 @@ impl StateMachine {
     }
 
     fn record_applied(&self, last: RaftLogId) {
-        self.replica.applied.lock().last = Some(last);
+        let before = self.replica.applied.lock().last.replace(last);
+        assert!(
+            before <= Some(last),
+            "{} applies {last} after {before:?}",
+            self.replica.log.key()
+        );
         let members = self.members.clone();
         let last = from_raft_id(&last);
         self.replica.log.set_applied(last, members);

@@ -90,6 +90,11 @@ impl<T> QueueState<T> {
         }
         self.order.insert(ticket, key);
         self.waiting.insert(key, (ticket, replica));
+        assert_eq!(
+            self.order.len(),
+            self.waiting.len(),
+            "each replica has one place"
+        );
     }
 
     fn add_task(&mut self, max_concurrent: usize) -> bool {
