@@ -28,12 +28,14 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(25);
 const MAX_FRAME_BYTES: u32 = 1 << 20;
 
-pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+/// A connection to another node.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// The network to the other nodes. Tests have one with virtual time.
-pub(super) trait Network: Debug + Send + Sync {
+/// The network to the other nodes. Tests and the simulator have one with virtual time.
+pub trait Network: Debug + Send + Sync {
+    /// Connects to a node. A refused connection must have an [`std::io::Error`] among its causes.
     fn socket(&self, uri: Uri, timeout: Duration) -> BoxFuture<'_, Result<Box<dyn Io>, BoxError>>;
 }
 

@@ -3,7 +3,6 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use foldhash::HashMap;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
@@ -19,7 +18,8 @@ use tokio::{
 use tonic::Status;
 
 use super::{
-    Host, MAX_LINK_BYTES, MAX_LINK_CALLS, TARGET_MESSAGE_BYTES, convert, cost, frame::copied_bytes,
+    Host, MAX_LINK_BYTES, MAX_LINK_CALLS, QuickMap, TARGET_MESSAGE_BYTES, convert, cost,
+    frame::copied_bytes,
 };
 use crate::company::wait_for_company;
 
@@ -60,7 +60,7 @@ struct State {
     answers: VecDeque<(Answer, usize)>,
     /// The answer to the latest request for the time of day.
     time: Option<TimeAnswer>,
-    calls: HashMap<u64, OpenCall>,
+    calls: QuickMap<u64, OpenCall>,
     last_call: u64,
     open_bytes: usize,
     ended: Option<Status>,

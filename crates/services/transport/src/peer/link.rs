@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use foldhash::HashMap;
 use futures::{Stream, stream};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_model::{LeaderEpoch, PartitionKey};
@@ -22,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    MAX_LINK_CALLS, TARGET_MESSAGE_BYTES,
+    MAX_LINK_CALLS, QuickMap, TARGET_MESSAGE_BYTES,
     capacity::{Capacity, QueuePermit},
     convert::to_group,
     frame::{ChunkedBytes, MAX_SLICE_BYTES, encode_requests},
@@ -70,14 +69,14 @@ struct State {
     traffic: Traffic,
     /// The time until which the queue may wait for more requests. `None` sends it immediately.
     linger_until: Option<Instant>,
-    led: HashMap<PartitionKey, LeaderEpoch>,
+    led: QuickMap<PartitionKey, LeaderEpoch>,
     disk_full: Option<bool>,
     /// The value to send with the next request for the peer's time of day.
     time_asked: Option<u64>,
-    calls: HashMap<u64, CallState>,
+    calls: QuickMap<u64, CallState>,
     last_call: u64,
     /// The ids of the calls that the peer may know, by wire id.
-    calls_by_wire_id: HashMap<u64, u64>,
+    calls_by_wire_id: QuickMap<u64, u64>,
     last_wire_id: u64,
     /// The time at which the socket last accepted data.
     last_write_at: Instant,
@@ -115,12 +114,12 @@ impl Link {
                 writing: Vec::new(),
                 traffic: Traffic::default(),
                 linger_until: None,
-                led: HashMap::default(),
+                led: QuickMap::default(),
                 disk_full: None,
                 time_asked: None,
-                calls: HashMap::default(),
+                calls: QuickMap::default(),
                 last_call: 0,
-                calls_by_wire_id: HashMap::default(),
+                calls_by_wire_id: QuickMap::default(),
                 last_wire_id: 0,
                 last_write_at: Instant::now(),
                 last_message_at: Instant::now(),

@@ -56,11 +56,8 @@ impl PeerLinks {
         Self::over(Arc::new(connector), node, max_link_bytes)
     }
 
-    pub(super) fn over(
-        network: Arc<dyn Network>,
-        node: NodeId,
-        max_link_bytes: usize,
-    ) -> Arc<Self> {
+    /// Like [`Self::new`], on any network.
+    pub fn over(network: Arc<dyn Network>, node: NodeId, max_link_bytes: usize) -> Arc<Self> {
         Arc::new(Self {
             node,
             max_link_bytes,

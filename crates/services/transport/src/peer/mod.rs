@@ -24,7 +24,7 @@ mod width;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::{error::Error, fmt::Debug, sync::Arc};
+use std::{collections::HashMap, error::Error, fmt::Debug, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_model::{LeaderEpoch, NodeId, PartitionKey};
@@ -35,9 +35,13 @@ use uuid::Uuid;
 
 use crate::clock::ClusterClock;
 
+pub use connection::{Io, Network};
 pub use links::PeerLinks;
 pub use serve::{PeerService, service};
 pub use throttle::Throttle;
+
+/// The order of its entries is the same in each process, so that a simulation can be repeated.
+type QuickMap<K, V> = HashMap<K, V, foldhash::fast::FixedState>;
 
 /// The approximate maximum size of a message, in bytes. A larger request is sent alone.
 const TARGET_MESSAGE_BYTES: usize = 1 << 20;
