@@ -178,6 +178,11 @@ impl Parts {
         Arc::clone(&self.host) as _
     }
 
+    /// Returns the token that ends the links of other nodes when this one leaves.
+    pub fn stop_token(&self) -> CancellationToken {
+        self.services.node.stop.clone()
+    }
+
     /// Gives the links the addresses of the other nodes. Call it once they have their host.
     pub fn connect(&self) {
         set_peers(&self.services.node, &*self.links);

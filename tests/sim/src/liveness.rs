@@ -62,7 +62,7 @@ pub(crate) async fn watch(cluster: Cluster) {
 }
 
 /// Lets a node measure its round trip to another one, and learn of that node's disk.
-pub(crate) fn ping(cluster: &Cluster, node: NodeId, other: NodeId) {
+fn ping(cluster: &Cluster, node: NodeId, other: NodeId) {
     let (Some(timing), Some(theirs)) = (cluster.timing(node), cluster.timing(other)) else {
         return;
     };

@@ -11,6 +11,7 @@ use quipu_metadata::METADATA_KEY;
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::{Partition, TransportError};
 use quipu_transport::peer::Host;
+use tokio::{sync::watch, time::Instant};
 
 use crate::rng::Rng;
 
@@ -20,11 +21,16 @@ const STALL_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const SLOW_PER_MILLE: u64 = 10;
 /// The delay of a lost message. It exceeds the timeout of every call.
 const FOREVER: Duration = Duration::from_secs(24 * 60 * 60);
+/// The time after which a connection sends lost bytes again, and that after which it gives up.
+const RETRANSMISSION_INTERVAL: Duration = Duration::from_millis(200);
+const RETRANSMISSION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The network of all nodes. Clones share its state.
 #[derive(Clone, Debug)]
 pub(crate) struct Network {
     state: Arc<Mutex<State>>,
+    /// Changes when a process ends.
+    exits: watch::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -35,6 +41,8 @@ struct State {
     blocked: BTreeSet<(NodeId, NodeId)>,
     /// The nodes whose messages are held back until they are resumed.
     stalled: BTreeSet<NodeId>,
+    /// The node whose port drops all packets. The connections that it has opened work.
+    closed: Option<NodeId>,
     /// The nodes that receive nothing from the group of the cluster metadata.
     lagging: BTreeSet<NodeId>,
     /// The number of lost messages per thousand.
@@ -65,6 +73,7 @@ impl Network {
             up: BTreeMap::new(),
             blocked: BTreeSet::new(),
             stalled: BTreeSet::new(),
+            closed: None,
             lagging: BTreeSet::new(),
             lost: 0,
             delay_ms: 0,
@@ -74,6 +83,7 @@ impl Network {
         };
         Self {
             state: Arc::new(Mutex::new(state)),
+            exits: watch::Sender::new(()),
         }
     }
 
@@ -108,6 +118,21 @@ impl Network {
 
     pub(crate) fn leave(&self, node: NodeId) {
         self.state.lock().up.remove(&node);
+        self.exits.send_replace(());
+    }
+
+    /// Waits until a start of a node has ended.
+    pub(crate) async fn wait_for_exit(&self, node: NodeId, boot: u64) {
+        let mut exits = self.exits.subscribe();
+        while self.boot(node) == Some(boot) && exits.changed().await.is_ok() {}
+    }
+
+    pub(crate) fn close_port(&self, of: Option<NodeId>) {
+        self.state.lock().closed = of;
+    }
+
+    pub(crate) fn is_closed(&self, node: NodeId) -> bool {
+        self.state.lock().closed == Some(node)
     }
 
     /// Returns a node's replica if it is running.
@@ -214,9 +239,37 @@ impl Network {
         Some(takes + state.rng.millis(0..more + 1))
     }
 
-    /// Returns the number of messages between nodes so far.
+    /// Returns the number of messages between nodes so far, without the pings of links.
     pub(crate) fn messages(&self) -> u64 {
         self.state.lock().messages
+    }
+
+    pub(crate) fn count_message(&self) {
+        self.state.lock().messages += 1;
+    }
+
+    /// Waits until a packet of a connection to `server` has arrived, and repeats it if it is lost.
+    /// Returns `false` if the connection has timed out.
+    pub(crate) async fn deliver(&self, from: NodeId, to: NodeId, server: NodeId) -> bool {
+        let began = Instant::now();
+        while began.elapsed() < RETRANSMISSION_TIMEOUT {
+            if let Some(takes) = self.send() {
+                let latency = self.state.lock().latency;
+                self.travel(from, to, takes + latency).await;
+                if !self.is_blocked(from, to) && !self.is_closed(server) {
+                    return true;
+                }
+            }
+            tokio::time::sleep(RETRANSMISSION_INTERVAL).await;
+        }
+        false
+    }
+
+    async fn travel(&self, from: NodeId, to: NodeId, takes: Duration) {
+        tokio::time::sleep(takes).await;
+        while self.is_stalled(from) || self.is_stalled(to) {
+            tokio::time::sleep(STALL_POLL_INTERVAL).await;
+        }
     }
 
     /// Waits until a message has arrived. If it is lost, waits longer than any timeout.
@@ -227,14 +280,11 @@ impl Network {
     }
 
     async fn transmit_in(&self, from: NodeId, to: NodeId, takes: Option<Duration>) {
-        self.state.lock().messages += 1;
+        self.count_message();
         let Some(takes) = takes.filter(|_| !self.is_blocked(from, to)) else {
             return tokio::time::sleep(FOREVER).await;
         };
-        tokio::time::sleep(takes).await;
-        while self.is_stalled(from) || self.is_stalled(to) {
-            tokio::time::sleep(STALL_POLL_INTERVAL).await;
-        }
+        self.travel(from, to, takes).await;
         if self.is_blocked(from, to) {
             tokio::time::sleep(FOREVER).await;
         }

@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// The maximum number of messages of a stream that are in transit at the same time.
-pub(crate) const MAX_IN_FLIGHT: usize = 32;
+const MAX_IN_FLIGHT: usize = 32;
 /// The number of vote requests per thousand that are delivered twice.
 const DUPLICATE_PER_MILLE: u64 = 100;
 /// The maximum delay of the duplicate in milliseconds.
@@ -293,7 +293,7 @@ pub(crate) fn receive(
 }
 
 /// Ends the requests of a call when it is dropped.
-pub(crate) struct RequestsOwner {
+struct RequestsOwner {
     requests: Arc<Mutex<Option<BoxStream<'static, AppendRequest>>>>,
     borrower: AbortHandle,
 }
@@ -307,7 +307,7 @@ impl Drop for RequestsOwner {
 
 /// Lets a task of the follower read the leader's requests. That task can outlive the call, but the
 /// requests must not: see [`Transport::append`].
-pub(crate) fn lend(
+fn lend(
     requests: BoxStream<'static, AppendRequest>,
 ) -> (impl Stream<Item = AppendRequest>, RequestsOwner) {
     let requests = Arc::new(Mutex::new(Some(requests)));
@@ -321,7 +321,7 @@ pub(crate) fn lend(
 }
 
 /// Ends the stream with an error if a request has no response in time.
-pub(crate) fn end_when_silent(
+fn end_when_silent(
     answers: AppendResponseStream,
     open: Arc<AtomicU64>,
     within: Duration,

@@ -1,8 +1,9 @@
 //! Simulates whole brokers: the real metadata, controller, reassignment, coordinators, routing of
 //! queue operations, forwarding of dead letters and delivery of markers.
 //!
-//! Only the sockets are replaced. The calls between nodes are the real gRPC messages, which reach
-//! the real services over the simulated network. Clients use `api::Session`, as a front does.
+//! The calls between nodes are the real gRPC messages, and the real links carry hellos, pings and
+//! announcements. The messages of Raft bypass the links, so that the checks see each of them.
+//! Clients use `api::Session`, as a front does.
 //!
 //! | Invariant | Promise |
 //! |---|---|
@@ -26,12 +27,12 @@ pub(crate) mod calls;
 mod client;
 pub(crate) mod fronts;
 mod healing;
-mod links;
 mod mutants;
 pub(crate) mod node;
 mod operator;
 mod queues;
 mod recovery;
+pub(crate) mod sockets;
 mod transactions;
 mod unseen_target;
 

@@ -14,10 +14,11 @@ use quipu_broker::{
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
 use quipu_storage::Store;
+use quipu_transport::peer::{self, Host};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use super::{bucket::Access, calls::SimDialer, links::SimLinks};
+use super::{bucket::Access, calls::SimDialer, sockets};
 use crate::{
     cluster::Cluster,
     network::Link,
@@ -72,14 +73,15 @@ impl Broker {
         clock: Arc<ClusterClock>,
         replicator: Replicator,
     ) -> Result<Arc<Self>, StartError> {
-        let (node, links) = (own.from, Arc::<SimLinks>::default());
+        let node = own.from;
+        let links = sockets::links(node, own.clone(), Arc::new(cluster.clone()));
         let dialer = SimDialer {
             servers: Arc::new(cluster.clone()),
             mutant: cluster.mutant,
             own: own.clone(),
         };
         let environment = Environment {
-            buckets: Arc::new(Access::new(cluster.clone(), own.clone())),
+            buckets: Arc::new(Access::new(cluster.clone(), own)),
             notes: cluster.notes.lock().clone().unwrap_or_default(),
             advertised: address_of(node),
             stores: store.into(),
@@ -95,13 +97,20 @@ impl Broker {
         }
         let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;
         cluster.network.serve_all(node, parts.host());
-        parts.connect();
-        tokio::spawn(links.maintain(cluster.clone(), own, parts.host()));
-        Ok(Self::run(parts, startup, cluster.trace.clone()))
+        let host = parts.host();
+        links.start(Arc::clone(&host));
+        Ok(Self::run(parts, host, startup, cluster.trace.clone()))
     }
 
-    /// Runs the startup in the background.
-    pub(crate) fn run(parts: Parts, startup: Startup, trace: Trace) -> Arc<Self> {
+    /// Runs the startup in the background. `host` serves the links of other nodes.
+    pub(crate) fn run(
+        parts: Parts,
+        host: Arc<dyn Host>,
+        startup: Startup,
+        trace: Trace,
+    ) -> Arc<Self> {
+        parts.connect();
+        let links = peer::service(host, parts.stop_token(), sockets::MAX_LINK_BYTES);
         parts.set_mirror_sources(Arc::new(Sources));
         let (failed, start_error) = tokio::sync::watch::channel(None);
         let node = parts.api().node();
@@ -112,7 +121,7 @@ impl Broker {
             }
         });
         Arc::new(Self {
-            routes: parts.peer_routes(),
+            routes: parts.peer_routes().add_service(links),
             parts,
             startup,
             start_error,

@@ -223,6 +223,5 @@ impl Fleet {
                 network.block(other, silent);
             }
         }
-        self.site.changed.send_replace(());
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     net::{Ipv4Addr, SocketAddr},
+    num::NonZeroU64,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -18,15 +19,11 @@ use quipu_broker::{
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
 use quipu_storage::{OpenError, StoreConfig, Stores, UnrecoveredStore, io::FaultyDisk};
-use tokio::{
-    task::AbortHandle,
-    time::{Instant, sleep},
-};
+use tokio::{task::AbortHandle, time::sleep};
 
 use super::{
-    links::MachineLinks,
+    mutants::{MutantHost, MutantTransport},
     site::{Place, Site},
-    transport::LinkTransport,
 };
 use crate::{
     blocking::may_block,
@@ -34,6 +31,7 @@ use crate::{
         bucket::Access,
         calls::SimDialer,
         node::{Broker, address_of},
+        sockets,
     },
     cluster::{CrashKind, QUIESCE_AFTER, maybe_crowded, sleep_after},
     disk::NodeDisk,
@@ -252,7 +250,6 @@ impl Machine {
         };
         state.stores = None;
         site.network.leave(self.place);
-        site.changed.send_replace(());
         // The remaining tasks can neither write to the disk nor send messages.
         if let Some(broker) = site.brokers.lock().remove(&self.place) {
             tokio::spawn(async move { broker.stop().await });
@@ -312,6 +309,7 @@ impl Machine {
             membership: self.membership(),
             rack: self.zone.to_owned(),
             rejoin: true,
+            catch_up_rate: NonZeroU64::new(site.catch_up_rate).unwrap_or(NonZeroU64::MAX),
             ..BrokerConfig::new(checked, "simulated".into(), unused, unused)
         };
         let stores = self.open_stores()?;
@@ -342,11 +340,10 @@ impl Machine {
         };
         let varied = own.boot % 4000 * 1777 + place.get() * 613;
         let bucket = Access::new(site.cluster.clone(), own.clone());
-        let links = MachineLinks::new(Arc::clone(site), own, voters);
-        let transport = LinkTransport {
+        let links = sockets::links(node, own, Arc::clone(site) as _);
+        let transport = MutantTransport {
             site: Arc::clone(site),
             links: Arc::clone(&links),
-            paced_until: Mutex::new(Instant::now()),
         };
         let replicator = Replicator::new(node, stores.clone(), Arc::new(transport))
             .quiesce_after(QUIESCE_AFTER)
@@ -371,9 +368,17 @@ impl Machine {
         let (parts, startup) = Parts::new(&config, &environment, &mut registry)?;
         self.state.lock().registry = registry;
         site.network.serve_all(place, parts.host());
-        links.start(parts.host());
-        parts.connect();
-        let broker = Broker::run(parts, startup, site.trace.clone());
+        let host = |configured| {
+            Arc::new(MutantHost {
+                site: Arc::clone(site),
+                place,
+                real: parts.host(),
+                configured,
+            })
+        };
+        links.start(host(Some(voters)));
+        let inbound = host(None);
+        let broker = Broker::run(parts, inbound, startup, site.trace.clone());
         site.brokers.lock().insert(place, Arc::clone(&broker));
         Ok(broker)
     }

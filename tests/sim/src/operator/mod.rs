@@ -1,4 +1,4 @@
-//! Simulates an operator that takes random steps, through the real startup and the real API.
+//! Simulates an operator that takes random steps, through the real startup, API and links.
 //!
 //! Most steps come at any moment. Before a step that destroys a disk, the operator waits until all
 //! machines are ready. Only a disaster destroys disks without warning.
@@ -22,9 +22,9 @@ mod commands;
 mod crowd;
 mod disks;
 mod fleet;
-mod links;
 mod machine;
 mod mistakes;
+mod mutants;
 mod plain;
 mod records;
 mod recovery;
@@ -33,7 +33,6 @@ mod site;
 mod slowness;
 mod steps;
 mod take_over;
-mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,10 +43,7 @@ use std::{
 use parking_lot::Mutex;
 use quipu_broker::api::{NewTopic, Session};
 use quipu_model::{NodeId, PartitionId};
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use self::{
     fleet::Fleet,
@@ -149,13 +145,11 @@ impl Operator {
             mutant: cluster.mutant,
             clock: Arc::new(NodeClock::new(Instant::now())),
             rng: Mutex::new(Rng::new(rng.next())),
-            changed: watch::Sender::new(()),
             brokers: Mutex::default(),
             catch_up_rate: *rng.pick(&[8 << 10, 100 << 20]),
             // Without a checkpoint, a node applies no metadata after a crash until it has a leader.
             checkpoint_bytes: *rng.pick(&[64 << 10, 16 << 20]),
             is_crowded: Mutex::new(false),
-            closed: Mutex::default(),
         });
         let mut logs = vec![(BUSY, 0), (IDLE, 0), (IDLE, 1)];
         logs.extend(rng.per_mille(150).then_some((SINGLE, 0)));

@@ -8,7 +8,7 @@ use quipu_broker::{
     api::{Origin, Session},
 };
 use quipu_model::NodeId;
-use tokio::{sync::watch, time::timeout};
+use tokio::time::timeout;
 use tonic::service::Routes;
 
 use crate::{
@@ -39,21 +39,17 @@ pub(super) struct Site {
     pub(super) mutant: Option<Mutant>,
     pub(super) clock: Arc<NodeClock>,
     pub(super) rng: Mutex<Rng>,
-    /// Changes when a process or a connection of the network ends.
-    pub(super) changed: watch::Sender<()>,
     pub(super) brokers: Mutex<BTreeMap<Place, Arc<Broker>>>,
     /// The bytes per second at which a node sends older records.
     pub(super) catch_up_rate: u64,
     pub(super) checkpoint_bytes: u64,
     /// Whether each node that starts behaves as if it had thousands of replicas.
     pub(super) is_crowded: Mutex<bool>,
-    /// No other machine can connect to this one. Its own connections work.
-    pub(super) closed: Mutex<Option<Place>>,
 }
 
 impl Servers for Site {
     fn routes(&self, at: Place) -> Option<Routes> {
-        let broker = self.broker(at).filter(|_| !self.is_closed(at))?;
+        let broker = self.broker(at).filter(|_| !self.network.is_closed(at))?;
         Some(broker.routes.clone())
     }
 }
@@ -73,10 +69,6 @@ impl Brokers for Site {
 impl Site {
     pub(super) fn random(&self) -> u64 {
         self.rng.lock().next()
-    }
-
-    pub(super) fn is_closed(&self, at: Place) -> bool {
-        *self.closed.lock() == Some(at)
     }
 
     pub(super) fn broker(&self, at: Place) -> Option<Arc<Broker>> {

@@ -2,7 +2,6 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use quipu_replication::PeerReport;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Operator, fleet::Outage, records::SINGLE, site::Place, until};
@@ -13,7 +12,7 @@ use crate::{
     workers::DiskLatency,
 };
 
-const PING_INTERVAL: Duration = Duration::from_millis(500);
+const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time, a node has forgotten the delays that it has measured.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The time after which a node whose disk hangs counts as cut off.
@@ -49,21 +48,18 @@ impl Operator {
             }
         }
         let pause = self.rng.millis(5000..40_000);
-        let checking = async {
-            self.check_progress().await?;
-            sleep(pause).await;
-            self.check_progress().await?;
-            if let Some(place) = hanging {
-                sleep(STUCK_TIME.saturating_sub(pause)).await;
-                self.check_dismissal(place).await?;
-            }
-            note!(site.trace, "SLOW ends");
-            site.network.set_latency(Duration::ZERO);
-            disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
-            sleep(SETTLING_TIME).await;
-            Check::Ok(())
-        };
-        self.with_pings(checking).await
+        self.check_progress().await?;
+        sleep(pause).await;
+        self.check_progress().await?;
+        if let Some(place) = hanging {
+            sleep(STUCK_TIME.saturating_sub(pause)).await;
+            self.check_dismissal(place).await?;
+        }
+        note!(site.trace, "SLOW ends");
+        site.network.set_latency(Duration::ZERO);
+        disks.iter().for_each(|it| it.slow_down(Duration::ZERO));
+        sleep(SETTLING_TIME).await;
+        Ok(())
     }
 
     /// Lets no machine connect to the leader of a busy partition, whose heartbeats still arrive.
@@ -73,55 +69,21 @@ impl Operator {
         let place = until("healthy", async || records.leader(log).await).await?;
         until("healthy", async || records.write(log, 100).await).await?;
         note!(site.trace, "operator: closes the port of machine {place}");
-        *site.closed.lock() = Some(place);
-        site.changed.send_replace(());
-        let checking = async {
-            let end = Instant::now() + DISMISSAL_TIMEOUT;
-            while Instant::now() < end {
-                // A failed write promises nothing.
-                let _ = records.write_at(place, log, 100).await;
-                sleep(PING_INTERVAL).await;
-            }
-            if records.write_at(place, log, 100).await.is_ok() {
-                return violated("dismissed", format!("machine {place} still leads {log:?}"));
-            }
-            self.check_dismissal(place).await?;
-            self.check_progress().await?;
-            *site.closed.lock() = None;
-            sleep(SETTLING_TIME).await;
-            Check::Ok(())
-        };
-        self.with_pings(checking).await
-    }
-
-    /// The links send no pings, because healthy machines have nothing to measure.
-    async fn with_pings(&self, checking: impl Future<Output = Check>) -> Check {
-        let mut checking = Box::pin(checking);
-        loop {
-            let places = self.fleet.places();
-            for to in places.iter().filter(|it| !self.site.is_closed(**it)) {
-                for from in places.iter().filter(|it| *it != to) {
-                    self.ping(*from, *to);
-                }
-            }
-            if let Ok(checked) = timeout(PING_INTERVAL, &mut checking).await {
-                return checked;
-            }
+        site.network.close_port(Some(place));
+        let end = Instant::now() + DISMISSAL_TIMEOUT;
+        while Instant::now() < end {
+            // A failed write promises nothing.
+            let _ = records.write_at(place, log, 100).await;
+            sleep(WRITE_INTERVAL).await;
         }
-    }
-
-    fn ping(&self, from: Place, to: Place) {
-        let network = &self.site.network;
-        let Some((own, other)) = network.host(from).zip(network.host(to)) else {
-            return;
-        };
-        let report = PeerReport {
-            disk: other.timing().delays().disk,
-            cannot_reach_back: self.site.is_closed(from)
-                && self.site.mutant != Some(Mutant::KnowsOneDirection),
-        };
-        own.timing()
-            .record_ping(other.identity().node, network.round_trip(), report);
+        if records.write_at(place, log, 100).await.is_ok() {
+            return violated("dismissed", format!("machine {place} still leads {log:?}"));
+        }
+        self.check_dismissal(place).await?;
+        self.check_progress().await?;
+        site.network.close_port(None);
+        sleep(SETTLING_TIME).await;
+        Ok(())
     }
 
     /// Cuts a machine off from the others.
