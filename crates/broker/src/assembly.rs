@@ -38,7 +38,7 @@ use quipu_storage::{StorageFailure, Stores};
 use quipu_streams::{Streams, StreamsService};
 use quipu_transport::{
     Acceptor, ClusterClock, MAX_MESSAGE_BYTES, TransportSecurity,
-    peer::{Host, Throttle},
+    peer::{Host, PeerLinks, Throttle},
 };
 use tokio::{sync::watch, time::Instant};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -58,7 +58,7 @@ use crate::{
 pub use quipu_bucket::BucketOpener;
 pub use quipu_node::{Dialer, PeerChannel};
 
-pub use crate::{cluster::Links, directory_notes::DirectoryNotes, startup::Startup};
+pub use crate::{directory_notes::DirectoryNotes, startup::Startup};
 
 /// What a node needs from its process.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ pub struct Environment {
     pub notes: DirectoryNotes,
     pub clock: Arc<ClusterClock>,
     pub replicator: Replicator,
-    pub links: Arc<dyn Links>,
+    pub links: Arc<PeerLinks>,
     pub dialer: Arc<dyn Dialer>,
     pub buckets: Arc<dyn BucketOpener>,
     /// `None` on an insecure node.
@@ -82,7 +82,7 @@ pub struct Parts {
     pub(crate) services: Opaque<Services>,
     pub(crate) host: Arc<NodeHost>,
     pub(crate) health_metrics: Arc<HealthMetrics>,
-    links: Arc<dyn Links>,
+    links: Arc<PeerLinks>,
     /// Tracks the tasks that run until the node stops.
     pub(crate) background: TaskTracker,
 }
@@ -185,7 +185,7 @@ impl Parts {
 
     /// Gives the links the addresses of the other nodes. Call it once they have their host.
     pub fn connect(&self) {
-        set_peers(&self.services.node, &*self.links);
+        set_peers(&self.services.node, &self.links);
     }
 
     pub(crate) fn peer_services(&self) -> PeerServices {

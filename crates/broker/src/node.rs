@@ -127,7 +127,7 @@ impl Broker {
                 stores,
                 notes,
                 clock,
-                links: Arc::clone(&links) as _,
+                links: Arc::clone(&links),
                 dialer: Arc::new(connector),
                 buckets: Arc::new(quipu_bucket::ObjectStores),
                 security,

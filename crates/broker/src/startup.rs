@@ -32,14 +32,14 @@ use quipu_replication::{Partition, Replicator, StartMode, stored_voters};
 use quipu_schemas::Schemas;
 use quipu_storage::{OpenError, PartitionDamage, Stores};
 use quipu_streams::Streams;
-use quipu_transport::tls::TlsError;
+use quipu_transport::{peer::PeerLinks, tls::TlsError};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     access::Access,
     cluster::{
-        Discovery, GrpcControllerChannel, LeadershipListener, Links, MetadataMembers, NodeHost,
+        Discovery, GrpcControllerChannel, LeadershipListener, MetadataMembers, NodeHost,
         ReassignmentController, Registration, RemovalWatcher, Verifications, follow_cluster_nodes,
         forget_unknown_partitions, renew_revisions, set_peers, stop_older_copies,
     },
@@ -195,7 +195,7 @@ pub struct Startup {
     /// Cancelled when the node stops or is removed from the cluster.
     pub(crate) serving: CancellationToken,
     pub(crate) host: Arc<NodeHost>,
-    pub(crate) links: Arc<dyn Links>,
+    pub(crate) links: Arc<PeerLinks>,
     pub(crate) replicator: Replicator,
     pub(crate) bootstrap: BootstrapConfig,
     pub(crate) leader_changes: Counter,
@@ -287,7 +287,7 @@ impl Startup {
         let path = self.host.data_dir.clone();
         resumed.map_err(|error| StartError::DataDirectory { path, error })?;
         node.ready.send_replace(true);
-        set_peers(node, &*self.links);
+        set_peers(node, &self.links);
         let publishing = publish_feature_level(Arc::clone(node), registration);
         self.spawn_finite("feature level", Box::pin(publishing));
         let health = Arc::clone(&self.health);

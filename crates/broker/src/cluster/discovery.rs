@@ -17,12 +17,13 @@ use quipu_node::Node;
 use quipu_replication::blocking;
 use quipu_runtime::Agenda;
 use quipu_storage::Stores;
+use quipu_transport::peer::PeerLinks;
 use tokio::time::sleep;
 
 use super::{
     NodeHost,
     inquiry::{ANSWER_TIMEOUT, Answer, ask_all},
-    links::{Links, set_peers},
+    links::set_peers,
 };
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(3);
@@ -36,7 +37,7 @@ pub(crate) struct Discovery {
     pub(crate) node: Arc<Node>,
     pub(crate) host: Arc<NodeHost>,
     pub(crate) stores: Stores,
-    pub(crate) links: Arc<dyn Links>,
+    pub(crate) links: Arc<PeerLinks>,
     pub(crate) seeds: Vec<String>,
 }
 
@@ -64,7 +65,7 @@ impl Discovery {
             }
             learned.extend(self.unapplied().await);
             addresses.set_learned(learned.clone());
-            set_peers(node, &*self.links);
+            set_peers(node, &self.links);
             if has_controller {
                 sleep(ROUND_INTERVAL).await;
             } else {
@@ -133,7 +134,7 @@ impl Discovery {
         }
         addresses.set_learned(learned.clone());
         addresses.take_detours(found);
-        set_peers(&self.node, &*self.links);
+        set_peers(&self.node, &self.links);
         answers
     }
 

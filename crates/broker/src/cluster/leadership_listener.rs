@@ -10,16 +10,15 @@ use quipu_queues::Queues;
 use quipu_replication::Replicator;
 use quipu_schemas::Schemas;
 use quipu_streams::Streams;
+use quipu_transport::peer::PeerLinks;
 use tokio::sync::Notify;
-
-use super::links::Links;
 
 /// Announces to other nodes which partitions this node leads, and wakes the reassignment
 /// controller.
 #[derive(Debug)]
 pub(crate) struct LeadershipListener {
     pub(crate) node: NodeId,
-    pub(crate) links: Arc<dyn Links>,
+    pub(crate) links: Arc<PeerLinks>,
     pub(crate) leaders: Arc<LeaderTable>,
     pub(crate) reassignment: Arc<Notify>,
     /// The number of times that a local replica became leader.

@@ -21,7 +21,6 @@ pub(crate) use controller_channel::{ControllerService, GrpcControllerChannel};
 pub(crate) use discovery::Discovery;
 pub(crate) use host::NodeHost;
 pub(crate) use leadership_listener::LeadershipListener;
-pub use links::Links;
 pub(crate) use links::set_peers;
 pub(crate) use membership::{MetadataMembers, Registration};
 pub(crate) use reassignment::ReassignmentController;

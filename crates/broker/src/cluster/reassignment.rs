@@ -16,12 +16,13 @@ use quipu_replication::{
     AppendError, FollowerProgress, Members, Partition, Replicator, StableMembership,
 };
 use quipu_runtime::Agenda;
+use quipu_transport::peer::PeerLinks;
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{Instant, MissedTickBehavior},
 };
 
-use super::{MetadataMembers, Verifications, links::Links, verification::Checks};
+use super::{MetadataMembers, Verifications, verification::Checks};
 
 /// Carries out the reassignments of the partitions that this node leads, and transfers leadership
 /// to preferred replicas or away from a full disk or a node in maintenance.
@@ -36,7 +37,7 @@ pub(crate) struct ReassignmentController {
     pub(crate) wake: Arc<Notify>,
     /// The nodes that this node is connected to.
     pub(crate) connected_nodes: watch::Receiver<HashSet<NodeId>>,
-    pub(crate) links: Arc<dyn Links>,
+    pub(crate) links: Arc<PeerLinks>,
     /// The other nodes that have no disk space.
     pub(crate) disk_full: watch::Receiver<HashSet<NodeId>>,
 }

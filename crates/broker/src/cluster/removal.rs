@@ -4,10 +4,11 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::pending;
 use quipu_node::{Node, stop_partitions};
+use quipu_transport::peer::PeerLinks;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Registration, links::Links};
+use super::Registration;
 
 /// Waits for the removal of this node. The node usually learns of its removal from a metadata
 /// record. But the other nodes close their links to a removed node at once, so it may miss that
@@ -18,7 +19,7 @@ pub(crate) struct RemovalWatcher {
     pub(crate) node: Arc<Node>,
     /// Cancelled to stop the tasks that need the cluster.
     pub(crate) serving: CancellationToken,
-    pub(crate) links: Arc<dyn Links>,
+    pub(crate) links: Arc<PeerLinks>,
     pub(crate) registration: Arc<Registration>,
     /// The reason why another node refuses this one.
     pub(crate) refusal: watch::Receiver<Option<String>>,

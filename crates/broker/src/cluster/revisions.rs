@@ -13,13 +13,11 @@ use quipu_node::Node;
 use quipu_proto::peer::v1::{self, CheckRevisionRequest, controller_client::ControllerClient};
 use quipu_replication::blocking;
 use quipu_storage::{Revision, Store, Stores};
-use quipu_transport::peer::{NodeIdentity, Rejection};
+use quipu_transport::peer::{NodeIdentity, PeerLinks, Rejection};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout_at},
 };
-
-use super::links::Links;
 
 /// The interval at which a running node enters a new revision. A copy of its directory is
 /// recognized once the other nodes remember a revision that is newer than the copy.
@@ -126,7 +124,7 @@ pub(crate) async fn stop_older_copies(
 }
 
 /// Starts a new revision periodically and announces it to the other nodes.
-pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<dyn Links>) {
+pub(crate) async fn renew_revisions(node: Arc<Node>, stores: Stores, links: Arc<PeerLinks>) {
     let mut sole = None;
     loop {
         let _ = timeout_at(

@@ -7,18 +7,19 @@ use std::{sync::Arc, time::Duration};
 
 use quipu_model::PartitionId;
 use quipu_node::Node;
+use quipu_transport::peer::PeerLinks;
 
-use super::links::{Links, set_peers};
+use super::links::set_peers;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Updates the links when nodes are registered or removed, and forgets the leaders of deleted
 /// partitions.
-pub(crate) async fn follow_cluster_nodes(links: Arc<dyn Links>, node: Arc<Node>) {
+pub(crate) async fn follow_cluster_nodes(links: Arc<PeerLinks>, node: Arc<Node>) {
     let (mut applied, mut before) = (node.metadata.applied(), node.metadata.image());
     applied.mark_changed();
     while applied.changed().await.is_ok() {
-        set_peers(&node, &*links);
+        set_peers(&node, &links);
         let image = node.metadata.image();
         let changed = image.changed_topics(&before).into_iter();
         let deleted = changed.filter(|id| image.topic_by_id(*id).is_none());

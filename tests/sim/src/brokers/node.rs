@@ -87,7 +87,7 @@ impl Broker {
             stores: store.into(),
             clock,
             replicator,
-            links: Arc::clone(&links) as _,
+            links: Arc::clone(&links),
             dialer: Arc::new(dialer),
             security: None,
         };

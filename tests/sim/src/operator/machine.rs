@@ -359,7 +359,7 @@ impl Machine {
             stores,
             notes,
             clock: Arc::new(ClusterClock::new(Arc::clone(&site.clock) as _)),
-            links: Arc::clone(&links) as _,
+            links: Arc::clone(&links),
             dialer: Arc::new(dialer),
             buckets: Arc::new(bucket),
             security: None,
