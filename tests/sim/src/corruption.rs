@@ -194,7 +194,10 @@ fn corrupt_random_byte(cluster: &Cluster, node: NodeId, runs: bool, rng: &mut Rn
     );
     disk.flip_bit(&path, position, bit);
     // Disks report much of their damage as a read error.
-    if ending == "log" && position % 2 == 1 && cluster.mutant.is_none() {
+    let is_unreadable = cluster
+        .mutant
+        .map_or(position % 2 == 1, |it| it == Mutant::IgnoresBadSectors);
+    if ending == "log" && is_unreadable {
         disk.break_sector(&path, position);
     }
     let repair_check = match ending {

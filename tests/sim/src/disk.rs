@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_model::Position;
-use quipu_storage::io::{Disk, DiskFile, FaultyDisk, OpenMode};
+use quipu_storage::io::{Disk, DiskFile, FaultyDisk, OpenMode, is_unreadable};
 use tokio::sync::Notify;
 
 use crate::{
@@ -203,6 +203,15 @@ struct NodeFile {
     is_segment: bool,
 }
 
+impl NodeFile {
+    fn read_error(&self, error: io::Error) -> io::Error {
+        match self.disk.power.mutant == Some(Mutant::IgnoresBadSectors) && is_unreadable(&error) {
+            true => io::Error::other(error.to_string()),
+            false => error,
+        }
+    }
+}
+
 impl DiskFile for NodeFile {
     fn len(&self) -> io::Result<u64> {
         self.disk.begin_call()?;
@@ -218,15 +227,21 @@ impl DiskFile for NodeFile {
     }
     fn read(&self, position: Position, len: usize) -> io::Result<Bytes> {
         self.disk.begin_call()?;
-        self.file.read(position, len)
+        self.file
+            .read(position, len)
+            .map_err(|it| self.read_error(it))
     }
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()> {
         self.disk.begin_call()?;
-        self.file.read_into(position, buffer)
+        self.file
+            .read_into(position, buffer)
+            .map_err(|it| self.read_error(it))
     }
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
         self.disk.begin_call()?;
-        self.file.populate(position, len)
+        self.file
+            .populate(position, len)
+            .map_err(|it| self.read_error(it))
     }
     fn sync(&self) -> io::Result<()> {
         self.disk.count_operation()?;

@@ -87,7 +87,8 @@ struct Options {
     /// Run with this deliberately broken code.
     #[arg(long, value_enum)]
     mutant: Option<Mutant>,
-    /// Corrupt bytes on disks in every seed. By default, only every fifth seed does this.
+    /// Corrupt bytes on disks in every seed. By default, only every fifth seed does this. With
+    /// `--mutants`, run the mutants of repairs instead of the others.
     #[arg(long = "rot")]
     corrupts: bool,
     /// Delete records by age, and set the clocks of a minority wrong by up to about a year.

@@ -76,8 +76,10 @@ pub(crate) enum Mutant {
     HidesCorruption,
     /// One key is missing when the logs are compared at the end.
     DropsKey,
-    /// The result of a repair does not replace the corrupt segment.
+    /// The result of a repair does not replace the corrupt segment, nor does another log.
     SkipsRepair,
+    /// The error of a bad sector does not count as damage.
+    IgnoresBadSectors,
     /// A group member continues to process revoked partitions.
     KeepsRevokedPartitions,
     /// A group member considers offsets committed even if the commit has failed.
@@ -380,7 +382,10 @@ impl Mutant {
 
     /// Returns whether the mutant has an effect only if disks are corrupted.
     pub(crate) fn needs_corruption(self) -> bool {
-        matches!(self, Self::HidesCorruption | Self::SkipsRepair)
+        matches!(
+            self,
+            Self::HidesCorruption | Self::SkipsRepair | Self::IgnoresBadSectors
+        )
     }
 
     /// Returns whether the mutant has an effect only if clocks are far from the true time.

@@ -227,7 +227,7 @@ fn show(options: &Options, seed: u64, report: Report) -> Report {
 pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
     let mut all_caught = true;
     for mutant in Mutant::value_variants() {
-        if mutant.needs_corruption() && !options.corrupts
+        if mutant.needs_corruption() != options.corrupts
             || mutant.needs_brokers() != options.brokers
             || mutant.needs_operator() != options.operator
             || mutant.needs_bucket() != options.bucket

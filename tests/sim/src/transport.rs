@@ -265,6 +265,10 @@ impl Transport for SimTransport {
             Request::Quiesce(quiesce) => format!("{quiesce:?}"),
             Request::Challenge(vote) => format!("challenges for {:?}", vote.candidate),
             Request::Compare(own) => format!("compares {:?}", own.last),
+            Request::FetchSnapshot if self.cluster.mutant == Some(Mutant::SkipsRepair) => {
+                return std::future::ready(Err(self.link(target).lost("no log is offered")))
+                    .boxed();
+            }
             Request::FetchSnapshot => "requests a snapshot".to_owned(),
             Request::Abstain(until) => format!("abstain until {until}"),
             Request::Copy(copy) => format!("{copy:?}"),

@@ -71,6 +71,8 @@ impl Mutant {
             // The corrupt replica may have no readers, but other replicas may copy its data.
             Self::HidesCorruption => &["unchanged", "equal", "repaired"],
             Self::SkipsRepair => &["repaired"],
+            // A start reads the active segments.
+            Self::IgnoresBadSectors => &["repaired", "recovery"],
             Self::DropsKey => &["compacted"],
             Self::KeepsRevokedPartitions => &["exclusive"],
             Self::IgnoresCommitErrors => &["committed"],
