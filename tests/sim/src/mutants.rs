@@ -264,6 +264,8 @@ pub(crate) enum Mutant {
     KeepsClients,
     /// A node judges only the links that it has opened.
     KnowsOneDirection,
+    /// Each stall of a node counts as the lasting delay of its links.
+    TrustsStalls,
 }
 
 impl Mutant {
@@ -294,6 +296,7 @@ impl Mutant {
                 | Self::TrustsCopiedFiles
                 | Self::KeepsClients
                 | Self::KnowsOneDirection
+                | Self::TrustsStalls
         )
     }
 

@@ -167,6 +167,7 @@ impl Mutant {
             Self::DeletesFormerPoints => &["window"],
             Self::ReadyWhileEmpty | Self::AdvisesErasure => &["kept"],
             Self::KeepsClients | Self::KnowsOneDirection => &["dismissed"],
+            Self::TrustsStalls => &["replaced"],
             Self::ForgetsOwner => &["owned"],
             Self::IgnoresSurvivors => &["undivided"],
             Self::TrustsCopiedFiles => &["kept"],

@@ -15,6 +15,7 @@
 //! | `undivided` | Founders that have lost their disks form no second cluster |
 //! | `owner` | A running cluster loses its bucket only by force, and gets it back |
 //! | `progress` | Partitions and the metadata work while machines are slow, or one is cut off |
+//! | `replaced` | The stalls of a leader do not delay its replacement when it hangs |
 //! | `dismissed` | A node that is cut off in any direction, or whose disk hangs, keeps no client |
 
 mod checks;
@@ -31,6 +32,7 @@ mod recovery;
 mod remedies;
 mod site;
 mod slowness;
+mod stalls;
 mod steps;
 mod take_over;
 
@@ -178,7 +180,7 @@ impl Operator {
         let size = match self.site.mutant {
             // Two lost nodes can be drained only if three others remain.
             Some(Mutant::SkipsDrainingLostNodes) => 6,
-            Some(Mutant::AdvisesErasure | Mutant::TrustsCopiedFiles) => 3,
+            Some(Mutant::AdvisesErasure | Mutant::TrustsCopiedFiles | Mutant::TrustsStalls) => 3,
             _ => *self.rng.pick(&[1, 3, 3, 3, 4, 5, 6]),
         };
         self.fleet.found(size);

@@ -37,10 +37,11 @@ pub(super) enum Step {
     SlowDown,
     Isolate,
     ClosePort,
+    Stall,
 }
 
 /// The steps with their weights.
-const STEPS: [(Step, usize); 27] = [
+const STEPS: [(Step, usize); 28] = [
     (Step::Join, 3),
     (Step::Interrupt, 5),
     (Step::LoseZone, 2),
@@ -68,6 +69,7 @@ const STEPS: [(Step, usize); 27] = [
     (Step::SlowDown, 3),
     (Step::Isolate, 1),
     (Step::ClosePort, 1),
+    (Step::Stall, 1),
 ];
 
 /// Returns the steps of a run, each as often as it is likely. Every third seed favours a few of
@@ -78,8 +80,14 @@ pub(super) fn mix(seed: u64, mutant: Option<Mutant>) -> Vec<Step> {
         let is_favoured = match mutant {
             Some(Mutant::KeepsClients) => matches!(step, Step::Isolate),
             Some(Mutant::KnowsOneDirection) => matches!(step, Step::ClosePort),
+            Some(Mutant::TrustsStalls) => matches!(step, Step::Stall),
             // Their checks could detect another mutant before its own invariant does.
-            Some(_) if matches!(step, Step::SlowDown | Step::Isolate | Step::ClosePort) => {
+            Some(_)
+                if matches!(
+                    step,
+                    Step::SlowDown | Step::Isolate | Step::ClosePort | Step::Stall
+                ) =>
+            {
                 return Vec::new();
             }
             Some(Mutant::ForgetsAddresses) => matches!(step, Step::Wipe | Step::CutAllPower),
@@ -199,6 +207,7 @@ impl Operator {
             Step::SlowDown => self.slow_down().await?,
             Step::Isolate => self.isolate().await?,
             Step::ClosePort => self.close_port().await?,
+            Step::Stall => self.stall_leader().await?,
         }
         Ok(())
     }
