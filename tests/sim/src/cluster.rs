@@ -25,6 +25,7 @@ use crate::{
     blocking::may_block,
     brokers::{bucket::FaultyBucket, node::Broker},
     clock::{EPOCH_MS, NodeClock},
+    copies::CopyRate,
     corruption::Corruption,
     disk::NodeDisk,
     groups,
@@ -71,6 +72,7 @@ pub(crate) struct ClusterConfig {
     pub(crate) partitions: u32,
     /// The number of replicas of each partition.
     pub(crate) replicas: usize,
+    pub(crate) sizes: Sizes,
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
     pub(crate) groups: bool,
@@ -106,6 +108,7 @@ pub(crate) struct Cluster {
     pub(crate) mutant: Option<Mutant>,
     pub(crate) placement: Placement,
     pub(crate) corruption: Corruption,
+    pub(crate) copy_rate: Arc<CopyRate>,
     pub(crate) sizes: Sizes,
     pub(crate) queue_history: Arc<Mutex<History>>,
     /// Whether the producers' topic is compacted.
@@ -228,10 +231,8 @@ impl Cluster {
             states: Arc::new(Mutex::new(states.collect())),
             placement: Placement::new(&nodes, &keys, config.replicas),
             corruption: Corruption::default(),
-            sizes: match config.transactions {
-                true => Sizes::TINY,
-                false => Sizes::NORMAL,
-            },
+            copy_rate: Arc::default(),
+            sizes: config.sizes,
             queue_history: Arc::default(),
             compacts: config.compacts,
             deletes_by_age: config.clocks,

@@ -12,6 +12,7 @@ mod capture;
 mod clock;
 mod cluster;
 mod compaction;
+mod copies;
 mod corruption;
 mod disk;
 mod entropy;
@@ -105,6 +106,10 @@ struct Options {
     /// meanwhile. With `--mutants`, run the mutants of slowness instead of the others.
     #[arg(long, conflicts_with_all = ["brokers", "operator", "queues", "transactions", "returns", "clocks", "rollbacks", "corrupts"])]
     slow: bool,
+    /// Instead of random faults, let followers copy a long log slowly, and check that they return
+    /// under load. With `--mutants`, run the mutants of copies instead of the others.
+    #[arg(long, conflicts_with_all = ["slow", "brokers", "operator", "queues", "transactions", "returns", "clocks", "rollbacks", "corrupts"])]
+    copies: bool,
     /// Run queues instead of a consumer group and compaction. With `--mutants`, run the mutants of
     /// queues instead of the others.
     #[arg(long)]
@@ -152,14 +157,15 @@ impl Options {
     fn plan(&self, seed: u64) -> Plan {
         let replicas = if seed % 4 == 3 { 5 } else { 3 };
         let returns = self.returns || self.mutant == Some(Mutant::ForgetsRemoval);
-        let replicas = match returns {
+        let copies = self.copies || self.mutant.is_some_and(Mutant::needs_copies);
+        let replicas = match returns || copies {
             true => 3,
             false => self.replicas.unwrap_or(replicas),
         };
         let slow = self.slow || self.mutant.is_some_and(Mutant::needs_slowness);
         // Corruption could hide the effects of other mutants.
-        let corrupts =
-            self.corrupts || (self.mutant.is_none() && !returns && !slow && seed % 5 == 2);
+        let corrupts = self.corrupts
+            || (self.mutant.is_none() && !returns && !slow && !copies && seed % 5 == 2);
         let queues = self.queues || self.mutant.is_some_and(Mutant::needs_queues);
         let transactions = self.transactions || self.mutant.is_some_and(Mutant::needs_transactions);
         let compacts = match self.mutant {
@@ -170,7 +176,7 @@ impl Options {
             Some(mutant) => mutant.needs_groups(),
             // The members keep their partition awake, which is most of the work of a light load.
             None if slow => seed % 3 == 2,
-            None => !queues && !transactions && seed % 3 != 1,
+            None => !queues && !transactions && !copies && seed % 3 != 1,
         };
         let brokers = self.brokers || self.mutant.is_some_and(Mutant::needs_brokers);
         let mut workloads = match self.mutant {
@@ -182,7 +188,11 @@ impl Options {
             seed,
             nodes: replicas + SPARE_NODES,
             replicas: replicas as usize,
-            partitions: if brokers { 0 } else { self.partitions },
+            partitions: match (brokers, copies) {
+                (true, _) => 0,
+                (_, true) => 1,
+                _ => self.partitions,
+            },
             producers: self.producers,
             fault_duration: Duration::from_secs_f64(self.minutes_each * 60.0),
             mutant: self.mutant,
@@ -191,6 +201,7 @@ impl Options {
             rollbacks: self.rollbacks,
             returns,
             slow,
+            copies,
             compacts,
             groups: groups && !brokers,
             brokers,

@@ -80,6 +80,10 @@ pub(crate) enum Mutant {
     SkipsRepair,
     /// The error of a bad sector does not count as damage.
     IgnoresBadSectors,
+    /// Each snapshot discards what the copy of its segments has verified.
+    RestartsCopies,
+    /// New records count against the rate of a catch-up.
+    ThrottlesNewRecords,
     /// A group member continues to process revoked partitions.
     KeepsRevokedPartitions,
     /// A group member considers offsets committed even if the commit has failed.
@@ -278,6 +282,10 @@ impl Mutant {
                 | Self::BlocksRuntime
                 | Self::KeepsHangingDisk
         )
+    }
+
+    pub(crate) fn needs_copies(self) -> bool {
+        matches!(self, Self::RestartsCopies | Self::ThrottlesNewRecords)
     }
 
     pub(crate) fn needs_operator(self) -> bool {

@@ -24,7 +24,7 @@ use crate::{
     brokers::{self, fronts::Front},
     capture::{capture_logs, panicked},
     cluster::{Cluster, ClusterConfig},
-    compaction, corruption, entropy, faults,
+    compaction, copies, corruption, entropy, faults,
     groups::GroupMembers,
     invariants::{
         Check, Violation,
@@ -39,6 +39,7 @@ use crate::{
     readers::Reader,
     reassignments, retention, returns,
     rng::Rng,
+    sizes::Sizes,
     slowness, steady_state,
     trace::Trace,
     transactions, transfers, workloads, wrong_clocks,
@@ -67,6 +68,8 @@ pub(crate) struct Plan {
     pub(crate) returns: bool,
     /// Whether lasting slowness replaces all other faults.
     pub(crate) slow: bool,
+    /// Whether long copies of segments replace all other faults.
+    pub(crate) copies: bool,
     /// Whether partitions are compacted instead of deleting old records.
     pub(crate) compacts: bool,
     /// Whether there is an additional partition for a consumer group.
@@ -167,6 +170,11 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         nodes: plan.nodes,
         partitions: plan.partitions,
         replicas: plan.replicas,
+        sizes: match (plan.transactions, plan.copies) {
+            (true, _) => Sizes::TINY,
+            (_, true) => Sizes::LONG,
+            _ => Sizes::NORMAL,
+        },
         compacts: plan.compacts,
         groups: plan.groups,
         queues: plan.queues,
@@ -309,7 +317,7 @@ impl Simulation {
             false => None,
         };
         let cleanup = self.for_each_key(20_000, clean_up);
-        match self.plan.slow {
+        match self.plan.slow || self.plan.copies {
             true => self.keep_slow(&producers).await,
             false => self.inject_faults(1).await,
         }
@@ -362,7 +370,13 @@ impl Simulation {
     async fn keep_slow(&self, producers: &[RunningProducer]) {
         self.for_each_key(50_000, reassignments::drive_reassignments);
         tokio::spawn(liveness::watch(self.cluster.clone()));
-        slowness::run(&self.cluster, &self.plan, producers).await;
+        let (cluster, plan) = (&self.cluster, &self.plan);
+        match plan.copies {
+            true => cluster
+                .invariants
+                .note(copies::run(cluster, plan, producers).await),
+            false => slowness::run(cluster, plan, producers).await,
+        }
     }
 
     /// Spawns a task for every partition, each with its own random number generator.

@@ -113,6 +113,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.rollbacks.then(|| "--rollbacks".to_owned()));
     arguments.extend(options.returns.then(|| "--returns".to_owned()));
     arguments.extend(options.slow.then(|| "--slow".to_owned()));
+    arguments.extend(options.copies.then(|| "--copies".to_owned()));
     arguments.extend(options.queues.then(|| "--queues".to_owned()));
     arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
     arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
@@ -233,6 +234,7 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
             || mutant.needs_bucket() != options.bucket
             || mutant.front() != options.front
             || mutant.needs_slowness() != options.slow
+            || mutant.needs_copies() != options.copies
             || mutant.needs_queues() != options.queues
             || mutant.needs_transactions() != options.transactions
         {

@@ -9,12 +9,24 @@ use quipu_storage::StoreConfig;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     divisor: u64,
+    retained_records: u64,
 }
 
 impl Sizes {
-    pub(crate) const NORMAL: Self = Self { divisor: 1 };
+    pub(crate) const NORMAL: Self = Self {
+        divisor: 1,
+        retained_records: 300,
+    };
     /// For short runs that write few records.
-    pub(crate) const TINY: Self = Self { divisor: 8 };
+    pub(crate) const TINY: Self = Self {
+        divisor: 8,
+        ..Self::NORMAL
+    };
+    /// Retention keeps a log whose copy takes a minute.
+    pub(crate) const LONG: Self = Self {
+        retained_records: 6000,
+        ..Self::NORMAL
+    };
 
     pub(crate) fn store_config(self) -> StoreConfig {
         StoreConfig {
@@ -56,6 +68,6 @@ impl Sizes {
     }
 
     pub(crate) fn min_retained_records(self) -> u64 {
-        300 / self.divisor
+        self.retained_records / self.divisor
     }
 }

@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::{
     cluster::Cluster,
+    copies,
     mutants::{self, Mutant},
     network::Link,
     trace::note,
@@ -275,8 +276,9 @@ impl Transport for SimTransport {
         };
         let (trace, from, part) = (self.cluster.trace.clone(), self.node, key.partition);
         note!(trace, "{from}>{target} p{part} {text}");
+        let cluster = Arc::clone(&self.cluster);
         self.round_trip(target, key, within, move |partition| async move {
-            let response = partition.receive(request).await?;
+            let response = copies::receive(&cluster, partition, request).await?;
             if let Response::FetchSnapshot(all) = &response {
                 note!(trace, "{target}>{from} p{part} sends {all:?}");
             }

@@ -73,6 +73,7 @@ impl Mutant {
             Self::SkipsRepair => &["repaired"],
             // A start reads the active segments.
             Self::IgnoresBadSectors => &["repaired", "recovery"],
+            Self::RestartsCopies | Self::ThrottlesNewRecords => &["copied"],
             Self::DropsKey => &["compacted"],
             Self::KeepsRevokedPartitions => &["exclusive"],
             Self::IgnoresCommitErrors => &["committed"],
