@@ -353,13 +353,13 @@ impl Repair<'_> {
         from: Offset,
         up_to: Offset,
     ) -> Result<SegmentRepair, RepairFailure> {
-        let mut tried = Vec::new();
+        let (mut tried, uncommitted) = (Vec::new(), segment_repair.detects_other_batches());
         for node in self.others() {
             let mut next = from;
             // The whole range must come from one replica: if the end does not match, the start may
             // be wrong too.
             loop {
-                let fetched = self.fetch(node, next, up_to, true).await;
+                let fetched = self.fetch(node, next, up_to, uncommitted).await;
                 let lacks = || "it does not have the records".to_owned();
                 let batches = match fetched {
                     Ok(batches) if !batches.is_empty() => batches,

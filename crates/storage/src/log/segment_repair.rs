@@ -137,6 +137,14 @@ impl SegmentRepair {
         self.segment.path(&self.dir, "log")
     }
 
+    /// Returns whether the repair would notice batches that the group has replaced. That needs the
+    /// seal, or the term of each batch. A segment without known terms has only committed batches.
+    pub fn detects_other_batches(&self) -> bool {
+        let segment = &self.segment;
+        matches!(self.checksum_source, ChecksumSource::Seal(_))
+            || !segment.may_have_gaps() && self.raft.is_complete_from(segment.first.index)
+    }
+
     /// Returns the offsets that have to be [appended](Self::append) next, as a start and an
     /// exclusive end. Returns `None` if nothing is missing.
     pub fn next_range(&self) -> Option<(Offset, Offset)> {

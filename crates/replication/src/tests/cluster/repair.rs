@@ -10,12 +10,12 @@ use quipu_storage::{
 use tokio::time::Instant;
 
 use super::{
-    super::{NOW, TEST_TIMEOUT, key, open_damaged},
+    super::{NOW, TEST_TIMEOUT, key, open_damaged, plain_batch},
     Cluster,
     catch_up::wait_until,
     node, wait_for_leadership,
 };
-use crate::{AppendError, Partition, StartMode};
+use crate::{Acks, AppendError, Partition, StartMode};
 
 /// Returns the path of a segment's file. The oldest segment has number 0.
 pub(super) fn log(disk: &FaultyDisk, number: usize) -> PathBuf {
@@ -329,5 +329,49 @@ async fn damaged_replica_copies_log_after_others_trimmed() {
     cluster
         .assert_replicas_equal(&[1, 2, 3], start.get(), 640)
         .await;
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_without_its_directory_takes_no_uncommitted_batches_of_an_old_leader() {
+    let mut cluster = Cluster::start_with_segment_copies().await;
+    cluster.fill(0, 2).await;
+    let (old, partition) = cluster.leader().await;
+    cluster.cut_off(old);
+    // These batches have the offsets and the sizes of those that the next leader commits.
+    let lost =
+        (0..200).map(|_| partition.append(plain_batch(2), Acks::All, Duration::from_secs(5)));
+    assert!(
+        futures::future::join_all(lost)
+            .await
+            .iter()
+            .all(Result::is_err)
+    );
+    assert_eq!(cluster.state(old).end_offset.get(), 402);
+    cluster.fill(2, 400).await;
+    cluster.purge_sealed_entries().await;
+    cluster.checkpoint();
+
+    let (damaged, _) = cluster.leader().await;
+    let intact = [1, 2, 3]
+        .map(node)
+        .into_iter()
+        .find(|it| ![old, damaged].contains(it));
+    cluster.network.cut.lock().extend(intact);
+    let member = cluster.members.remove(&damaged).unwrap();
+    member.partition.shutdown().await;
+    member.store.close().unwrap();
+    let disk = Arc::new(member.disk.fork(1));
+    disk.remove_dir_all(log(&disk, 0).parent().unwrap())
+        .unwrap();
+    cluster.network.cut.lock().remove(&old);
+    let partition = cluster
+        .run(damaged, disk, StartMode::Bootstrap(&[1, 2, 3].map(node)))
+        .await;
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    cluster.heal();
+    wait_until_repaired(&partition).await;
+    cluster.fill(400, 402).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 402).await;
     cluster.stop().await;
 }
