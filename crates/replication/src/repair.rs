@@ -69,6 +69,7 @@ impl RepairFailure {
         matches!(
             self,
             Self::NotFound { .. }
+                | Self::DamagedAgain
                 | Self::Storage(
                     RepairError::DataMismatch { .. } | RepairError::NotRepairable { .. }
                 )
