@@ -37,7 +37,8 @@ impl PartitionLog {
         theirs: &[ManifestSegment],
         start: Offset,
     ) -> Option<Vec<ManifestSegment>> {
-        let (compared_from, end) = (theirs.get(1)?.base, theirs.last()?.next_offset);
+        // The copy of a single segment costs little.
+        let end = theirs.get(1..)?.last()?.next_offset;
         let own: Vec<_> = {
             let core = &self.inner.lock().core;
             // The other replica can have removed a tombstone whose record is still here.
@@ -56,8 +57,9 @@ impl PartitionLog {
             return None;
         }
         // The sizes differ if the topic was compacted in the past.
-        let bytes = self.bytes_before(&own, end)? - self.bytes_before(&own, compared_from)?;
-        if bytes != theirs[1..].iter().map(|it| it.bytes).sum::<u64>() {
+        let compared = &theirs[usize::from(first.base > theirs[0].base)..];
+        let bytes = self.bytes_before(&own, end)? - self.bytes_before(&own, compared[0].base)?;
+        if bytes != compared.iter().map(|it| it.bytes).sum::<u64>() {
             return None;
         }
         own.iter()

@@ -81,3 +81,15 @@ fn a_copy_fetches_only_the_segments_at_the_end_of_its_target() {
         }
     }
 }
+
+#[test]
+fn a_copy_keeps_no_segment_if_compaction_has_shortened_the_first_one_of_its_source() {
+    let (_source, from) = filled(&FaultyDisk::new(1), RECORDS, 4);
+    let (_store, log) = filled(&FaultyDisk::new(2), COMMITTED, 3);
+    let mut compacted = full_manifest(&from);
+    compacted.segments[0].bytes /= 2;
+    assert_eq!(
+        log.with_own_segments(compacted.clone(), Offset::new(COMMITTED)),
+        compacted
+    );
+}
