@@ -13,7 +13,7 @@
 //! cancellation. (If a request is dropped before it is sent, the failure is reported on another
 //! task. But no batch can follow it, because the request still holds the append lock.)
 //!
-//! **Gaps.** A batch that arrives before its predecessor is rejected. [`gaps`](crate::producers::gaps) decides
+//! **Gaps.** A batch that arrives before its predecessor is rejected. The module `gaps` decides
 //! whether the producer still has the missing batch and should send both again.
 //!
 //! **Unknown producers.** The log has no state of a new producer, or of one that was inactive for
