@@ -115,7 +115,7 @@ async fn a_limited_copy_ends_beside_producers_that_exceed_its_rate() {
 }
 
 /// Copies one segment of 12 MiB whose batches have seven records of these sizes in turn. Returns
-/// the number of round trips after the first 4 MiB.
+/// the number of round trips from the first 4 MiB to its end.
 async fn round_trips_of_copy(sizes: &[usize]) -> u128 {
     const ROUND_TRIP: Duration = Duration::from_millis(100);
     let cluster = Cluster::start_with_segment_copies().await;
@@ -149,11 +149,12 @@ async fn round_trips_of_copy(sizes: &[usize]) -> u128 {
     cluster.heal();
     wait_until(|| cluster.copied() > 4 << 20).await;
     let began = Instant::now();
+    wait_until(|| cluster.copied() >= 11 << 20).await;
+    let round_trips = began.elapsed().as_millis() / ROUND_TRIP.as_millis();
     cluster
         .assert_replicas_equal(&[1, 2, 3], 0, leader.end_offset().get())
         .await;
-    let round_trips = began.elapsed().as_millis() / ROUND_TRIP.as_millis();
-    assert!((11 << 20..=leader.size_bytes()).contains(&cluster.copied()));
+    assert!(cluster.copied() <= leader.size_bytes());
     cluster.stop().await;
     round_trips
 }
