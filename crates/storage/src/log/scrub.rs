@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use quipu_model::Offset;
+use quipu_model::{Offset, Position};
 
-use super::{PartitionLog, ReadError, segment::Segment};
+use super::{
+    PartitionLog, ReadError,
+    segment::{Segment, SegmentError},
+};
 
 impl PartitionLog {
     /// Checks some batches from `from` on against their checksums, and returns the offset after
@@ -27,6 +30,14 @@ impl PartitionLog {
             return None;
         }
         let read = segment.read_unmapped(position, len).map(|it| it.len());
+        // A segment that is neither checked nor damaged would be due again at once.
+        let read = read.map_err(|error| match error {
+            SegmentError::Io(error) => SegmentError::Corrupt {
+                position: Position::new(position),
+                detail: format!("it cannot be read: {error}"),
+            },
+            corrupt => corrupt,
+        });
         // `read_error` records the damage.
         read.map_err(|error| self.read_error(segment, error)).ok()
     }
