@@ -15,9 +15,9 @@
 //!
 //! [`Cause`] lists the other replicas that wait here.
 
-mod pace;
-mod permits;
+mod gate;
 mod queue;
+mod rule;
 
 use std::{
     sync::{Arc, Weak},
@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::queue::Need;
 use self::{
-    permits::WakePermits,
+    gate::WakeGate,
     queue::{Next, Ticket, WakeQueue},
 };
 use crate::{
@@ -43,8 +43,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pauses between the comparisons of a replica. The other nodes need about a second to connect
 /// to a node that has restarted.
 const COMPARISON_BACKOFF_MS: [u64; 3] = [500, 1000, 2000];
-/// A node that compares its replicas is taken to have finished after this silence.
-const COMPARISONS_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 enum Cause {
@@ -68,7 +66,7 @@ struct Candidate {
 #[derive(Debug)]
 pub(crate) struct Wakes {
     queue: WakeQueue<Candidate>,
-    permits: WakePermits,
+    gate: WakeGate,
     node_replicas: Arc<NodeReplicas>,
 }
 
@@ -77,7 +75,7 @@ impl Wakes {
     pub(crate) fn new(node_replicas: Arc<NodeReplicas>, max_concurrent: usize) -> Self {
         Self {
             queue: WakeQueue::new(max_concurrent),
-            permits: WakePermits::default(),
+            gate: WakeGate::default(),
             node_replicas,
         }
     }
@@ -142,7 +140,7 @@ impl Wakes {
     /// Holds back the wakes that no client waits for. The comparisons of a node that has returned
     /// make most of them needless.
     pub(crate) fn yield_to_comparisons(&self) {
-        self.permits.pace.pause_background(COMPARISONS_TIMEOUT);
+        self.gate.note_comparison();
     }
 
     /// Returns whether the next turn is the first comparison of a replica.
@@ -182,11 +180,10 @@ impl Wakes {
     }
 
     async fn next_turn(&self) -> Option<(Ticket, Candidate)> {
-        let permits = &self.permits;
         loop {
-            match self.queue.next(|need| permits.has_free(need)) {
+            match self.queue.next(|need| self.gate.is_open(need)) {
                 Next::Turn(ticket, candidate) => return Some((ticket, candidate)),
-                Next::Later => permits.pace.wait().await,
+                Next::Later => self.gate.wait().await,
                 Next::End => return None,
             }
         }
@@ -210,7 +207,7 @@ impl Wakes {
             Cause::Upkeep => true,
         };
         if is_due {
-            self.permits.wake(&replica, ticket.need);
+            self.gate.wake(&replica, ticket.need);
         }
         false
     }
@@ -246,7 +243,7 @@ impl Wakes {
         if !is_orphaned && (!replica.is_dormant() || replica.rejoin_asleep().await) {
             return false;
         }
-        self.permits.wake(replica, ticket.need);
+        self.gate.wake(replica, ticket.need);
         // The other followers wait for their election timeout, so that no vote is split.
         if let Some(leader) = lost_leader.filter(|_| ticket.rank == 0)
             && !self.node_replicas.status().is_draining()

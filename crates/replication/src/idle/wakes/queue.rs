@@ -139,7 +139,7 @@ impl<T> WakeQueue<T> {
     /// Adds a replica, or moves it forward. Returns whether the caller must start another task that
     /// runs elections.
     ///
-    /// Requested groups wait for no permit, so only `max_concurrent` of them count as such.
+    /// Requested groups pass the gate at once, so only `max_concurrent` of them count as such.
     #[must_use]
     pub(crate) fn push(&self, key: PartitionKey, mut ticket: Ticket, replica: T) -> bool {
         let mut state = self.state.lock();
