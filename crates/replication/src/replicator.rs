@@ -244,7 +244,9 @@ impl Replicator {
     ///
     /// Must be called within a Tokio runtime.
     pub fn replace_idle_leaders(&self, node: NodeId) {
-        let replacing = self.failover(node).after_silence();
+        let failover = self.failover(node);
+        // The caller is a link, which must not search thousands of replicas.
+        let replacing = async move { failover.after_silence() };
         self.tasks().spawn("failover", Box::pin(replacing));
     }
 

@@ -110,7 +110,7 @@ impl Wakes {
         }
     }
 
-    /// Gives a sleeping replica a turn to replace its leader, or moves that turn forward.
+    /// Gives a quiesced replica a turn to replace its leader, or moves that turn forward.
     pub(crate) fn replace_leader(
         self: &Arc<Self>,
         replica: &Arc<ReplicaHandle>,

@@ -6,10 +6,10 @@
 //! after another, so that they do not compete for votes. A follower that was not notified keeps its
 //! lease and rejects the vote request. So a single mistaken follower cannot depose a leader.
 //!
-//! Sleeping groups take turns, because their elections would delay those of groups in use. Those
-//! that had records lately come first. See `wakes`.
+//! Quiesced groups take turns, because their elections would delay those of busy groups. Those that
+//! had records lately come first. See `wakes`.
 
-use std::{hash::BuildHasher, sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_model::NodeId;
@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     idle::{
         node_replicas::NodeReplicas,
-        quiescence::ReplicaHandle,
         wakes::{Need, Wakes},
     },
     partition::Partition,
@@ -31,12 +30,6 @@ const MAX_NOTIFICATION_SKEW: Duration = Duration::from_millis(100);
 /// to busy disks. If two campaigns overlapped, the group would need another timeout and a third
 /// election.
 const CAMPAIGN_INTERVAL: Duration = Duration::from_millis(400);
-
-/// The minimum time over which the groups of a lost node are woken, so that its followers do not
-/// all campaign at once.
-const MIN_WAKE_SPREAD: Duration = Duration::from_millis(500);
-/// The maximum number of groups of a lost node that are woken per second.
-const MAX_WAKES_PER_SECOND: u32 = 1000;
 /// For this time after it has fallen asleep with new records, a group counts as being in use.
 const RECENT_USE: Duration = Duration::from_secs(120);
 
@@ -61,72 +54,46 @@ impl Failover {
             .collect();
         led.sort_by_key(|(rank, _)| *rank);
         for (_, replica) in &led {
-            replica.wake();
             replica.lifecycle().release_lease(node).await;
         }
+        led.retain(|(_, replica)| !replica.is_quiesced());
         sleep(MAX_NOTIFICATION_SKEW).await;
-        self.queue_recently_used();
+        self.queue_quiesced(Need::Expected);
         let mut current_rank = 0;
         for (rank, replica) in led {
             if rank > current_rank {
                 sleep(CAMPAIGN_INTERVAL * (rank - current_rank)).await;
                 current_rank = rank;
             }
-            let may_campaign = !node_replicas.status().is_draining();
-            if may_campaign && replica.lifecycle().campaign_after(node).await {
-                sleep(Duration::from_secs(1) / MAX_WAKES_PER_SECOND).await;
+            if !node_replicas.status().is_draining() {
+                replica.lifecycle().campaign_after(node).await;
             }
         }
-        self.wake_quiesced().await;
+        self.queue_quiesced(Need::Background);
     }
 
     /// Replaces the leaders of a node that has become silent. Awake groups notice that themselves.
-    pub(crate) async fn after_silence(self) {
-        self.queue_recently_used();
-        self.wake_quiesced().await;
+    pub(crate) fn after_silence(self) {
+        self.queue_quiesced(Need::Background);
     }
 
-    fn quiesced_groups(&self) -> Vec<Arc<ReplicaHandle>> {
+    /// Queues the groups that have quiesced under the node, unless they are less urgent than this.
+    fn queue_quiesced(&self, least_urgent: Need) {
         let mut led = self.node_replicas.replicas();
         led.retain(|replica| replica.is_quiesced_under(self.node));
-        led
-    }
-
-    fn queue_recently_used(&self) {
-        let mut used = self.quiesced_groups();
-        used.retain(|it| {
-            it.lifecycle().is_asleep() && it.used_at().is_some_and(|at| at.elapsed() < RECENT_USE)
-        });
-        used.sort_by_cached_key(|it| (std::cmp::Reverse(it.used_at()), it.key()));
-        for replica in &used {
-            self.wakes
-                .replace_leader(replica, self.node, Need::Expected);
-        }
-    }
-
-    /// Wakes the quiesced groups in random order and spread over time, and queues the sleeping
-    /// ones.
-    async fn wake_quiesced(&self) {
-        let (mut led, random) = (self.quiesced_groups(), std::hash::RandomState::new());
-        led.sort_by_cached_key(|replica| random.hash_one(replica.key()));
-        let (mut queued, led): (Vec<_>, Vec<_>) =
-            led.into_iter().partition(|it| it.lifecycle().is_asleep());
-        let count = u32::try_from(led.len()).unwrap_or(u32::MAX).max(1);
-        let spread = MIN_WAKE_SPREAD.max(Duration::from_secs(1) * count / MAX_WAKES_PER_SECOND);
-        // Nodes that wake the same group should do so at different times.
-        sleep(spread.mul_f64(random.hash_one(self.node) as f64 / u64::MAX as f64) / count).await;
-        for replica in led {
-            if self.node_replicas.status().is_unheard(self.node) {
-                replica.wake();
-                sleep(spread / count).await;
-            } else {
-                // Only a link may have broken, which its turn finds out without a wake.
-                queued.push(replica);
+        led.sort_by_cached_key(|it| (it.lifecycle().is_asleep(), Reverse(it.used_at()), it.key()));
+        for replica in &led {
+            let is_in_use = !replica.lifecycle().is_asleep()
+                || replica
+                    .used_at()
+                    .is_some_and(|at| at.elapsed() < RECENT_USE);
+            let need = match is_in_use {
+                true => Need::Expected,
+                false => Need::Background,
+            };
+            if need <= least_urgent {
+                self.wakes.replace_leader(replica, self.node, need);
             }
-        }
-        for replica in &queued {
-            self.wakes
-                .replace_leader(replica, self.node, Need::Background);
         }
     }
 }
@@ -162,7 +129,7 @@ impl Partition {
 
     fn replace_lost_leader(&self, need: Need) {
         let (replica, wakes) = (&self.inner().handle, &self.inner().wakes);
-        if let (true, Some(leader)) = (self.is_asleep(), replica.lost_leader()) {
+        if let (true, Some(leader)) = (replica.is_quiesced(), replica.lost_leader()) {
             wakes.replace_leader(replica, leader, need);
         }
     }
