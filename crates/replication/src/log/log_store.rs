@@ -154,8 +154,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let done = Box::new(move |result| drop(tx.send(result)));
         log.save_vote(next, done).map_err(io::Error::other)?;
         let _timed = self.timing.time_flush();
+        let is_own_campaign = !next.committed && next.node == self.replica.node;
         self.clock
-            .while_storing_vote(vote.is_committed(), rx)
+            .while_storing_vote(is_own_campaign, rx)
             .await
             .map_err(|_| io::Error::other("the store was closed before the vote was durable"))?
             .map_err(io::Error::other)

@@ -21,6 +21,9 @@ use crate::config::LEASE;
 
 /// Each failed election doubles the times of the next one, this many times at most.
 const MAX_DOUBLINGS: u32 = 3;
+/// Only the first doubling goes beyond this factor, with which a timeout takes up to ten seconds. A
+/// candidate of an older release can make elections fail for which no time was lacking.
+const MAX_BACKOFF_FACTOR: u32 = 12;
 /// A timer looks at the clock again after this time, because the clock can become faster.
 const MAX_STRETCHED_SLEEP: Duration = Duration::from_secs(1);
 /// A held clock keeps its rate for this time, which a healthy instance never needs. With the next
@@ -62,7 +65,7 @@ struct State {
     /// The reading at the last change of the rate.
     changed_at: RaftInstant,
     stretch: Stretch,
-    /// The elections that this replica has seen begin since it last had a leader.
+    /// The first election since this replica last had a leader, and its own later campaigns.
     elections: u32,
     is_stopped: bool,
     /// Has one further reference for each [`Hold`].
@@ -76,7 +79,9 @@ impl State {
         match self.elections.checked_sub(1) {
             None => self.stretch.with_leader,
             Some(failed) => {
-                Stretch::MAX_FACTOR.min(self.stretch.electing << failed.min(MAX_DOUBLINGS))
+                let electing = self.stretch.electing;
+                let limit = (electing * 2).clamp(MAX_BACKOFF_FACTOR, Stretch::MAX_FACTOR);
+                limit.min(electing << failed.min(MAX_DOUBLINGS))
             }
         }
     }
@@ -176,7 +181,7 @@ impl Clock {
     /// time says nothing about the other replicas.
     pub(crate) async fn while_storing_vote<T>(
         &self,
-        has_leader: bool,
+        is_own_campaign: bool,
         storing: impl Future<Output = T>,
     ) -> T {
         self.change(|state| state.is_stopped = true);
@@ -184,9 +189,9 @@ impl Clock {
         let stored = storing.await;
         self.change(|state| {
             state.is_stopped = false;
-            state.elections = match has_leader {
-                true => state.elections.max(1),
-                false => state.elections.saturating_add(1),
+            state.elections = match is_own_campaign {
+                true => state.elections.saturating_add(1),
+                false => state.elections.max(1),
             };
         });
         stored
@@ -317,13 +322,30 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn failed_elections_back_off_until_a_leader_has_committed() {
         let (clock, mut shown) = (Clock::new(), Vec::new());
-        for has_leader in [false, false, false, false, false, true] {
-            clock.while_storing_vote(has_leader, async {}).await;
+        for is_own_campaign in [true, true, true, true, true, false] {
+            clock.while_storing_vote(is_own_campaign, async {}).await;
             shown.push(shown_seconds(&clock).await);
         }
         assert_eq!(shown, [32, 16, 8, 4, 4, 4]);
         clock.end_elections();
         assert_eq!(shown_seconds(&clock).await, 32);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn votes_for_others_add_no_time_and_the_backoff_is_bounded() {
+        for (electing, is_own_campaign, factor) in
+            [(4, false, 4), (4, true, 12), (9, true, 18), (20, true, 32)]
+        {
+            let clock = Clock::new();
+            clock.set_stretch(Stretch {
+                electing,
+                ..Stretch::NONE
+            });
+            for _ in 0..10 {
+                clock.while_storing_vote(is_own_campaign, async {}).await;
+            }
+            assert_eq!(clock.stretched(SECOND), factor * SECOND);
+        }
     }
 
     #[tokio::test(start_paused = true)]
