@@ -466,7 +466,7 @@ impl Admin {
     /// Returns an error if no broker responds, or if none has joined the cluster yet.
     pub async fn check_health(&self) -> Result<ClusterHealth> {
         self.cluster
-            .call_idempotent(&rpc::admin::CHECK_HEALTH.with(&CheckHealthRequest {}))
+            .call_checking(&rpc::admin::CHECK_HEALTH.with(&CheckHealthRequest {}))
             .await
     }
 

@@ -19,6 +19,8 @@ use crate::{
 /// How long a broker waits for other nodes before it reports a lost quorum. If no broker responds,
 /// the client waits this much longer, because the remaining brokers may be in that state.
 const BROKER_QUORUM_WAIT: Duration = Duration::from_secs(2);
+/// A check of the cluster waits this long for a follower that is behind.
+const BROKER_CHECK_WAIT: Duration = Duration::from_secs(2);
 
 /// Decides whether a failed call is repeated.
 pub(crate) type ShouldRetry<'a> = &'a (dyn Fn(&Error) -> bool + Sync);
@@ -46,8 +48,14 @@ impl Cluster {
     /// Makes a call that can safely be repeated, on any broker that responds. It is retried until
     /// the request timeout.
     pub(crate) async fn call_idempotent<R>(&self, call: &Call<R>) -> Result<R> {
-        let time = self.request_timeout();
-        let sent = self.send_to_any(time, &is_transient, Error::is_retryable, call.encoded());
+        self.call_idempotent_while(self.request_timeout(), &is_transient, call)
+            .await
+    }
+
+    /// Like [`Cluster::call_idempotent`], for a check of the whole cluster.
+    pub(crate) async fn call_checking<R>(&self, call: &Call<R>) -> Result<R> {
+        let times = (self.request_timeout(), LOOKUP_TIMEOUT + BROKER_CHECK_WAIT);
+        let sent = self.send_to_any(times, &is_transient, Error::is_retryable, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -66,7 +74,8 @@ impl Cluster {
         should_retry: ShouldRetry<'_>,
         call: &Call<R>,
     ) -> Result<R> {
-        let sent = self.send_to_any(time, should_retry, Error::is_retryable, call.encoded());
+        let times = (time, LOOKUP_TIMEOUT);
+        let sent = self.send_to_any(times, should_retry, Error::is_retryable, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -74,8 +83,8 @@ impl Cluster {
     /// counts as missing only if no broker knows it.
     pub(crate) async fn call_where_known<R>(&self, call: &Call<R>) -> Result<R> {
         let should_try_next = |error: &Error| error.is_retryable() || error.is_unknown_resource();
-        let time = self.request_timeout();
-        let sent = self.send_to_any(time, &is_transient, should_try_next, call.encoded());
+        let times = (self.request_timeout(), LOOKUP_TIMEOUT);
+        let sent = self.send_to_any(times, &is_transient, should_try_next, call.encoded());
         call.decode(sent.await?)
     }
 
@@ -131,10 +140,10 @@ impl Cluster {
     }
 
     /// Calls one broker after another while `should_try_next` returns `true` for the error. Repeats
-    /// the whole pass while `should_retry` returns `true`.
+    /// the whole pass while `should_retry` returns `true`. Each broker has at least `usual_time`.
     fn send_to_any<'a>(
         &'a self,
-        time: Duration,
+        (time, usual_time): (Duration, Duration),
         should_retry: ShouldRetry<'a>,
         should_try_next: fn(&Error) -> bool,
         call: &'a EncodedCall,
@@ -143,7 +152,7 @@ impl Cluster {
             let began = Instant::now();
             retry(time, should_retry, |attempt| {
                 // Increase the timeout with each attempt, in case all brokers are slow.
-                let mut broker_timeout = LOOKUP_TIMEOUT.max(began.elapsed());
+                let mut broker_timeout = usual_time.max(began.elapsed());
                 if attempt.follows_silence() {
                     broker_timeout += BROKER_QUORUM_WAIT;
                 }

@@ -131,7 +131,7 @@ impl Operations {
     pub async fn resilience(&self) -> Result<Resilience> {
         let call = operations::DESCRIBE_RESILIENCE.with(&DescribeResilienceRequest {});
         self.cluster
-            .call_idempotent(&call)
+            .call_checking(&call)
             .await
             .map(Resilience::decode)
     }

@@ -81,3 +81,14 @@ async fn the_lookup_of_a_leader_gets_its_answer_if_all_brokers_are_slow() {
     let answer = answer.unwrap_err().to_string();
     assert!(answer.contains(ANSWER), "{answer}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_check_that_waits_for_a_follower_is_made_once() {
+    let (client, calls) = client_of_slow_brokers(2);
+    let health = client.admin().check_health().await.unwrap_err();
+    let resilience = client.operations().resilience().await.unwrap_err();
+    for answer in [health, resilience] {
+        assert!(answer.to_string().contains(ANSWER), "{answer}");
+    }
+    assert_eq!(calls.load(Ordering::Relaxed), 2);
+}

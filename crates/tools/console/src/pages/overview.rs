@@ -17,8 +17,9 @@ use super::{
 };
 use crate::{views, visit::Visit};
 
-/// A check waits for nodes that do not respond. The page names those nodes anyway.
-const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+/// A check waits two seconds for a follower that is behind, and longer for nodes that do not
+/// respond. The page names those nodes anyway.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_PROBLEMS: usize = 10;
 const MAX_GROUPS: usize = 5;
 const MAX_EVENTS: usize = 5;
