@@ -16,7 +16,7 @@ use quipu_model::{
 };
 use tokio::time::Instant;
 
-use self::backlogs::{Backlogs, backlogs};
+use self::backlogs::{Backlogs, backlogs, is_unknown};
 
 /// The nodes report at slightly different times, so a busy follower always seems to lack something.
 const MIN_NOTED_BYTES: u64 = 64 << 20;
@@ -157,11 +157,21 @@ pub(crate) struct CatchUps(Mutex<BTreeMap<(NodeId, CatchUpKind), History>>);
 impl CatchUps {
     /// Remembers the figures, and returns the progress of each large backlog.
     pub(crate) fn observe(&self, image: &MetadataImage, seen: &Observations) -> Vec<CatchUp> {
-        self.record(backlogs(image, seen))
+        self.record(backlogs(image, seen), |key| is_unknown(image, seen, key))
     }
 
-    fn record(&self, mut backlogs: Backlogs) -> Vec<CatchUp> {
+    fn record(
+        &self,
+        mut backlogs: Backlogs,
+        is_unknown: impl Fn(PartitionKey) -> bool,
+    ) -> Vec<CatchUp> {
         let mut known = self.0.lock();
+        // A partition without a figure has not finished.
+        for (owner, history) in known.iter() {
+            for (key, bytes) in history.partitions.iter().filter(|it| is_unknown(*it.0)) {
+                backlogs.entry(*owner).or_default().add(*key, *bytes, None);
+            }
+        }
         backlogs.retain(|_, it| it.partitions.values().sum::<u64>() >= MIN_NOTED_BYTES);
         known.retain(|key, _| backlogs.contains_key(key));
         let progress = backlogs.into_iter().map(|((node, kind), backlog)| CatchUp {
@@ -194,7 +204,10 @@ mod tests {
             };
             backlog.add(key, mib << 20, limit);
         }
-        let all = catch_ups.record([((NodeId::new(3), CatchUpKind::CatchUp), backlog)].into());
+        let backlogs = [((NodeId::new(3), CatchUpKind::CatchUp), backlog)].into();
+        let all = catch_ups.record(backlogs, |key| {
+            key.partition.get() as usize >= partitions.len()
+        });
         tokio::time::advance(Duration::from_secs(10)).await;
         let note: String = all.iter().map(CatchUp::to_string).collect();
         note.replace("node 3 catches up: ", "")
@@ -216,6 +229,17 @@ mod tests {
         ] {
             assert_eq!(note(&catch_ups, &[mib], limit).await, expected);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_partition_without_a_report_is_no_gain() {
+        let catch_ups = CatchUps::default();
+        note(&catch_ups, &[300, 400], None).await;
+        let note = note(&catch_ups, &[200], None).await;
+        assert!(
+            note.starts_with("600.0MiB left") && note.ends_with("at 10.0MiB/s"),
+            "{note}"
+        );
     }
 
     #[tokio::test(start_paused = true)]

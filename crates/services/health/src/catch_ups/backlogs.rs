@@ -65,6 +65,13 @@ pub(super) fn backlogs(image: &MetadataImage, seen: &Observations) -> Backlogs {
     all
 }
 
+/// Returns whether no report names a leader of the partition, so that its backlogs are unknown.
+pub(super) fn is_unknown(image: &MetadataImage, seen: &Observations, key: PartitionKey) -> bool {
+    let leads = |node| seen.replica(node, key).is_some_and(|it| it.leads);
+    let assignment = image.assignment(key);
+    assignment.is_some_and(|it| !it.holders().any(leads))
+}
+
 /// Returns the nodes whose replicas all move to other nodes.
 fn emptied_nodes(image: &MetadataImage, seen: &Observations) -> BTreeMap<NodeId, CatchUpKind> {
     let leaving: BTreeSet<_> = image.partitions().flat_map(|it| &it.2.leaving).collect();
