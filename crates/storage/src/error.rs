@@ -91,15 +91,13 @@ pub struct StorageFailure {
 pub enum ReserveError {
     /// The disk is full. Nothing was written, and reads still work. Writes continue once there is
     /// space.
-    #[error(
-        "no room for {bytes} more bytes in {path}: {detail}; free space on the disk, but delete no file of the data directory; or reduce the topics' retention, which gives up their oldest records"
-    )]
+    #[error("no room for {bytes} more bytes in {path}: {detail}")]
     DiskFull {
         /// The directory that needs the space.
         path: PathBuf,
         /// The number of bytes that were requested.
         bytes: u64,
-        /// The error of the operating system.
+        /// The cause, and its remedy.
         detail: String,
     },
     /// Too many batches are in flight, or too much data waits for a checkpoint. Both conditions end
@@ -112,4 +110,17 @@ pub enum ReserveError {
     /// The store has failed or was closed.
     #[error(transparent)]
     Failed(#[from] StorageFailure),
+}
+
+impl ReserveError {
+    pub(crate) fn disk_full(path: PathBuf, bytes: u64, error: &dyn std::fmt::Display) -> Self {
+        let detail = format!(
+            "{error}; free space on the disk, but delete no file of the data directory; or reduce the topics' retention, which gives up their oldest records"
+        );
+        Self::DiskFull {
+            path,
+            bytes,
+            detail,
+        }
+    }
 }

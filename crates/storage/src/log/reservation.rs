@@ -56,11 +56,8 @@ impl PartitionLog {
             match grown.map(drop) {
                 Ok(()) => {}
                 Err(error) if is_disk_full(&error) => {
-                    return Err(ReserveError::DiskFull {
-                        path: self.inner.lock().core.dir.clone(),
-                        bytes,
-                        detail: error.to_string(),
-                    });
+                    let path = self.inner.lock().core.dir.clone();
+                    return Err(ReserveError::disk_full(path, bytes, &error));
                 }
                 Err(error) => return Err(self.fail_to_allocate(error).into()),
             }

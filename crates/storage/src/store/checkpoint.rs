@@ -43,11 +43,13 @@ pub(super) fn run(
     let mut base = context.checkpointing.lock();
     // If a damaged partition could not replay all of its records, they exist only in the
     // write-ahead log. No part of the log may be recycled until its log is replaced or removed.
-    if partitions
+    let held_by = partitions
         .read()
         .values()
-        .any(|log| log.has_unreplayed_records())
-    {
+        .find(|log| log.has_unreplayed_records())
+        .map(|log| log.key());
+    context.wal.set_held_by(held_by);
+    if held_by.is_some() {
         return Ok(());
     }
     let started = context.clock.monotonic();

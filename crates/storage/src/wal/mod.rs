@@ -253,6 +253,12 @@ impl Wal {
         })
     }
 
+    /// Names the partition that forbids checkpoints. A log that reaches its limit meanwhile counts
+    /// as a full disk, so that the node gives its leaderships away.
+    pub(crate) fn set_held_by(&self, key: Option<PartitionKey>) {
+        self.shared.state.lock().held_by = key;
+    }
+
     /// Returns whether a checkpoint would free files that can be reused for the next records.
     pub(crate) fn can_recycle(&self) -> bool {
         self.shared.state.lock().live.len() > 1

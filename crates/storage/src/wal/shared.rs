@@ -11,6 +11,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_model::PartitionKey;
 
 use super::{
     Completion, DIRECTORY, Lsn, Reference, Submitted, WalConfig, WalFile, WalRecord,
@@ -129,6 +130,8 @@ pub(super) struct State {
     pub(super) next_sequence: u64,
     /// The error of the last attempt to preallocate a file. Cleared when an attempt succeeds.
     pub(super) disk_full: Option<String>,
+    /// The partition whose unreplayed records forbid each checkpoint.
+    pub(super) held_by: Option<PartitionKey>,
     pub(super) failure: Option<StorageFailure>,
     pub(super) on_failure: Vec<Box<dyn FnOnce(StorageFailure) + Send>>,
     /// Whether the writer stops once the queue is empty.
@@ -306,7 +309,15 @@ impl Shared {
         }
         let reserved = state.reserved_bytes + frame_len(bytes);
         if state.live_bytes().saturating_add(reserved) > self.config.max_bytes {
-            return Err(ReserveError::Busy);
+            return Err(state.held_by.map_or(ReserveError::Busy, |key| {
+                ReserveError::DiskFull {
+                    path: PathBuf::from(DIRECTORY),
+                    bytes,
+                    detail: format!(
+                        "it keeps records of the damaged partition {key}; start the other replicas of that partition, restore its file from a backup, or delete its topic"
+                    ),
+                }
+            }));
         }
         let largest = state.largest_frame.max(frame_len(bytes));
         let before = std::mem::replace(&mut state.largest_frame, largest);
@@ -320,11 +331,7 @@ impl Shared {
         }
         state.largest_frame = before;
         match &state.disk_full {
-            Some(detail) => Err(ReserveError::DiskFull {
-                path: PathBuf::from(DIRECTORY),
-                bytes,
-                detail: detail.clone(),
-            }),
+            Some(error) => Err(ReserveError::disk_full(DIRECTORY.into(), bytes, error)),
             None => Err(ReserveError::Busy),
         }
     }

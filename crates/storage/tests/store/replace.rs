@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 use bytes::Bytes;
 use quipu_model::{LogId, NodeId, Offset, Term, Vote};
 use quipu_storage::{
-    PartitionLog, RepairError, Store,
+    PartitionLog, RepairError, ReserveError, Store,
     inspect::verify,
     io::{Disk, FaultyDisk},
 };
@@ -283,4 +283,24 @@ fn a_log_that_cannot_be_replayed_is_replaced_without_a_loss() {
         assert!(!neighbour.has_obsolete_files());
         assert_replaced(store, &disk, &whole, "an unreplayed log");
     }
+}
+
+#[test]
+fn a_log_that_cannot_be_replayed_names_itself_when_its_neighbours_lack_room() {
+    let (original, _) = replica();
+    let (disk, _) = crash_with_unreplayed_records(&original, LEADER);
+    let (store, log) = open_corrupt(&disk);
+    let neighbour = store.create_partition(key(1), small_segments()).unwrap();
+    let refusal = || {
+        store.checkpoint().unwrap();
+        neighbour.reserve(small_store().wal_max_bytes).unwrap_err()
+    };
+    let held = refusal();
+    assert!(matches!(held, ReserveError::DiskFull { .. }), "{held}");
+    let name = format!("the damaged partition {}", key(0));
+    assert!(held.to_string().contains(&name), "{held}");
+
+    let (_whole, whole) = donor(&original);
+    replace(&log, &whole).unwrap();
+    assert!(matches!(refusal(), ReserveError::Busy));
 }
