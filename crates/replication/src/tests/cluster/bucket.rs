@@ -109,6 +109,18 @@ async fn start() -> (Cluster, Arc<MemoryBucket>) {
     (cluster, bucket)
 }
 
+/// Appends a record to all replicas. A follower that lagged at a purge would copy segments, and
+/// compaction would wait for that by the clock of the store, which stands still.
+async fn write_everywhere(cluster: &Cluster, key: &[u8], value: Option<&[u8]>) {
+    let (_, leader) = cluster.leader().await;
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.append(NOW, Some(key), value, &[]);
+    let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
+    append.await.unwrap();
+    let has_record = |at: &_| cluster.state(*at).end_offset == leader.end_offset();
+    super::catch_up::wait_until(|| cluster.members.keys().all(has_record)).await;
+}
+
 async fn upload(cluster: &Cluster) {
     while cluster.leader().await.1.upload().await.is_err() {}
 }
@@ -414,10 +426,7 @@ async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records(
     let (_, leader) = cluster.leader().await;
     let write = async |key: &[u8], value: Option<&[u8]>, count: usize| {
         for _ in 0..count {
-            let mut builder = BatchBuilder::new(Compression::None);
-            builder.append(NOW, Some(key), value, &[]);
-            let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
-            append.await.unwrap();
+            write_everywhere(&cluster, key, value).await;
         }
         // The compactor runs beside this test, and postpones an upload whose records it changes.
         while let Err(error) = leader.upload().await {

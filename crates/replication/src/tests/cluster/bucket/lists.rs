@@ -9,10 +9,7 @@ async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
     let (cluster, _bucket) = start().await;
     let (_, leader) = cluster.leader().await;
     let write = async |key: u32, value: Option<&[u8]>| {
-        let mut builder = BatchBuilder::new(Compression::None);
-        builder.append(NOW, Some(&key.to_be_bytes()), value, &[]);
-        let append = leader.append(builder.build().unwrap(), crate::Acks::All, TEST_TIMEOUT);
-        append.await.unwrap();
+        write_everywhere(&cluster, &key.to_be_bytes(), value).await;
     };
     write(0, Some(b"gone")).await;
     let before = leader.upload().await.unwrap().objects()[0];
@@ -27,6 +24,11 @@ async fn a_key_that_was_deleted_while_uploads_were_off_leaves_the_bucket() {
     });
     write(0, None).await;
     while leader.log().compaction_mark().1 == 0 {
+        let (size, copied) = (leader.size_bytes(), cluster.copied());
+        assert!(
+            size < 2 << 20,
+            "none of {size} bytes is compacted, and {copied} were copied"
+        );
         write(1, Some(&[7; 1000])).await;
         leader.prepare_compaction(NOW).await.unwrap();
     }
