@@ -104,6 +104,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
     /// Counts a flush that producers have waited for. See [`Pace`].
     fn record_flush(&self, _latency: Duration) {}
+    /// Counts a piece of a replica's catch-up, beside which flushes may take longer.
+    fn note_catch_up(&self) {}
     /// Counts a piece of background work, and returns the factor by which it must stretch its time.
     fn slowdown(&self) -> f64 {
         1.0

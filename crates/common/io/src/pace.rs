@@ -16,6 +16,9 @@ const IDLE_AFTER: Duration = Duration::from_millis(200);
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// Work may raise the mean latency by this factor.
 const TOLERANCE: f64 = 1.25;
+/// While a replica catches up, work may also add this time. A quick disk would otherwise stay half
+/// idle for a fraction of a millisecond, while a partition lacks a copy.
+const CATCH_UP_TOLERANCE: Duration = Duration::from_millis(10);
 /// A repair must end, and a consumer must catch up, however busy the disk is.
 const MAX_SLOWDOWN: f64 = 4.0;
 /// The factors for each period. They cancel if a third of the periods is slow, so that the noise of
@@ -33,6 +36,7 @@ pub struct Pace(Mutex<State>);
 struct State {
     period: Option<Period>,
     last_work: Option<Duration>,
+    last_catch_up: Option<Duration>,
     /// The mean latency that the work does not cause.
     usual: Option<Duration>,
     slowdown: f64,
@@ -75,6 +79,11 @@ impl Pace {
         state.has_flushes(now).then_some(state.slowdown)
     }
 
+    /// Counts a piece of a replica's catch-up, beside which flushes may take longer.
+    pub(crate) fn note_catch_up(&self, now: Duration) {
+        self.0.lock().last_catch_up = Some(now);
+    }
+
     /// Returns whether there were recent flushes.
     pub(crate) fn has_flushes(&self, now: Duration) -> bool {
         self.0.lock().has_flushes(now)
@@ -97,8 +106,12 @@ impl State {
             let weight = if has_work { WEIGHT / 10.0 } else { WEIGHT };
             self.usual = Some(usual.mul_f64(1.0 - weight) + mean.mul_f64(weight));
         }
+        let mut bearable = usual.mul_f64(TOLERANCE);
+        if self.last_catch_up >= Some(period.start) {
+            bearable += CATCH_UP_TOLERANCE;
+        }
         self.slowdown = match has_work {
-            true if mean > usual.mul_f64(TOLERANCE) => MAX_SLOWDOWN.min(self.slowdown * BRAKE),
+            true if mean > bearable => MAX_SLOWDOWN.min(self.slowdown * BRAKE),
             true => (self.slowdown / RELIEF).max(1.0),
             false if worked_since(period.start.saturating_sub(RESTART_AFTER)) => self.slowdown,
             false => MAX_SLOWDOWN,
@@ -114,6 +127,7 @@ mod tests {
     struct Run {
         pace: Pace,
         now: Duration,
+        is_catch_up: bool,
     }
 
     impl Run {
@@ -122,6 +136,9 @@ mod tests {
         fn flush(&mut self, seconds: u32, own_ms: f64, work: Option<f64>) -> f64 {
             let mut sum = 0.0;
             for _ in 0..seconds * 100 {
+                if self.is_catch_up {
+                    self.pace.note_catch_up(self.now);
+                }
                 let slowdown = work.and_then(|_| self.pace.slowdown(self.now));
                 let slowdown = slowdown.unwrap_or(1.0);
                 let millis = own_ms + work.unwrap_or(0.0) / slowdown;
@@ -141,6 +158,18 @@ mod tests {
             run.flush(2, 2.0, None);
             run.flush(2, 2.0, Some(added_ms));
             let slowdown = run.flush(5, 2.0, Some(added_ms));
+            assert!(range.contains(&slowdown), "{added_ms} ms: {slowdown}");
+        }
+    }
+
+    #[test]
+    fn a_catch_up_yields_only_to_a_delay_that_producers_notice() {
+        for (added_ms, range) in [(8.0, 1.0..1.1), (20.0, 1.7..2.8), (90.0, 3.9..4.01)] {
+            let mut run = Run::default();
+            run.flush(2, 2.0, None);
+            run.is_catch_up = true;
+            run.flush(2, 2.0, Some(added_ms));
+            let slowdown = run.flush(2, 2.0, Some(added_ms));
             assert!(range.contains(&slowdown), "{added_ms} ms: {slowdown}");
         }
     }

@@ -208,6 +208,10 @@ impl Disk for RealDisk {
         self.turns.record_flush(latency);
     }
 
+    fn note_catch_up(&self) {
+        self.turns.note_catch_up();
+    }
+
     fn slowdown(&self) -> f64 {
         self.turns.slowdown()
     }

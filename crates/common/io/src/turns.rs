@@ -57,6 +57,10 @@ impl Turns {
         self.pace.slowdown(self.clock.monotonic()).unwrap_or(1.0)
     }
 
+    pub(super) fn note_catch_up(&self) {
+        self.pace.note_catch_up(self.clock.monotonic());
+    }
+
     pub(super) fn are_needed(&self) -> bool {
         self.pace.has_flushes(self.clock.monotonic())
     }

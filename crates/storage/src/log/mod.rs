@@ -174,9 +174,10 @@ struct Inner {
 }
 
 impl PartitionLog {
-    /// Counts a piece of background work on the log's disk, and returns the factor by which it must
+    /// Counts a piece of a catch-up on the log's disk, and returns the factor by which it must
     /// stretch its time.
     pub fn slowdown(&self) -> f64 {
+        self.context.disk.note_catch_up();
         self.context.disk.slowdown()
     }
 

@@ -72,6 +72,7 @@ impl PartitionLog {
         };
         let failed = |error| self.read_error(&segment, error);
         self.prepare_index(&segment);
+        self.context.disk.note_catch_up();
         read_batches(&segment, from, max_bytes, up_to).map_err(failed)
     }
 
