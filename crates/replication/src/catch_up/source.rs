@@ -54,7 +54,7 @@ impl Partition {
                 if uncommitted {
                     return log.read_for_repair(from, max_bytes);
                 }
-                log.hold_compaction();
+                log.note_copy();
                 let mut read = log.read_for_transfer(from, max_bytes, up_to)?;
                 // This saves the receiver a round trip that would return nothing.
                 if log

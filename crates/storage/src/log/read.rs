@@ -72,8 +72,15 @@ impl PartitionLog {
         };
         let failed = |error| self.read_error(&segment, error);
         self.prepare_index(&segment);
-        self.context.disk.note_catch_up();
         read_batches(&segment, from, max_bytes, up_to).map_err(failed)
+    }
+
+    /// Counts the request of a replica that copies this log. It will need the records that arrive
+    /// meanwhile, so they stay in the page cache, where no pace slows them.
+    pub fn note_copy(&self) {
+        self.hold_compaction();
+        self.context.disk.note_catch_up();
+        self.context.note_read(u64::MAX);
     }
 
     /// Returns the bytes from a position to the end of the log. It counts only the newest segments

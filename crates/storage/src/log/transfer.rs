@@ -314,6 +314,10 @@ impl LogTransfer {
             self.remove(target)?;
             return Err(LogTransferError::Checksum { base: target.base });
         }
+        // A large copy would push the records that consumers need out of the page cache.
+        segment
+            .file
+            .evict_from_cache(Position::new(0), target.bytes);
         let checksum = segment.checksum();
         let copied = ReceivedSegment::Copied(ManifestSegment { checksum, ..target });
         self.received.insert(target.base, copied);
