@@ -200,8 +200,6 @@ impl Partition {
             })
             .await?;
         self.inner().metrics.catch_up_received_bytes.inc_by(len);
-        let copied = copying.as_deref().map_or(0, LogTransfer::copied_bytes);
-        self.inner().copied_bytes.store(copied, Relaxed);
         Ok(copying)
     }
 
@@ -248,11 +246,17 @@ impl Partition {
             let worked = work(&mut copying, &replica);
             worked.map(|()| copying)
         });
-        working.await.map_err(failed)?.map_err(|error| match error {
-            LogTransferError::Damaged(damage) => ReserveError::Damaged(damage).into(),
-            LogTransferError::Failed(failure) => failure.into(),
-            error => failed(error),
-        })
+        let copying = working
+            .await
+            .map_err(failed)?
+            .map_err(|error| match error {
+                LogTransferError::Damaged(damage) => ReserveError::Damaged(damage).into(),
+                LogTransferError::Failed(failure) => failure.into(),
+                error => failed(error),
+            })?;
+        let copied = copying.as_deref().map_or(0, LogTransfer::copied_bytes);
+        self.inner().copied_bytes.store(copied, Relaxed);
+        Ok(copying)
     }
 }
 

@@ -88,6 +88,9 @@ pub struct LogTransfer {
     pub(super) manifest: Manifest,
     /// The complete segments of the manifest, by their base offsets.
     pub(super) received: BTreeMap<Offset, ReceivedSegment>,
+    /// The segments of the manifest that an earlier transfer has sealed, and that are not checked
+    /// yet, with their sizes.
+    unchecked: BTreeMap<Offset, u64>,
     /// The segment that is being copied.
     partial: Option<PartialSegment>,
 }
@@ -121,9 +124,16 @@ impl LogTransfer {
             log,
             manifest,
             received: BTreeMap::new(),
+            unchecked: BTreeMap::new(),
             partial: None,
         };
         transfer.prepare_dir()?;
+        let is_sealed = |it: &&ManifestSegment| {
+            let seal = transfer_path(&transfer.log, **it, "seal");
+            transfer.log.context.disk.exists(&seal)
+        };
+        let sealed = transfer.manifest.segments.iter().filter(is_sealed);
+        transfer.unchecked = sealed.map(|it| (it.base, it.bytes)).collect();
         transfer.advance()?;
         Ok(transfer)
     }
@@ -156,6 +166,10 @@ impl LogTransfer {
         });
         self.partial.take_if(|partial| {
             wanted(&partial.target).is_none_or(|it| it.checksum != partial.target.checksum)
+        });
+        self.unchecked.retain(|base, _| {
+            let found = manifest.segments.binary_search_by_key(base, |it| it.base);
+            found.is_ok()
         });
         self.manifest = manifest;
         self.prepare_dir()?;
@@ -204,6 +218,7 @@ impl LogTransfer {
             ReceivedSegment::Copied(segment) => segment.bytes,
         });
         whole
+            .chain(self.unchecked.values().copied())
             .chain(self.partial.as_ref().map(|it| it.segment.len()))
             .sum()
     }
@@ -247,6 +262,7 @@ impl LogTransfer {
             if self.received.contains_key(&target.base) {
                 continue;
             }
+            self.unchecked.remove(&target.base);
             if let Some(received) = self.find(target)? {
                 self.received.insert(target.base, received);
                 continue;

@@ -295,6 +295,25 @@ fn interrupted_transfer_resumes() {
     }
 }
 
+#[test]
+fn a_restarted_transfer_counts_its_segments_before_it_has_checked_them() {
+    let (_source_store, from) = source();
+    let disk = interrupted_transfer(&from, 14);
+    let sealed = copied(&disk, "seal").len() as u64;
+    (0..9).for_each(|n| append(&from, 2, &value(n, 900)));
+    let store = open(&disk);
+    let log = store.partition(key(0)).unwrap();
+    let mut incoming = LogTransfer::open(log, full_manifest(&from)).unwrap();
+    let counted = incoming.copied_bytes();
+    assert!(
+        sealed >= 3 && counted > (sealed - 1) * 3000,
+        "{counted} in {sealed}"
+    );
+    let fetched = copy(&from, &mut incoming, usize::MAX).unwrap() as u64;
+    assert!(incoming.copied_bytes() <= from.state().size_bytes);
+    assert!(incoming.copied_bytes() > fetched);
+}
+
 /// Returns the disk of a node that stopped after copying the first ranges.
 fn interrupted_transfer(from: &PartitionLog, pieces: usize) -> FaultyDisk {
     let disk = FaultyDisk::new(3);
