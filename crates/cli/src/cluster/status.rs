@@ -53,6 +53,10 @@ pub(super) async fn run(
             .as_ref()
             .is_ok_and(|health| count_faults(health) == 0);
         let is_last = Instant::now() + CHECK_INTERVAL > deadline;
+        let waiting = match &health {
+            Ok(_) => "the cluster is not healthy yet".to_owned(),
+            Err(error) => format!("waiting: {error:#}").replace(char::is_control, " "),
+        };
         if is_healthy || is_last {
             let (mut health, (activity, resilience)) = (health?, details(connect).await);
             let reasons = resilience.as_ref().map_or(&[][..], |it| &it.reasons);
@@ -63,10 +67,9 @@ pub(super) async fn run(
             }
             was_contradicted = true;
         }
-        let waiting = "the cluster is not healthy yet";
         match client {
-            Some(client) => bar.show(&client, |_| true, waiting).await?,
-            None => progress::show(waiting)?,
+            Some(client) => bar.show(&client, |_| true, &waiting).await?,
+            None => progress::show(&waiting)?,
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     };
