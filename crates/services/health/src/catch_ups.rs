@@ -96,8 +96,8 @@ impl fmt::Display for CatchUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let activity = match self.kind {
             CatchUpKind::CatchUp => "catches up",
-            CatchUpKind::Rebuild => "is rebuilt",
-            CatchUpKind::Drain => "is drained",
+            CatchUpKind::Rebuild => "is being rebuilt",
+            CatchUpKind::Drain => "is being drained",
         };
         let left = format_bytes(self.remaining_bytes as f64);
         write!(f, "node {} {activity}: {left} left, ", self.node)?;
