@@ -34,6 +34,8 @@ use crate::{
 };
 
 pub(super) const INCOMING_DIR: &str = "incoming";
+/// A disk serves its queue in order, so a flush waits for all bytes that a copy has written.
+const MAX_UNSYNCED_BYTES: u64 = 4 << 20;
 
 /// The reason why a transfer cannot continue. Copied data is kept unless it is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -243,9 +245,12 @@ impl LogTransfer {
             }
             let written = partial.segment.file.write_at(Position::new(here), &[bytes]);
             written.map_err(|error| failed(&self.log, "write", &partial.segment.path, error))?;
-            // Otherwise, the seal would write the whole segment at once.
-            let file = &partial.segment.file;
-            file.start_writeback(Position::new(here), bytes.len() as u64);
+            let (file, len) = (&partial.segment.file, bytes.len() as u64);
+            file.start_writeback(Position::new(here), len);
+            if here % MAX_UNSYNCED_BYTES + len >= MAX_UNSYNCED_BYTES {
+                let synced = file.sync();
+                synced.map_err(|error| failed(&self.log, "sync", &partial.segment.path, error))?;
+            }
             partial.record_batches(bytes, &headers);
         }
         self.advance()
