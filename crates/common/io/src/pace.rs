@@ -14,6 +14,8 @@ const PERIOD: Duration = Duration::from_millis(100);
 const IDLE_AFTER: Duration = Duration::from_millis(200);
 /// After this time without work, the next work starts slowly.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// A replica that has copied its segments begins to flush within this time.
+const FOLLOWS_AFTER: Duration = Duration::from_secs(3);
 /// Work may raise the mean latency by this factor.
 const TOLERANCE: f64 = 1.25;
 /// While a replica catches up, work may also add this time. A quick disk would otherwise stay half
@@ -82,6 +84,15 @@ impl Pace {
     /// Counts a piece of a replica's catch-up, beside which flushes may take longer.
     pub(crate) fn note_catch_up(&self, now: Duration) {
         self.0.lock().last_catch_up = Some(now);
+    }
+
+    /// Returns whether there were recent flushes, or a catch-up is about to bring them.
+    pub(crate) fn expects_flushes(&self, now: Duration) -> bool {
+        let state = self.0.lock();
+        state.has_flushes(now)
+            || state
+                .last_catch_up
+                .is_some_and(|it| now < it + FOLLOWS_AFTER)
     }
 
     /// Returns whether there were recent flushes.
@@ -172,6 +183,14 @@ mod tests {
             let slowdown = run.flush(2, 2.0, Some(added_ms));
             assert!(range.contains(&slowdown), "{added_ms} ms: {slowdown}");
         }
+    }
+
+    #[test]
+    fn flushes_are_expected_shortly_after_a_catch_up() {
+        let pace = Pace::default();
+        assert!(!pace.expects_flushes(PERIOD));
+        pace.note_catch_up(Duration::ZERO);
+        assert!(pace.expects_flushes(PERIOD) && !pace.expects_flushes(FOLLOWS_AFTER));
     }
 
     #[test]

@@ -21,6 +21,11 @@ use super::{Schedule, Threads, Worker, WorkerHandle, Workers, kernel::Kernel, tu
 /// A smaller file is not worth a descriptor.
 pub(super) const MIN_FILE_BYTES: u64 = 1 << 20;
 const PIECE_BYTES: u64 = 4 << 20;
+/// The disk discards the blocks of a piece after the call has returned, so the pace cannot time
+/// that work. The pieces are therefore spread over this time.
+const SPREAD: Duration = Duration::from_secs(30);
+/// This frees 128 MiB in a second.
+const MAX_PAUSE: Duration = Duration::from_millis(31);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A user that keeps a file for a minute frees it itself, so that an idle node stops polling.
 const MAX_POLLS: u32 = 600;
@@ -106,7 +111,8 @@ impl Worker for Freeing {
                 break;
             };
             // After any other result, the close frees what is left.
-            let freed = free(&file, self.kernel, &self.turns);
+            let files = queue.lock().len() as u64 + 1;
+            let freed = free(&file, files, self.kernel, &self.turns);
             if freed.is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock) && polls < MAX_POLLS {
                 queue.lock().push_back((file, polls + 1));
             }
@@ -122,11 +128,17 @@ fn is_nearly_full(file: &File) -> bool {
     fstatvfs(file).is_ok_and(|it| it.f_bavail < it.f_blocks / 100 * MIN_FREE_PERCENT)
 }
 
-/// Shortens a file while the disk has flushes to protect.
+/// Returns the pause after a piece, while this many bytes wait.
+fn pause(bytes: u64) -> Duration {
+    MAX_PAUSE.min(SPREAD.div_f64(bytes.div_ceil(PIECE_BYTES).max(1) as f64))
+}
+
+/// Shortens one of the waiting `files` while the disk has flushes to protect.
 ///
 /// # Errors
 /// Returns `WouldBlock` if the file has another user.
-fn free(file: &File, kernel: &dyn Kernel, turns: &Turns) -> io::Result<()> {
+#[expect(clippy::disallowed_methods, reason = "only a real disk rests")]
+fn free(file: &File, files: u64, kernel: &dyn Kernel, turns: &Turns) -> io::Result<()> {
     // A hard link, such as one of a backup, keeps the contents.
     if file.metadata()?.nlink() > 0 {
         return Ok(());
@@ -136,11 +148,13 @@ fn free(file: &File, kernel: &dyn Kernel, turns: &Turns) -> io::Result<()> {
         return Ok(());
     }
     let mut len = file.metadata()?.len();
-    while len > 0 && turns.are_needed() {
+    let pause = pause(len.saturating_mul(files));
+    while len > 0 && turns.expect_flushes() {
         kernel.claim(file)?;
         len = len.saturating_sub(PIECE_BYTES);
         // A turn would let many cold readers delay this until the disk is full.
         turns.stretch(|| file.set_len(len))?;
+        std::thread::sleep(pause);
     }
     Ok(())
 }
@@ -172,11 +186,18 @@ mod tests {
         (kept, file, dir)
     }
 
+    #[test]
+    fn a_larger_backlog_is_freed_more_quickly() {
+        let micros = [0, 1 << 30, 12 << 30, 1 << 40].map(|bytes| pause(bytes).as_micros());
+        assert_eq!(micros, [31_000, 31_000, 9_765, 114]);
+    }
+
     /// Frees a file beside flushes. Returns `false` if it has another user.
     fn try_free(file: &File) -> bool {
         let turns = Turns::new(ManualClock::new(TimestampMs::new(0)));
         turns.record_flush(Duration::ZERO);
-        !free(file, NATIVE_KERNEL, &turns).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
+        !free(file, 1, NATIVE_KERNEL, &turns)
+            .is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// A process that another test is starting shares all descriptors for a moment.

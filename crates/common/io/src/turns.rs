@@ -61,6 +61,10 @@ impl Turns {
         self.pace.note_catch_up(self.clock.monotonic());
     }
 
+    pub(super) fn expect_flushes(&self) -> bool {
+        self.pace.expects_flushes(self.clock.monotonic())
+    }
+
     pub(super) fn are_needed(&self) -> bool {
         self.pace.has_flushes(self.clock.monotonic())
     }
