@@ -12,6 +12,8 @@ use parking_lot::Mutex;
 const PERIOD: Duration = Duration::from_millis(100);
 /// After this time without a flush, there is no producer to protect.
 const IDLE_AFTER: Duration = Duration::from_millis(200);
+/// Producers that wait for slow flushes send as rarely, so this many flush times count too.
+const IDLE_AFTER_FLUSHES: u32 = 4;
 /// After this time without work, the next work starts slowly.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 /// A replica that has copied its segments begins to flush within this time.
@@ -47,7 +49,8 @@ struct State {
 #[derive(Debug)]
 struct Period {
     start: Duration,
-    last_flush: Duration,
+    /// The time from which the disk has no producer, unless another flush begins.
+    idle_at: Duration,
     flushes: u32,
     latencies: Duration,
 }
@@ -56,7 +59,7 @@ impl Pace {
     /// Counts a flush that has just ended.
     pub fn record(&self, now: Duration, latency: Duration) {
         let mut state = self.0.lock();
-        if !state.has_flushes(now) {
+        if !state.has_flushes(now.saturating_sub(latency)) {
             (state.period, state.slowdown) = (None, 1.0);
         }
         if let Some(ended) = state.period.take_if(|it| now >= it.start + PERIOD) {
@@ -64,11 +67,11 @@ impl Pace {
         }
         let period = state.period.get_or_insert(Period {
             start: now,
-            last_flush: now,
+            idle_at: now,
             flushes: 0,
             latencies: Duration::ZERO,
         });
-        period.last_flush = now;
+        period.idle_at = now + IDLE_AFTER.max(latency * IDLE_AFTER_FLUSHES);
         period.flushes += 1;
         period.latencies += latency;
     }
@@ -104,7 +107,7 @@ impl Pace {
 impl State {
     fn has_flushes(&self, now: Duration) -> bool {
         let period = self.period.as_ref();
-        period.is_some_and(|it| now < it.last_flush + IDLE_AFTER)
+        period.is_some_and(|it| now < it.idle_at)
     }
 
     fn judge(&mut self, period: &Period) {
@@ -183,6 +186,20 @@ mod tests {
             let slowdown = run.flush(2, 2.0, Some(added_ms));
             assert!(range.contains(&slowdown), "{added_ms} ms: {slowdown}");
         }
+    }
+
+    #[test]
+    fn flushes_that_the_work_has_made_rare_still_slow_it() {
+        let (mut run, latency) = (Run::default(), Duration::from_millis(300));
+        run.flush(3, 2.0, None);
+        run.flush(2, 2.0, Some(0.0));
+        for _ in 0..6 {
+            run.pace.slowdown(run.now);
+            run.now += latency;
+            run.pace.record(run.now, latency);
+            run.now += 2 * latency;
+        }
+        assert_eq!(run.pace.slowdown(run.now), Some(MAX_SLOWDOWN));
     }
 
     #[test]
