@@ -88,16 +88,18 @@ impl Network {
     }
 
     /// Applies the rate limit for catch-up to the entries that a learner lacks at present. Later
-    /// entries are not limited, so that the learner catches up with a busy partition.
+    /// entries are not limited, so that the learner catches up with a busy partition. A commit can
+    /// wait for a voter, so only the pace of the disk slows its backlog.
     fn paced(
         &self,
         target: NodeId,
         requests: BoxStream<'static, AppendRequest>,
         has_entries: bool,
     ) -> BoxStream<'static, AppendRequest> {
-        if !has_entries || stored_voters(&self.log).contains(&target) {
+        if !has_entries {
             return requests;
         }
+        let is_learner = !stored_voters(&self.log).contains(&target);
         let (transport, log) = (Arc::clone(&self.transport), Arc::clone(&self.log));
         let end = log.state().last.map(|it| it.index);
         let paced = requests.then(move |request| {
@@ -110,7 +112,12 @@ impl Network {
                 Payload::Control(_) => 0,
             });
             let bytes = sizes.sum();
-            let turn = (bytes >= MIN_PACED_BYTES)
+            let is_backlog = bytes >= MIN_PACED_BYTES;
+            let last = request.entries.last().map(|it| it.id);
+            if is_backlog && last <= request.committed {
+                log.note_catch_up();
+            }
+            let turn = (is_backlog && is_learner)
                 .then(|| transport.pace_catch_up(target, bytes, log.slowdown()));
             OptionFuture::from(turn).map(|_| request)
         });

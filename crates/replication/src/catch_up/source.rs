@@ -54,7 +54,8 @@ impl Partition {
                 if uncommitted {
                     return log.read_for_repair(from, max_bytes);
                 }
-                log.note_copy();
+                log.hold_compaction();
+                log.note_catch_up();
                 let mut read = log.read_for_transfer(from, max_bytes, up_to)?;
                 // This saves the receiver a round trip that would return nothing.
                 if log

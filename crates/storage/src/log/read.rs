@@ -75,10 +75,9 @@ impl PartitionLog {
         read_batches(&segment, from, max_bytes, up_to).map_err(failed)
     }
 
-    /// Counts the request of a replica that copies this log. It will need the records that arrive
+    /// Counts a piece of a backlog that another replica gets. It will need the records that arrive
     /// meanwhile, so they stay in the page cache, where no pace slows them.
-    pub fn note_copy(&self) {
-        self.hold_compaction();
+    pub fn note_catch_up(&self) {
         self.context.disk.note_catch_up();
         self.context.note_read(u64::MAX);
     }
