@@ -106,10 +106,15 @@ impl Partition {
             while raft_handle.lag_entries(to).is_none() && data.changed().await.is_ok() {}
             raft_handle.lag_entries(to)
         };
-        match tokio::time::timeout(timing.for_stored_answer(to, FIRST_ACK_TIMEOUT), lag).await {
-            Ok(Some(entries)) if entries <= MAX_LAG_ENTRIES => Ok(()),
-            _ => Err(self.refused(format!("node {to} is far behind"))),
+        let lag = tokio::time::timeout(timing.for_stored_answer(to, FIRST_ACK_TIMEOUT), lag).await;
+        // A few entries can be gigabytes. Producers must not wait to find out that they are.
+        let time = timing.for_stored_answer(to, CATCH_UP_TIMEOUT);
+        if matches!(lag, Ok(Some(entries)) if entries <= MAX_LAG_ENTRIES)
+            && let Ok(true) = tokio::time::timeout(time, raft_handle.wait_for_applied(to)).await
+        {
+            return Ok(());
         }
+        Err(self.refused(format!("node {to} is far behind")))
     }
 
     /// Checks whether another replica is ready to lead, by sending it a transfer request with term
@@ -196,6 +201,23 @@ impl RaftHandle {
     fn has_applied_all(&self) -> bool {
         let data = self.data.borrow_watched();
         data.last_applied == data.last_log
+    }
+
+    /// Waits until a follower has the entries that are applied here at present. Returns `false` if
+    /// the instance ends.
+    async fn wait_for_applied(&self, node: NodeId) -> bool {
+        let mut data = self.data.clone();
+        let applied = data.borrow_watched().last_applied.map(|it| it.index);
+        let matched = || {
+            let follower = self.progress().into_iter().find(|it| it.node == node)?;
+            Some(follower.matched?.get())
+        };
+        while matched() < applied {
+            if data.changed().await.is_err() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns the number of entries that a follower lacks, or `None` if it is unknown.

@@ -291,6 +291,28 @@ async fn transfer_to_ineligible_replica_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_transfer_to_a_replica_that_is_behind_delays_no_producer() {
+    let cluster = Cluster::start().await;
+    cluster.fill(0, 10).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 10).await;
+    let ((_, leader), [behind, _]) = (cluster.leader().await, cluster.followers().await);
+    cluster.members[&behind].workers.hold_flushes();
+    cluster.fill(10, 20).await;
+    let producing = async {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        tokio::time::timeout(Duration::from_millis(300), cluster.fill(20, 22)).await
+    };
+    let (refused, produced) = tokio::join!(leader.transfer_leader(behind, TEST_TIMEOUT), producing);
+    assert!(
+        matches!(refused, Err(AppendError::Refused { .. })),
+        "{refused:?}"
+    );
+    assert!(produced.is_ok(), "the append has waited for the transfer");
+    cluster.members[&behind].workers.release_flushes();
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn transfer_waits_for_the_first_acknowledgement_of_its_target() {
     let cluster = Cluster::start().await;
     cluster.fill(0, 10).await;
