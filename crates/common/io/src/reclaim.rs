@@ -31,6 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_POLLS: u32 = 600;
 /// With less than this share of its blocks free, a disk needs the space more than the pace.
 const MIN_FREE_PERCENT: u64 = 10;
+/// This much free space outlasts the [`SPREAD`], whatever its share is.
+const AMPLE_BYTES: u64 = 8 << 30;
 
 /// Removed files, each with the number of times that it was found in use.
 type Queue = Mutex<VecDeque<(File, u32)>>;
@@ -125,7 +127,10 @@ impl Worker for Freeing {
 }
 
 fn is_nearly_full(file: &File) -> bool {
-    fstatvfs(file).is_ok_and(|it| it.f_bavail < it.f_blocks / 100 * MIN_FREE_PERCENT)
+    fstatvfs(file).is_ok_and(|it| {
+        it.f_bavail < it.f_blocks / 100 * MIN_FREE_PERCENT
+            && it.f_bavail.saturating_mul(it.f_frsize) < AMPLE_BYTES
+    })
 }
 
 /// Returns the pause after a piece, while this many bytes wait.
