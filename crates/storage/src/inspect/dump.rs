@@ -105,7 +105,8 @@ fn producers(
 }
 
 fn markers(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Result<(), OpenError> {
-    let file = MarkerFile::decode(&read_contents(disk, path)?.into())
+    let bytes = read_contents(disk, path)?;
+    let file = MarkerFile::decode(&bytes)
         .ok_or_else(|| damaged(path, 0, "its checksum does not match"))?;
     for marker in file.markers() {
         visit(DumpItem::IndexedMarker {

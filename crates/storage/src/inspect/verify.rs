@@ -15,7 +15,7 @@ use crate::{
     io::{Disk, OpenMode, SystemClock, read_file},
     layout::partition_dir,
     log::{
-        BLOCK_BYTES, MarkerFile, PartitionState, Seal, SegmentState, load_valid_index,
+        BLOCK_BYTES, MarkerFile, PartitionState, Seal, SegmentState, SparseIndex,
         read_damage_marker,
     },
     store::{LOCK_FILE, REVISIONS_FILE, read_format, read_peers, read_raft_state, read_revisions},
@@ -238,7 +238,7 @@ impl VerifyReport {
         if segment.sealed {
             let seal = check_seal(disk, &path, segment)?;
             lacks_markers = MarkerFile::load(disk, &path, &seal).is_none();
-            if load_valid_index(disk, &path, &seal).is_none() {
+            if SparseIndex::load(disk, &path, &seal).is_none() {
                 self.stale_indexes.push(path.with_extension("index"));
             }
         }

@@ -11,7 +11,7 @@ use super::{
     seal::{BLOCK_BYTES, Seal},
     state::SegmentState,
 };
-use crate::io::{Disk, DiskFile, OpenMode, is_unreadable, read_file};
+use crate::io::{Disk, DiskFile, OpenMode, is_unreadable};
 
 /// The number of bytes that are searched at a time for the next valid batch.
 const SEARCH_BYTES: usize = 1 << 20;
@@ -93,12 +93,6 @@ fn extend_to_batches(
         corrupt_range.offsets.end = entry.offset;
     }
     corrupt_range
-}
-
-/// Reads the index of a sealed segment. Returns `None` if it does not match the seal.
-pub(crate) fn load_valid_index(disk: &dyn Disk, log: &Path, seal: &Seal) -> Option<SparseIndex> {
-    let bytes = read_file(disk, &log.with_extension("index")).ok()?;
-    (crc32fast::hash(&bytes) == seal.index_crc).then(|| SparseIndex::Mapped(bytes.into()))
 }
 
 /// Opens the file of a segment. Returns `None` if it is missing or too short.

@@ -6,8 +6,16 @@
 //! there is none). The index has no checksum of its own. It is checked against the seal, and
 //! rebuilt from the segment if it does not match.
 
-use bytes::{BufMut, Bytes};
+use std::{borrow::Cow, path::Path};
+
+use bytes::BufMut;
 use quipu_model::{Offset, Position, RaftIndex, TimestampMs};
+
+use super::{
+    entry_file::{EntryFile, UncheckedFile},
+    seal::Seal,
+};
+use crate::io::Disk;
 
 pub(crate) const ENTRY_LEN: usize = 32;
 
@@ -23,39 +31,49 @@ pub(crate) struct IndexEntry {
     pub(crate) max_timestamp_before: TimestampMs,
 }
 
-/// Index entries in ascending order. They are kept in memory for the active segment, and
-/// memory-mapped for a sealed one.
+impl IndexEntry {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.offset.get());
+        out.put_u64_le(self.raft_index.get());
+        out.put_u64_le(self.position.get());
+        out.put_i64_le(self.max_timestamp_before.get());
+    }
+}
+
+/// Index entries in ascending order. They are in memory until their segment is sealed.
 #[derive(Clone, Debug)]
 pub(crate) enum SparseIndex {
     InMemory(Vec<IndexEntry>),
-    Mapped(Bytes),
+    /// A corrupt page of the file only makes the index more sparse.
+    Stored(Box<EntryFile<ENTRY_LEN>>),
 }
 
 impl SparseIndex {
+    /// Opens the file beside the segment `log`. Returns `None` unless it matches the seal.
+    pub(crate) fn load(disk: &dyn Disk, log: &Path, seal: &Seal) -> Option<Self> {
+        let file = UncheckedFile::read(disk, &log.with_extension("index")).ok()?;
+        let count = file.bytes.len() / ENTRY_LEN;
+        (crc32fast::hash(&file.bytes) == seal.index_crc)
+            .then(|| Self::Stored(Box::new(file.into_entries(0, count))))
+    }
+
     pub(super) fn push(&mut self, entry: IndexEntry) {
         if let Self::InMemory(entries) = self {
             entries.push(entry);
         }
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn entries(&self) -> Cow<'_, [IndexEntry]> {
         match self {
-            Self::InMemory(entries) => entries.len(),
-            Self::Mapped(bytes) => bytes.len() / ENTRY_LEN,
-        }
-    }
-
-    fn get(&self, at: usize) -> Option<IndexEntry> {
-        match self {
-            Self::InMemory(entries) => entries.get(at).copied(),
-            Self::Mapped(bytes) => bytes.get(at * ENTRY_LEN..(at + 1) * ENTRY_LEN).map(decode),
+            Self::InMemory(entries) => entries.into(),
+            Self::Stored(file) => file.intact_entries().iter().map(|it| decode(it)).collect(),
         }
     }
 
     /// Returns the last entry for which `before` is true. `before` must be true for a prefix of the
     /// entries only.
     pub(super) fn last_where(&self, before: impl Fn(&IndexEntry) -> bool) -> Option<IndexEntry> {
-        self.get(self.partition_point(before).checked_sub(1)?)
+        self.search(before)[0]
     }
 
     /// Returns the first entry for which `before` is false. `before` must be true for a prefix of
@@ -64,39 +82,33 @@ impl SparseIndex {
         &self,
         before: impl Fn(&IndexEntry) -> bool,
     ) -> Option<IndexEntry> {
-        self.get(self.partition_point(before))
+        self.search(before)[1]
     }
 
-    fn partition_point(&self, before: impl Fn(&IndexEntry) -> bool) -> usize {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            if self.get(middle).is_some_and(|entry| before(&entry)) {
-                low = middle + 1;
-            } else {
-                high = middle;
+    fn search(&self, before: impl Fn(&IndexEntry) -> bool) -> [Option<IndexEntry>; 2] {
+        match self {
+            Self::InMemory(entries) => {
+                let (earlier, later) = entries.split_at(entries.partition_point(before));
+                [earlier.last().copied(), later.first().copied()]
+            }
+            Self::Stored(file) => {
+                let found = file.search(|entry| before(&decode(entry)));
+                [found.before, found.after].map(|entry| entry.map(|it| decode(&it)))
             }
         }
-        low
     }
 
-    /// Removes the entries from `position` on, after the segment was truncated there.
-    pub(super) fn truncate_at(&mut self, position: Position) {
-        let kept = (0..self.len())
-            .filter_map(|at| self.get(at))
-            .take_while(|entry| entry.position < position)
-            .collect();
-        *self = Self::InMemory(kept);
+    /// Returns the index for the segment if it is truncated at `position`.
+    pub(super) fn truncated_at(&self, position: Position) -> Self {
+        let entries = self.entries();
+        let kept = entries.partition_point(|entry| entry.position < position);
+        Self::InMemory(entries[..kept].to_vec())
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.len() * ENTRY_LEN);
-        for entry in (0..self.len()).filter_map(|at| self.get(at)) {
-            out.put_u64_le(entry.offset.get());
-            out.put_u64_le(entry.raft_index.get());
-            out.put_u64_le(entry.position.get());
-            out.put_i64_le(entry.max_timestamp_before.get());
-        }
+        let entries = self.entries();
+        let mut out = Vec::with_capacity(entries.len() * ENTRY_LEN);
+        entries.iter().for_each(|entry| entry.encode(&mut out));
         out
     }
 }

@@ -13,18 +13,22 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use quipu_model::{
-    Decision, Offset, Position, ProducerId,
+    Decision, Offset, ProducerId,
     batch::{BatchHeader, Marker},
 };
 
-use super::seal::Seal;
-use crate::io::{Disk, OpenMode};
+use super::{
+    entry_file::{EntryFile, UncheckedFile},
+    seal::Seal,
+};
+use crate::io::Disk;
 
 const MAGIC: &[u8; 8] = b"QUIPUMRK";
 const FORMAT: u32 = 1;
-const ENTRY_LEN: usize = 17;
+const HEADER_LEN: usize = 16;
+pub(super) const ENTRY_LEN: usize = 17;
 
 /// The number of entries at which a segment is closed. Its index is in memory until it is sealed.
 pub(super) const MAX_INDEXED_MARKERS: usize = 100_000;
@@ -37,7 +41,13 @@ pub(crate) struct IndexedMarker {
 }
 
 impl IndexedMarker {
-    fn decode(entry: &[u8; ENTRY_LEN]) -> Self {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        out.put_i64_le(self.producer.get());
+        out.put_u64_le(self.offset.get());
+        out.put_u8(u8::from(self.decision == Decision::Commit));
+    }
+
+    pub(super) fn decode(entry: &[u8; ENTRY_LEN]) -> Self {
         let mut entry = entry.as_slice();
         Self {
             producer: ProducerId::new(entry.get_i64_le()),
@@ -52,13 +62,13 @@ impl IndexedMarker {
 
 /// A `.markers` file whose CRC was checked.
 #[derive(Debug)]
-pub(crate) struct MarkerFile {
+pub(crate) struct MarkerFile<'a> {
     segment_checksum: u32,
-    entries: Bytes,
+    entries: &'a [u8],
 }
 
-impl MarkerFile {
-    pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
+impl<'a> MarkerFile<'a> {
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (body, crc) = bytes.split_last_chunk::<4>()?;
         let mut rest = body.strip_prefix(MAGIC.as_slice())?;
         let format = rest.try_get_u32_le().ok()?;
@@ -66,102 +76,127 @@ impl MarkerFile {
         let is_valid = format == FORMAT
             && rest.len() % ENTRY_LEN == 0
             && crc32fast::hash(body) == u32::from_le_bytes(*crc);
-        is_valid.then(|| Self {
+        is_valid.then_some(Self {
             segment_checksum,
-            entries: bytes.slice_ref(rest),
+            entries: rest,
         })
     }
 
-    /// Maps the file beside the segment `log`. Returns `None` if it is missing or invalid, or was
+    /// Opens the file beside the segment `log`. Returns `None` if it is missing or invalid, or was
     /// written for other data.
-    pub(crate) fn load(disk: &dyn Disk, log: &Path, seal: &Seal) -> Option<Self> {
-        let path = log.with_extension("markers");
-        let file = disk.open_briefly(&path, OpenMode::Read).ok()?;
-        let bytes = file.read_loaded(Position::default(), file.len().ok()? as usize);
-        Self::decode(&bytes.ok()?).filter(|file| file.segment_checksum == seal.checksum())
+    pub(crate) fn load(disk: &dyn Disk, log: &Path, seal: &Seal) -> Option<EntryFile<ENTRY_LEN>> {
+        let file = UncheckedFile::read(disk, &log.with_extension("markers")).ok()?;
+        let decoded = MarkerFile::decode(&file.bytes)?;
+        let (count, checksum) = (decoded.markers().len(), decoded.segment_checksum);
+        (checksum == seal.checksum()).then(|| file.into_entries(HEADER_LEN, count))
     }
 
     pub(crate) fn markers(&self) -> impl ExactSizeIterator<Item = IndexedMarker> {
         self.entries.as_chunks().0.iter().map(IndexedMarker::decode)
     }
+}
 
-    fn first_from(&self, key: (ProducerId, Offset)) -> Option<IndexedMarker> {
-        let (entries, _) = self.entries.as_chunks();
-        let at = entries.partition_point(|entry| {
-            let marker = IndexedMarker::decode(entry);
-            (marker.producer, marker.offset) < key
-        });
-        entries.get(at).map(IndexedMarker::decode)
+type Markers = BTreeMap<(ProducerId, Offset), Decision>;
+
+fn indexed((&(producer, offset), &decision): (&(ProducerId, Offset), &Decision)) -> IndexedMarker {
+    IndexedMarker {
+        producer,
+        offset,
+        decision,
     }
 }
+
+/// The error of a search in a file that has become unreadable or corrupt.
+#[derive(Debug)]
+pub(super) struct MustRebuild;
 
 #[derive(Debug)]
 pub(super) enum MarkerIndex {
     /// The segment has no transactional batches, and gets no file.
     Unused,
-    InMemory(BTreeMap<(ProducerId, Offset), Decision>),
-    Mapped(MarkerFile),
+    InMemory(Markers),
+    Stored(Box<EntryFile<ENTRY_LEN>>),
 }
 
 impl MarkerIndex {
     /// Records the next batch of the segment, which starts at `offset`.
     pub(super) fn record(&mut self, header: &BatchHeader, marker: Option<Marker>, offset: Offset) {
-        if header.is_transactional() && matches!(self, Self::Unused) {
-            *self = Self::InMemory(BTreeMap::new());
+        if header.is_transactional() {
+            self.extend(marker.map(|marker| IndexedMarker {
+                producer: marker.producer.id,
+                offset,
+                decision: marker.decision,
+            }));
         }
-        let (Self::InMemory(entries), Some(marker)) = (self, marker) else {
+    }
+
+    /// Records transactional batches with these markers. Those of each producer must ascend.
+    pub(super) fn extend(&mut self, markers: impl IntoIterator<Item = IndexedMarker>) {
+        if matches!(self, Self::Unused) {
+            *self = Self::InMemory(Markers::new());
+        }
+        let Self::InMemory(entries) = self else {
             return;
         };
-        let producer = marker.producer.id;
-        let mut earlier = entries.range((producer, Offset::ZERO)..(producer, offset));
-        if marker.decision == Decision::Commit
-            && let Some((&previous, Decision::Commit)) = earlier.next_back()
-        {
-            entries.remove(&previous);
+        for marker in markers {
+            let key = (marker.producer, marker.offset);
+            let mut earlier = entries.range((marker.producer, Offset::ZERO)..key);
+            if marker.decision == Decision::Commit
+                && let Some((&previous, Decision::Commit)) = earlier.next_back()
+            {
+                entries.remove(&previous);
+            }
+            entries.insert(key, marker.decision);
         }
-        entries.insert((producer, offset), marker.decision);
     }
 
     /// Returns the first entry of a producer from `offset` on. Its decision applies to all
     /// transactional batches of the producer between the two offsets.
-    pub(super) fn next(&self, producer: ProducerId, offset: Offset) -> Option<IndexedMarker> {
+    pub(super) fn next(
+        &self,
+        producer: ProducerId,
+        offset: Offset,
+    ) -> Result<Option<IndexedMarker>, MustRebuild> {
         let found = match self {
-            Self::Unused => return None,
-            Self::InMemory(entries) => {
-                let (&(producer, offset), &decision) =
-                    entries.range((producer, offset)..).next()?;
-                IndexedMarker {
-                    producer,
-                    offset,
-                    decision,
+            Self::Unused => None,
+            Self::InMemory(entries) => entries.range((producer, offset)..).next().map(indexed),
+            Self::Stored(file) => {
+                let found = file.search(|entry| {
+                    let marker = IndexedMarker::decode(entry);
+                    (marker.producer, marker.offset) < (producer, offset)
+                });
+                if !found.are_adjacent {
+                    return Err(MustRebuild);
                 }
+                found.after.as_ref().map(IndexedMarker::decode)
             }
-            Self::Mapped(file) => file.first_from((producer, offset))?,
         };
-        (found.producer == producer).then_some(found)
+        Ok(found.filter(|marker| marker.producer == producer))
     }
 
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Unused => 0,
             Self::InMemory(entries) => entries.len(),
-            Self::Mapped(file) => file.markers().len(),
+            Self::Stored(file) => file.len(),
+        }
+    }
+
+    /// Returns all entries, or `None` unless the index is in memory.
+    pub(super) fn in_memory(&self) -> Option<impl Iterator<Item = IndexedMarker>> {
+        match self {
+            Self::InMemory(entries) => Some(entries.iter().map(indexed)),
+            Self::Unused | Self::Stored(_) => None,
         }
     }
 
     /// Returns the contents of the file, or `None` if there is no file to write.
     pub(super) fn encode(&self, seal: &Seal) -> Option<Vec<u8>> {
-        let Self::InMemory(entries) = self else {
-            return None;
-        };
+        let markers = self.in_memory()?;
         let mut out = MAGIC.to_vec();
         out.put_u32_le(FORMAT);
         out.put_u32_le(seal.checksum());
-        for ((producer, offset), decision) in entries {
-            out.put_i64_le(producer.get());
-            out.put_u64_le(offset.get());
-            out.put_u8(u8::from(*decision == Decision::Commit));
-        }
+        markers.for_each(|marker| marker.encode(&mut out));
         out.put_u32_le(crc32fast::hash(&out));
         Some(out)
     }

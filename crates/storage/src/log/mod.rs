@@ -13,6 +13,7 @@ mod copied_batches;
 mod core;
 mod corrupt_ranges;
 mod damage;
+mod entry_file;
 mod epochs;
 mod error;
 mod eviction;
@@ -100,9 +101,8 @@ pub use self::{
 pub(crate) use self::{
     checkpoint::{CapturedPartition, InBase},
     compact::{CompactionError, CompactionPass, CompactionPlan},
-    corrupt_ranges::load_valid_index,
     damage::read_damage_marker,
-    index::{ENTRY_LEN, decode as decode_index_entry},
+    index::{ENTRY_LEN, SparseIndex, decode as decode_index_entry},
     marker_index::MarkerFile,
     producers::ProducerTable,
     recover::RecoveringLog,

@@ -18,7 +18,7 @@ use quipu_model::{
 };
 
 use super::{
-    index::{ENTRY_LEN, IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
+    index::{IndexEntry, SparseIndex, UNKNOWN_RAFT_INDEX},
     marker_index::{IndexedMarker, MarkerFile, MarkerIndex},
     readers::Readers,
     scan::BatchScanner,
@@ -216,8 +216,7 @@ impl Segment {
         segment.publish(position.get(), end, max_timestamp);
         *segment.crcs.lock() = self.crcs_before(position)?;
         segment.newly_truncated.store(true, Ordering::Release);
-        let mut index = self.with_index(Clone::clone)?;
-        index.truncate_at(position);
+        let index = self.with_index(|index| index.truncated_at(position))?;
         *segment.index.write() = Some(index);
         *segment.markers.write() = None;
         Ok(segment)
@@ -345,17 +344,10 @@ impl Segment {
 
     /// Loads the index from its file if it matches the seal, so that it need not be rebuilt.
     pub(super) fn load_index(&self, disk: &dyn Disk) {
-        let path = self.path.with_extension("index");
-        let Some(seal) = self.seal.get() else { return };
-        let Ok(file) = disk.open_briefly(&path, OpenMode::Read) else {
-            return;
-        };
-        let Ok(len) = file.len() else { return };
-        let Ok(bytes) = file.read_loaded(Position::default(), len as usize) else {
-            return;
-        };
-        if bytes.len() % ENTRY_LEN == 0 && crc32fast::hash(&bytes) == seal.index_crc {
-            self.set_index(SparseIndex::Mapped(bytes));
+        if let Some(seal) = self.seal.get()
+            && let Some(index) = SparseIndex::load(disk, &self.path, seal)
+        {
+            self.set_index(index);
         }
     }
 
@@ -416,15 +408,15 @@ impl Segment {
     /// Loads the marker index from its file, unless it is loaded or there is no valid file.
     pub(super) fn load_markers(&self, disk: &dyn Disk) {
         if self.markers.read().is_none() {
-            self.map_markers(disk);
+            self.open_markers(disk);
         }
     }
 
-    fn map_markers(&self, disk: &dyn Disk) {
+    fn open_markers(&self, disk: &dyn Disk) {
         if let Some(seal) = self.seal.get()
             && let Some(file) = MarkerFile::load(disk, &self.path, seal)
         {
-            self.set_markers(MarkerIndex::Mapped(file));
+            self.set_markers(MarkerIndex::Stored(Box::new(file)));
         }
     }
 
@@ -436,12 +428,17 @@ impl Segment {
         offset: Offset,
     ) -> Result<Option<IndexedMarker>, SegmentError> {
         self.load_markers(disk);
-        if let Some(markers) = self.markers.read().as_ref() {
-            return Ok(markers.next(producer, offset));
+        let search = |markers: &Option<MarkerIndex>| markers.as_ref()?.next(producer, offset).ok();
+        if let Some(found) = search(&self.markers.read()) {
+            return Ok(found);
         }
-        let mut slot = self.markers.write();
-        let markers = slot.take().map_or_else(|| self.rebuild_markers(), Ok)?;
-        Ok(slot.insert(markers).next(producer, offset))
+        let mut markers = self.markers.write();
+        loop {
+            if let Some(found) = search(&markers) {
+                return Ok(found);
+            }
+            *markers = Some(self.rebuild_markers()?);
+        }
     }
 
     fn rebuild_markers(&self) -> Result<MarkerIndex, SegmentError> {
@@ -524,7 +521,7 @@ impl Segment {
         self.tail.release(u64::MAX);
         self.load_index(disk);
         if matches!(*self.markers.read(), Some(MarkerIndex::InMemory(_))) {
-            self.map_markers(disk);
+            self.open_markers(disk);
         }
         self.file
             .deallocate_from(Position::new(self.len().next_multiple_of(4096)));

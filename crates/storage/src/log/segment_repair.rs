@@ -19,10 +19,10 @@ use quipu_model::{Offset, Position, TimestampMs, batch::split_batches};
 use super::{
     check::check_unsealed,
     corrupt_ranges::{
-        ChecksumSource, CorruptRange, find_by_batches, find_by_seal, load_valid_index,
-        open_if_complete,
+        ChecksumSource, CorruptRange, find_by_batches, find_by_seal, open_if_complete,
     },
     error::RepairError,
+    index::SparseIndex,
     producers::ProducerTable,
     raft_metadata::RaftMetadata,
     seal::{BLOCK_BYTES, Seal},
@@ -73,7 +73,7 @@ impl SegmentRepair {
         let seal = segment.sealed.then(|| read_seal(&**disk, &path, &segment));
         let (checksum_source, corrupt_ranges, reseal) = match seal {
             Some(Some(seal)) => {
-                let index = load_valid_index(&**disk, &path, &seal);
+                let index = SparseIndex::load(&**disk, &path, &seal);
                 let corrupt_ranges = find_by_seal(old.as_deref(), &segment, &seal, index.as_ref());
                 let reseal = index.is_none() && !corrupt_ranges.is_empty();
                 (ChecksumSource::Seal(Arc::new(seal)), corrupt_ranges, reseal)
