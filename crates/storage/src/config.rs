@@ -12,6 +12,9 @@ pub struct StoreConfig {
     /// From this size of the states of all partitions on, a checkpoint writes only the changed
     /// ones.
     pub min_split_state_bytes: usize,
+    /// A checkpoint adds to the summary of an active segment only if that lacks more than this many
+    /// bytes. A start reads the bytes that the summary lacks.
+    pub min_summarized_bytes: u64,
     /// Appends are delayed when this many bytes wait for a checkpoint.
     pub wal_max_bytes: u64,
     /// A flush syncs batches in their segments, instead of writing them to the write-ahead log, if
@@ -58,6 +61,7 @@ impl Default for StoreConfig {
             wal_file_bytes: 64 << 20,
             checkpoint_bytes: 256 << 20,
             min_split_state_bytes: 256 << 10,
+            min_summarized_bytes: 16 << 10,
             wal_max_bytes: 1 << 30,
             min_referenced_bytes: 512 << 10,
             tail_bytes: 64 << 20,

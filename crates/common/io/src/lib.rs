@@ -177,8 +177,6 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         self.populate(position, len)?;
         self.read(position, len)
     }
-    /// Drops the memory map that reads have left, if there is one. A process has a limited number.
-    fn release_map(&self) {}
     /// Makes the bytes written so far, and the length, durable.
     fn sync(&self) -> io::Result<()>;
     /// Makes the file at least `len` bytes long, and allocates disk blocks for every byte up to

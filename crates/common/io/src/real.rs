@@ -457,10 +457,6 @@ impl DiskFile for RealFile {
         self.load(&map, range)
     }
 
-    fn release_map(&self) {
-        self.descriptor.map.lock().current = None;
-    }
-
     fn sync(&self) -> io::Result<()> {
         self.descriptor.sync()
     }

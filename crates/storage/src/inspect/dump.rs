@@ -9,16 +9,17 @@ use crate::{
     OpenError,
     io::{Disk, read_file},
     log::{
-        BatchReference, ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, Seal,
-        decode_index_entry,
+        BatchReference, ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, SUMMARY_FILE, Seal,
+        SummaryPart, decode_index_entry,
     },
     store::{CHANGES_FILE, RAFT_STATE_FILE, read_raft_state_at},
     wal::{FileItem, RecordKind, dump_file},
 };
 
 /// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal`,
-/// `.producers` or `.markers` file, a `.wal` file, or `raft-state`. If the file is not full, stops
-/// at the end of the data. Takes no lock, so a file that is being written may appear incomplete.
+/// `.producers` or `.markers` file, a `.wal` file, `summary` or `raft-state`. If the file is not
+/// full, stops at the end of the data. Takes no lock, so a file that is being written may appear
+/// incomplete.
 ///
 /// # Errors
 /// Returns an error if the file cannot be read, has another type, or is corrupt. The items before
@@ -34,6 +35,9 @@ pub fn dump(
     {
         return raft_state(disk, path, visit);
     }
+    if path.file_name().is_some_and(|name| name == SUMMARY_FILE) {
+        return summary(disk, path, visit);
+    }
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("log") => batches(disk, path, None, |position, batch| {
             let header = *batch.header();
@@ -48,8 +52,8 @@ pub fn dump(
         Some("markers") => markers(disk, path, visit),
         Some("wal") => dump_file(disk, path, &mut |item| visit(wal_item(item))),
         _ => {
-            let detail = "only .log, .index, .seal, .producers, .markers and .wal files and \
-                          raft-state are supported";
+            let detail = "only .log, .index, .seal, .producers, .markers and .wal files, \
+                          summary and raft-state are supported";
             let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, detail);
             Err(io_error(path, error))
         }
@@ -114,6 +118,23 @@ fn markers(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Res
             offset: marker.offset,
             decision: marker.decision,
         });
+    }
+    Ok(())
+}
+
+fn summary(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Result<(), OpenError> {
+    let bytes = read_contents(disk, path)?;
+    let mut rest = bytes.as_slice();
+    while !rest.is_empty() {
+        let position = (bytes.len() - rest.len()) as u64;
+        let detail = "a part is torn or corrupt, so the next start checks its batches instead";
+        let part = SummaryPart::decode(&mut rest).ok_or_else(|| damaged(path, position, detail))?;
+        visit(DumpItem::Summary {
+            positions: part.positions,
+            next_offset: part.next_offset,
+            last: part.last,
+        });
+        visit_producers(&part.producers, visit);
     }
     Ok(())
 }

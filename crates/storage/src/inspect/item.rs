@@ -1,6 +1,6 @@
 //! The items of a dump. Each item is printed on one line.
 
-use std::fmt;
+use std::{fmt, ops::Range};
 
 use quipu_model::{
     Decision, LogId, Offset, PartitionKey, Position, ProducerId, RaftIndex, TimestampMs, Vote,
@@ -57,8 +57,17 @@ pub enum DumpItem {
         /// The number of blocks with a checksum.
         blocks: usize,
     },
-    /// The state of an idempotent producer: at the end of a segment, or in a `raft-state` file at
-    /// the start of the partition's first segment.
+    /// A part of the summary of an active segment.
+    Summary {
+        /// The bytes of the segment that the part describes.
+        positions: Range<u64>,
+        /// The offset after these bytes.
+        next_offset: Offset,
+        /// The last entry of the log when the part was written.
+        last: LogId,
+    },
+    /// The state of an idempotent producer: at the end of a segment or of a part of a summary, or
+    /// in a `raft-state` file at the start of the partition's first segment.
     Producer {
         /// The id of the producer.
         id: ProducerId,
@@ -169,6 +178,14 @@ impl fmt::Display for DumpItem {
             } => write!(
                 f,
                 "seal offsets {base}..{next_offset} first-raft-index {first_index} newest {max_timestamp} bytes {data_bytes} blocks {blocks}"
+            ),
+            Self::Summary {
+                positions,
+                next_offset,
+                last,
+            } => write!(
+                f,
+                "summary positions {positions:?} next-offset {next_offset} last {last}"
             ),
             Self::Producer { id, entry } => fmt_producer(*id, entry, f),
             Self::Marker(marker) => {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quipu_model::{
-    Position, RecordBatch, Term, TimestampMs,
+    Offset, Position, RaftIndex, RecordBatch, Term, TimestampMs,
     batch::{BatchHeader, Marker},
 };
 
@@ -14,134 +14,159 @@ use super::{
     raft_metadata::RaftMetadata,
     seal::BlockCrcs,
     segment::{Segment, SegmentError},
+    summary::SummaryPart,
 };
 
 /// The number of bytes that are checked at a time.
 const CHECK_CHUNK_BYTES: usize = 4 << 20;
 
-/// The size up to which recovery copies a segment instead of mapping it.
-const MAX_COPIED_BYTES: u64 = 64 << 10;
-
 impl Segment {
     pub(super) fn begin_recovery(&self) {
-        let is_small = !self.is_sealed() && self.len() <= MAX_COPIED_BYTES;
-        self.copies_reads.store(is_small, Ordering::Relaxed);
+        self.copies_reads.store(true, Ordering::Relaxed);
     }
 
-    /// A node can have more segments than it may have maps.
     pub(super) fn end_recovery(&self) {
         self.copies_reads.store(false, Ordering::Relaxed);
-        self.file.release_map();
     }
 }
 
-/// Checks every batch of an unsealed segment, and returns an index that is built at the same time.
-/// Also sets the segment's marker index and the checksums of its blocks.
-///
-/// There may be gaps between the offsets if the segment was compacted, on this replica or on the
-/// one from which it was copied. The leader epoch of a batch is checked only if the Raft index of
-/// the batch is known, which requires a segment without gaps and complete Raft metadata.
+/// Checks every batch of an unsealed segment. See [`CheckedPrefix::check_rest`].
 pub(super) fn check_unsealed(
     segment: &Segment,
     raft: &RaftMetadata,
 ) -> Result<SparseIndex, SegmentError> {
-    let has_gaps = segment.generation() != 0;
-    let counts = !has_gaps && raft.is_complete_from(segment.first_index);
-    let mut index = SparseIndex::InMemory(Vec::new());
-    let mut markers = MarkerIndex::Unused;
-    // The checksums of a replay are dropped, because the check of each batch names corruption more
-    // precisely.
-    let mut crcs = BlockCrcs::default();
-    *segment.crcs.lock() = BlockCrcs::default();
-    let (mut max_timestamp, mut raft_index, mut expected_offset) =
-        (TimestampMs::NONE, segment.first_index, segment.base);
-    if !counts {
-        raft_index = UNKNOWN_RAFT_INDEX;
-    }
-    let (mut position, mut next_entry_at, mut window_len) = (0, 0, CHECK_CHUNK_BYTES);
-    while position < segment.len() {
-        let window = segment.window(Position::new(position), window_len)?;
-        let (batches, taken) = parse_complete_batches(&window, position)?;
-        if batches.is_empty() {
-            if position + taken as u64 > segment.len() {
-                let detail = "the last batch extends past the end of the segment".to_owned();
-                return Err(SegmentError::Corrupt {
-                    position: Position::new(position),
-                    detail,
-                });
-            }
-            // The batch is larger than the window. Read it again with a larger one.
-            window_len = taken;
-            continue;
+    CheckedPrefix::empty(segment, raft).check_rest(segment, raft)
+}
+
+/// What is known about the first batches of a segment.
+pub(super) struct CheckedPrefix {
+    /// They cover all of these batches.
+    crcs: BlockCrcs,
+    index: Vec<IndexEntry>,
+    markers: MarkerIndex,
+    max_timestamp: TimestampMs,
+    next_offset: Offset,
+    /// The entry of the next batch. It is known only for a segment without gaps and with complete
+    /// Raft metadata.
+    next_index: Option<RaftIndex>,
+}
+
+impl CheckedPrefix {
+    pub(super) fn empty(segment: &Segment, raft: &RaftMetadata) -> Self {
+        let counts = segment.generation() == 0 && raft.is_complete_from(segment.first_index);
+        Self {
+            crcs: BlockCrcs::default(),
+            index: Vec::new(),
+            markers: MarkerIndex::Unused,
+            max_timestamp: TimestampMs::NONE,
+            next_offset: segment.base,
+            next_index: counts.then_some(segment.first_index),
         }
-        for batch in batches {
-            let (header, at) = (*batch.header(), Position::new(position));
-            let fits = match has_gaps {
-                true => header.base_offset >= expected_offset,
-                false => header.base_offset == expected_offset,
+    }
+
+    /// Adds the next batches by their summary, without reading them.
+    pub(super) fn extend(&mut self, part: &SummaryPart, raft: &RaftMetadata) {
+        self.crcs.extend(&part.block_crcs, part.positions.end);
+        self.index.extend(&part.index);
+        if let Some(markers) = &part.markers {
+            self.markers.extend(markers.iter().copied());
+        }
+        self.max_timestamp = part.max_timestamp;
+        self.next_offset = part.next_offset;
+        self.next_index = Some(raft.batch_index_from(part.last.index.next()));
+    }
+
+    /// Checks the further batches of an unsealed segment, and returns its index. Also sets the
+    /// segment's marker index and the checksums of its blocks.
+    pub(super) fn check_rest(
+        mut self,
+        segment: &Segment,
+        raft: &RaftMetadata,
+    ) -> Result<SparseIndex, SegmentError> {
+        // The checksums of a replay are dropped, because the check of each batch names corruption
+        // more precisely.
+        *segment.crcs.lock() = BlockCrcs::default();
+        let has_gaps = segment.generation() != 0;
+        let mut window_len = CHECK_CHUNK_BYTES;
+        while self.crcs.len() < segment.len() {
+            let position = self.crcs.len();
+            let window = segment.window(Position::new(position), window_len)?;
+            let (batches, needed) = parse_complete_batches(&window, position)?;
+            if batches.is_empty() && position + needed as u64 > segment.len() {
+                let detail = "the last batch extends past the end of the segment";
+                return Err(self.corrupt(detail.to_owned()));
+            }
+            // A batch that is larger than the window is read again.
+            window_len = match batches.is_empty() {
+                true => needed,
+                false => CHECK_CHUNK_BYTES,
             };
-            if !fits {
-                let detail = format!(
-                    "a batch has base offset {} instead of {expected_offset}",
-                    header.base_offset
-                );
-                return Err(SegmentError::Corrupt {
-                    position: at,
-                    detail,
-                });
+            for batch in &batches {
+                self.check_place(batch.header(), has_gaps, raft)?;
+                self.push(batch, raft);
             }
-            // The checksum of a batch does not cover its leader epoch.
-            let term = raft.term_of(raft_index).filter(|_| counts);
-            let epoch = term.map(Term::leader_epoch);
-            if let Some(epoch) = epoch.filter(|epoch| *epoch != header.leader_epoch) {
-                let detail = format!(
-                    "a batch has leader epoch {} instead of {epoch}",
-                    header.leader_epoch
-                );
-                return Err(SegmentError::Corrupt {
-                    position: at,
-                    detail,
-                });
-            }
-            if position >= next_entry_at {
-                index.push(IndexEntry {
-                    offset: header.base_offset,
-                    raft_index,
-                    position: at,
-                    max_timestamp_before: max_timestamp,
-                });
-                next_entry_at = position + CHECK_INDEX_INTERVAL;
-            }
-            crcs.update(batch.bytes());
-            let marker = Marker::parse(&header, batch.bytes());
-            markers.record(&header, marker, header.base_offset);
-            max_timestamp = max_timestamp.max(header.max_timestamp);
-            if counts {
-                raft_index = raft.batch_index_from(raft_index.next());
-            }
-            expected_offset = header.next_offset();
-            position += header.total_len() as u64;
         }
-        window_len = CHECK_CHUNK_BYTES;
+        if self.next_offset != segment.next_offset() {
+            let (found, expected) = (self.next_offset, segment.next_offset());
+            let detail = format!("its batches end at offset {found}, not at {expected}");
+            return Err(self.corrupt(detail));
+        }
+        segment.publish(segment.len(), self.next_offset, self.max_timestamp);
+        segment.set_markers(self.markers);
+        *segment.crcs.lock() = self.crcs;
+        Ok(SparseIndex::InMemory(self.index))
     }
-    if expected_offset != segment.next_offset() {
-        let detail = format!(
-            "its batches end at offset {expected_offset}, not at {}",
-            segment.next_offset()
-        );
-        return Err(SegmentError::Corrupt {
-            position: Position::new(position),
-            detail,
-        });
+
+    /// Checks the fields that the checksum of a batch does not cover. The offsets can have gaps if
+    /// the segment was compacted, on this replica or on the one from which it was copied.
+    fn check_place(
+        &self,
+        header: &BatchHeader,
+        has_gaps: bool,
+        raft: &RaftMetadata,
+    ) -> Result<(), SegmentError> {
+        let (found, expected) = (header.base_offset, self.next_offset);
+        if found < expected || (found > expected && !has_gaps) {
+            let detail = format!("a batch has base offset {found} instead of {expected}");
+            return Err(self.corrupt(detail));
+        }
+        let term = self.next_index.and_then(|index| raft.term_of(index));
+        match (header.leader_epoch, term.map(Term::leader_epoch)) {
+            (found, Some(expected)) if found != expected => {
+                let detail = format!("a batch has leader epoch {found} instead of {expected}");
+                Err(self.corrupt(detail))
+            }
+            _ => Ok(()),
+        }
     }
-    segment.publish(segment.len(), expected_offset, max_timestamp);
-    segment.set_markers(markers);
-    *segment.crcs.lock() = crcs;
-    Ok(index)
+
+    fn push(&mut self, batch: &RecordBatch, raft: &RaftMetadata) {
+        let (header, position) = (batch.header(), self.crcs.len());
+        let newest = self.index.last().map(|entry| entry.position.get());
+        if newest.is_none_or(|newest| position >= newest + CHECK_INDEX_INTERVAL) {
+            self.index.push(IndexEntry {
+                offset: header.base_offset,
+                raft_index: self.next_index.unwrap_or(UNKNOWN_RAFT_INDEX),
+                position: Position::new(position),
+                max_timestamp_before: self.max_timestamp,
+            });
+        }
+        self.crcs.update(batch.bytes());
+        let marker = Marker::parse(header, batch.bytes());
+        self.markers.record(header, marker, header.base_offset);
+        self.max_timestamp = self.max_timestamp.max(header.max_timestamp);
+        self.next_index = self.next_index.map(|it| raft.batch_index_from(it.next()));
+        self.next_offset = header.next_offset();
+    }
+
+    fn corrupt(&self, detail: String) -> SegmentError {
+        let position = Position::new(self.crcs.len());
+        SegmentError::Corrupt { position, detail }
+    }
 }
 
 /// The minimum number of bytes between two index entries.
-const CHECK_INDEX_INTERVAL: u64 = 16 << 10;
+pub(super) const CHECK_INDEX_INTERVAL: u64 = 16 << 10;
 
 /// Returns the complete batches at the start of a window, after checking their CRCs. If there is no
 /// complete batch, the second value is the number of bytes that the first batch needs. Otherwise,

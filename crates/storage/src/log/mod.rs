@@ -5,6 +5,7 @@ mod active;
 mod append;
 mod blocks;
 mod check;
+mod check_log;
 mod checkpoint;
 mod closed_segments;
 mod compact;
@@ -51,6 +52,8 @@ mod segment_writes;
 mod space;
 mod stamped;
 mod state;
+mod summarize;
+mod summary;
 mod tail;
 mod transactions;
 mod transfer;
@@ -76,6 +79,7 @@ use self::{
     damage::DamageLatch,
     reference::RemovedEntries,
     segment::SegmentError,
+    summarize::SummaryFile,
 };
 use crate::{PartitionDamage, context::Context, error::StorageFailure, wal::Lsn};
 
@@ -110,6 +114,7 @@ pub(crate) use self::{
     seal::{BLOCK_BYTES, Seal},
     segment::Segment,
     state::{PartitionState, STATE_FORMAT, SegmentState},
+    summary::{SUMMARY_FILE, SummaryPart},
 };
 
 /// The log of one partition. The handle can be shared. Only one task at a time may append (Raft's),
@@ -156,6 +161,7 @@ struct Inner {
     /// The encoded state of the last checkpoint. `None` once something has changed.
     captured: Option<Bytes>,
     in_base: InBase,
+    summary: SummaryFile,
     /// The lowest `segment.bytes` that a replay can find. See [`recover`].
     replayed_segment_bytes: u64,
     removed_entries: RemovedEntries,

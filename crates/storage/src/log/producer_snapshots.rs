@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, Position, TimestampMs};
 
 use super::{
     core::{ClosedSegment, CoreError, LogCore},
@@ -35,6 +35,14 @@ pub(super) struct RebuiltProducers {
     snapshots: Vec<(Arc<Segment>, Bytes)>,
 }
 
+/// The producers that the first batches of a segment have changed.
+pub(super) struct SummarizedProducers {
+    pub(super) base: Offset,
+    /// The position after these batches.
+    pub(super) end: Position,
+    pub(super) changed: ProducerTable,
+}
+
 impl ProducerSnapshots {
     /// Returns all segments, oldest first.
     pub(super) fn segments(&self) -> impl DoubleEndedIterator<Item = &Arc<Segment>> {
@@ -55,10 +63,24 @@ impl ProducerSnapshots {
     /// Rebuilds the producer state from the newest usable snapshot and the batches after it.
     /// Blocks.
     pub(super) fn rebuild(&self, now: TimestampMs) -> Result<RebuiltProducers, CoreError> {
+        self.rebuild_with(None, now)
+    }
+
+    /// Like [`Self::rebuild`], but does not read the batches that a summary describes.
+    pub(super) fn rebuild_with(
+        &self,
+        mut summarized: Option<SummarizedProducers>,
+        now: TimestampMs,
+    ) -> Result<RebuiltProducers, CoreError> {
         let (from, mut table) = self.newest(self.closed.len());
         let mut snapshots = Vec::new();
         for (at, segment) in self.segments().enumerate().skip(from) {
-            apply_batches(&mut table, segment, segment.next_offset(), now)
+            let mut start = Position::default();
+            if let Some(summarized) = summarized.take_if(|it| it.base == segment.base) {
+                table.apply_changes(summarized.changed);
+                start = summarized.end;
+            }
+            apply_batches(&mut table, segment, (start, segment.next_offset()), now)
                 .map_err(|error| CoreError::Segment(segment.path.clone(), error))?;
             if at < self.closed.len() {
                 table.expire();
@@ -83,7 +105,8 @@ impl ProducerSnapshots {
         let (from, mut table) = self.newest(before);
         let since = self.segments().skip(from);
         for segment in since.take_while(|segment| segment.base < end) {
-            apply_batches(&mut table, segment, end, now).map_err(|e| (Arc::clone(segment), e))?;
+            apply_batches(&mut table, segment, (Position::default(), end), now)
+                .map_err(|e| (Arc::clone(segment), e))?;
         }
         table.set_committed(end);
         Ok(table)
@@ -120,10 +143,10 @@ impl ProducerSnapshots {
 fn apply_batches(
     table: &mut ProducerTable,
     segment: &Segment,
-    end: Offset,
+    (start, end): (Position, Offset),
     now: TimestampMs,
 ) -> Result<(), SegmentError> {
-    let mut scan = BatchScanner::new(segment, Default::default());
+    let mut scan = BatchScanner::new(segment, start);
     while let Some((header, marker)) = scan.next_with_marker()?
         && header.base_offset < end
     {

@@ -1,7 +1,7 @@
 //! The state of the producers of a log and of their transactions. It is derived only from the
 //! batches of the log, including those that retention has deleted.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::{Buf, BufMut};
 use quipu_model::{
@@ -185,6 +185,34 @@ impl ProducerTable {
                 state.last_timestamp = TimestampMs::new(moved_ms);
             }
         }
+    }
+
+    /// Returns the producers with a batch from `offset` on, and those that are `marked` there.
+    pub(super) fn changed_from(&self, offset: Offset, marked: &HashSet<ProducerId>) -> Self {
+        let changed = self.producers.iter().filter(|(id, state)| {
+            marked.contains(id)
+                || state
+                    .batches
+                    .back()
+                    .is_some_and(|it| it.base_offset >= offset)
+        });
+        Self {
+            producers: changed.map(|(id, state)| (*id, state.clone())).collect(),
+            last_append_time: self.last_append_time,
+            unstable: self.unstable.clone(),
+        }
+    }
+
+    /// Applies the result of [`Self::changed_from`] to the state at its offset.
+    pub(super) fn apply_changes(&mut self, changed: Self) {
+        self.set_time(changed.last_append_time);
+        for (id, state) in changed.producers {
+            let now_open = state.transaction.open_since;
+            let replaced = self.producers.insert(id, state);
+            let was_open = replaced.and_then(|it| it.transaction.open_since);
+            self.unstable.replace_open(id, was_open, now_open);
+        }
+        self.unstable.replace_ended(changed.unstable);
     }
 
     pub(super) fn entry(&self, id: ProducerId) -> Option<ProducerEntry> {

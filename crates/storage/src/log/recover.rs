@@ -26,8 +26,7 @@ use super::{
     Applied, Inner, PartitionLog,
     active::ActiveSegment,
     append::decode_vote,
-    check::check_unsealed,
-    contiguous::{check_contiguous, discontinuity},
+    contiguous::discontinuity,
     core::{
         ASSUME_ALLOCATED, ClosedSegment, CoreError, LogCore, SPARE_FILE, cut_segment,
         first_known_index,
@@ -40,6 +39,7 @@ use super::{
     segment::{Segment, SegmentError, parse_base_offset},
     segment_repair,
     state::{PartitionState, SegmentState},
+    summarize::SummaryFile,
     transfer::remove_stale_transfer,
     truncation::{TRIM_KEPT_ACTIVE, purged_membership},
     types::{Control, ControlKind},
@@ -488,7 +488,7 @@ impl RecoveringLog {
             let newest = core.segments().next_back().map(|segment| segment.base);
             remove_stale_transfer(&*core.disk, &core.dir, newest)?;
         }
-        Ok(Arc::new(PartitionLog {
+        let log = PartitionLog {
             key,
             context,
             damage: DamageLatch::new(damage),
@@ -498,7 +498,10 @@ impl RecoveringLog {
             files: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),
-        }))
+        };
+        // A start that is interrupted must not check these batches again.
+        log.summarize().map_err(|(_, error)| error)?;
+        Ok(Arc::new(log))
     }
 
     /// Checks the log. Damage is part of the result, not an error.
@@ -511,9 +514,10 @@ impl RecoveringLog {
             self.record_damage(path, 0, detail);
         }
         self.damage = self.damage.or(self.marked_damage.take());
-        if self.damage.is_none() {
-            self.check()?;
-        }
+        let summary = match self.damage {
+            Some(_) => SummaryFile::Stale,
+            None => self.check()?,
+        };
         let obsolete = match self.damage {
             Some(_) => Vec::new(),
             None => orphaned_files(&self.core)?,
@@ -537,6 +541,7 @@ impl RecoveringLog {
             lsn: self.lsn,
             captured: None,
             in_base: super::InBase::Absent,
+            summary,
             removed_entries: RemovedEntries::MayBeReplayed,
             stop_reason: None,
             removed: false,
@@ -550,41 +555,22 @@ impl RecoveringLog {
         })
     }
 
-    fn check(&mut self) -> io::Result<()> {
+    fn check(&mut self) -> io::Result<SummaryFile> {
         self.core.is_replaying = false;
         self.core.clear_producer_snapshots();
         self.core.segments().for_each(|it| it.begin_recovery());
-        let outcome = check_contiguous(&self.core).and_then(|()| {
-            for at in 0..self.core.closed.len() {
-                let segment = Arc::clone(&self.core.closed[at].segment);
-                if !segment.is_sealed() {
-                    check_unsealed(&segment, &self.core.raft)
-                        .map(|index| segment.set_index(index))
-                        .map_err(|error| (segment.path.clone(), error))?;
-                }
-            }
-            // Checkpoints refer to the active segment, so it stays even if it is damaged.
-            if let Some(active) = &self.core.active {
-                let segment = Arc::clone(&active.segment);
-                check_unsealed(&segment, &self.core.raft)
-                    .map(|index| segment.set_index(index))
-                    .map_err(|error| (segment.path.clone(), error))?;
-                self.core.active = Some(self.open_active(segment));
-            }
-            let rebuilt = self.core.producer_snapshots().rebuild(self.now);
-            rebuilt
-                .map(|rebuilt| self.core.set_producers(rebuilt))
-                .map_err(|error| match error {
-                    CoreError::Segment(path, error) => (path, error),
-                    CoreError::Io(_, path, error) => (path, error.into()),
-                })
-        });
+        let outcome = self.core.check(self.now);
         self.core.segments().for_each(|it| it.end_recovery());
         match outcome {
-            Ok(()) => Ok(()),
+            Ok(summary) => {
+                let active = self.core.active.take();
+                self.core.active = active.map(|it| self.open_active(it.segment));
+                Ok(summary)
+            }
+            // Checkpoints refer to the active segment, so it stays even if it is damaged.
             Err((path, SegmentError::Corrupt { position, detail })) => {
                 self.record_damage(path, position.get(), detail);
-                Ok(())
+                Ok(SummaryFile::Stale)
             }
             Err((_, SegmentError::Io(error))) => Err(error),
         }

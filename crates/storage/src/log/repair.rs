@@ -12,6 +12,7 @@ use super::{
     recover::RecoveringLog,
     segment::Segment,
     state::{PartitionState, SegmentState},
+    summary::SUMMARY_FILE,
 };
 use crate::PartitionDamage;
 
@@ -181,6 +182,8 @@ impl DamagedLog {
             )
         };
         let failed = |error| RepairError::io(&dir, error);
+        // The check must read each batch, because the summary can be the cause of the damage.
+        context.remove_files_now(&[dir.join(SUMMARY_FILE)]);
         let (disk, now) = (Arc::clone(&context.disk), context.clock.now());
         let mut recovering = RecoveringLog::new(disk, dir.clone(), log.key, config, now);
         recovering.load(state).map_err(failed)?;

@@ -57,6 +57,14 @@ impl BlockCrcs {
         }
     }
 
+    /// Continues up to `len` bytes with known checksums, from that of the incomplete block on.
+    pub(super) fn extend(&mut self, crcs: &[u32], len: u64) {
+        self.full.extend(crcs);
+        assert_eq!(self.full.len() as u64, len.div_ceil(BLOCK_BYTES));
+        let incomplete = self.full.pop_if(|_| !len.is_multiple_of(BLOCK_BYTES));
+        (self.last, self.len) = (incomplete.unwrap_or_default(), len);
+    }
+
     /// Returns the checksums of the blocks with these numbers. The last block can be incomplete.
     pub(super) fn of(&self, blocks: Range<usize>) -> Vec<u32> {
         let crc = |block: usize| self.full.get(block).copied().unwrap_or(self.last);

@@ -124,7 +124,9 @@ pub(crate) struct Segment {
     newly_truncated: AtomicBool,
     /// The last time when all blocks were checked, by the monotonic clock.
     scrubbed_at: Mutex<Option<Duration>>,
-    /// Set while recovery checks a small segment. A map would read all of its reserved space.
+    /// Whether the start has trusted a summary instead of reading the segment.
+    is_unread_at_start: AtomicBool,
+    /// Set while recovery checks the segment. A map would also read megabytes around each range.
     pub(super) copies_reads: AtomicBool,
 }
 
@@ -156,6 +158,7 @@ impl Segment {
             crcs: Mutex::default(),
             newly_truncated: AtomicBool::new(false),
             scrubbed_at: Mutex::new(None),
+            is_unread_at_start: AtomicBool::new(false),
             copies_reads: AtomicBool::new(false),
         }
     }
@@ -326,6 +329,15 @@ impl Segment {
         *self.scrubbed_at.lock() = Some(at);
     }
 
+    pub(super) fn set_unread_at_start(&self, is_unread: bool) {
+        self.is_unread_at_start.store(is_unread, Ordering::Relaxed);
+    }
+
+    /// Returns whether this process has neither written nor checked some bytes at its start.
+    pub(crate) fn is_unread_at_start(&self) -> bool {
+        self.is_sealed() || self.is_unread_at_start.load(Ordering::Relaxed)
+    }
+
     /// Calls `use_index` with the index. Rebuilds the index first if it is not loaded.
     pub(super) fn with_index<T>(
         &self,
@@ -390,6 +402,14 @@ impl Segment {
 
     pub(super) fn set_markers(&self, markers: MarkerIndex) {
         *self.markers.write() = Some(markers);
+    }
+
+    /// Returns the indexed markers of the active segment from an offset on, or `None` if it has no
+    /// transactional batches.
+    pub(super) fn markers_from(&self, offset: Offset) -> Option<Vec<IndexedMarker>> {
+        let markers = self.markers.read();
+        let all = markers.as_ref()?.in_memory()?;
+        Some(all.filter(|marker| marker.offset >= offset).collect())
     }
 
     /// Returns the number of entries in the marker index, or 0 if it is not loaded.

@@ -8,6 +8,7 @@ use super::{
     damage::DAMAGE_MARKER_FILE,
     segment::EXTENSIONS,
     segment_repair,
+    summary::SUMMARY_FILE,
     transfer::INCOMING_DIR,
 };
 use crate::context::Context;
@@ -32,6 +33,7 @@ pub(super) fn orphaned_files(core: &LogCore) -> io::Result<Vec<PathBuf>> {
     kept.insert(core.dir.join(SPARE_FILE));
     kept.insert(core.dir.join(DAMAGE_MARKER_FILE));
     kept.insert(core.dir.join(INCOMING_DIR));
+    kept.insert(core.dir.join(SUMMARY_FILE));
     let is_copy_of_kept = |path: &PathBuf| {
         segment_repair::is_damaged_copy(path) && kept.contains(&path.with_extension(""))
     };

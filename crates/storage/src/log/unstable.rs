@@ -46,6 +46,23 @@ impl UnstableTransactions {
         }
     }
 
+    /// Replaces the first offset of a producer's open transaction.
+    pub(super) fn replace_open(
+        &mut self,
+        id: ProducerId,
+        old: Option<Offset>,
+        new: Option<Offset>,
+    ) {
+        if let Some(old) = old {
+            self.open.remove(&old);
+        }
+        self.open.extend(new.map(|first_offset| (first_offset, id)));
+    }
+
+    pub(super) fn replace_ended(&mut self, newer: Self) {
+        self.ended = newer.ended;
+    }
+
     /// Forgets the transactions whose markers are below `high_watermark`.
     pub(super) fn set_committed(&mut self, high_watermark: Offset) {
         self.ended.drain(..self.ended_below(high_watermark));

@@ -82,7 +82,9 @@ fn write(context: &Context, partitions: &Partitions, target: Target<'_>) -> Step
     // created after this line has no earlier records, so it does not matter whether it is captured.
     let reflected = context.wal.last_submitted();
     let logs: Vec<Arc<PartitionLog>> = partitions.read().values().cloned().collect();
-    let outcome = seal(&logs).and_then(|()| write_states(context, reflected, &logs, target));
+    let outcome = seal(&logs)
+        .and_then(|()| summarize(&logs))
+        .and_then(|()| write_states(context, reflected, &logs, target));
     if outcome.is_err() {
         logs.iter().for_each(|log| log.discard_capture());
     }
@@ -101,6 +103,12 @@ fn seal(logs: &[Arc<PartitionLog>]) -> Step<()> {
         }
     }
     Ok(())
+}
+
+/// The flush of the checkpoint follows, so a crash leaves the batches that a summary describes.
+fn summarize(logs: &[Arc<PartitionLog>]) -> Step<()> {
+    let summarized = logs.iter().try_for_each(|log| log.summarize());
+    summarized.map_err(|(path, error)| ("write", path, error))
 }
 
 fn write_states(

@@ -115,7 +115,8 @@ impl UnrecoveredStore {
         self.directory_id
     }
 
-    /// Loads the last checkpoint, replays the write-ahead log, and checks all unsealed segments.
+    /// Loads the last checkpoint, replays the write-ahead log, and checks the unsealed batches
+    /// that no summary describes.
     ///
     /// # Errors
     /// Returns an error if a file that all partitions share is corrupt, or if the disk fails.

@@ -23,7 +23,7 @@ pub(super) struct Scrubber {
     due: VecDeque<(Weak<PartitionLog>, Weak<Segment>)>,
     /// The position in the first segment of `due`.
     position: u64,
-    /// The time of the first step. Recovery has checked the unsealed segments just before.
+    /// The time of the first step. Recovery has checked some segments just before.
     started_at: Option<Duration>,
 }
 
@@ -61,7 +61,7 @@ impl Scrubber {
                 continue;
             }
             for segment in log.all_segments() {
-                let recovered_at = (!segment.is_sealed()).then_some(started_at);
+                let recovered_at = (!segment.is_unread_at_start()).then_some(started_at);
                 match segment
                     .scrubbed_at()
                     .or(recovered_at)

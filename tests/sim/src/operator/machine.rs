@@ -285,6 +285,7 @@ impl Machine {
             wal_file_bytes: 64 << 10,
             checkpoint_bytes: site.checkpoint_bytes,
             min_split_state_bytes: 0,
+            min_summarized_bytes: 512,
             ..StoreConfig::default()
         };
         let (disk, clock) = (Arc::new(disk), Arc::clone(&site.clock));

@@ -327,6 +327,7 @@ fn open(
     let store_config = StoreConfig {
         wal_file_bytes: 64 << 10,
         checkpoint_bytes: 1 << 30,
+        min_summarized_bytes: 100,
         wal_max_bytes: 2 << 30,
         scrub_bytes_per_second: 0,
         compaction_bytes_per_second: u64::MAX,
