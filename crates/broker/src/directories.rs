@@ -6,31 +6,44 @@ use std::{
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use quipu_storage::{
-    OpenError, RecoveryReport, Store, Stores, UnrecoveredStore,
+    OpenError, RecoveryProgress, RecoveryReport, Store, Stores, UnrecoveredStore,
     io::{Clock, RealDisk, place_wal},
 };
 
 use crate::{BrokerConfig, StartError, cluster::older_copy_error};
 
+/// The time between two lines about the progress of a recovery.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Returns the stores, and the sum of their reports.
 pub(crate) async fn open_stores(
     config: &BrokerConfig,
     clock: Arc<dyn Clock>,
+    progress: &Arc<RecoveryProgress>,
 ) -> Result<(Stores, RecoveryReport), StartError> {
     let mut opener = Opener {
         config: config.clone(),
         clock,
+        progress: Arc::clone(progress),
         report: RecoveryReport::default(),
     };
-    tokio::task::spawn_blocking(move || Ok((opener.open_all()?, opener.report))).await?
+    let mut opening = tokio::task::spawn_blocking(move || Ok((opener.open_all()?, opener.report)));
+    loop {
+        match tokio::time::timeout(REPORT_INTERVAL, &mut opening).await {
+            Ok(opened) => return opened?,
+            Err(_) => tracing::info!("the node is starting: {progress}"),
+        }
+    }
 }
 
 struct Opener {
     config: BrokerConfig,
     clock: Arc<dyn Clock>,
+    progress: Arc<RecoveryProgress>,
     report: RecoveryReport,
 }
 
@@ -88,6 +101,7 @@ impl Opener {
         let disk = Arc::new(open_disk(&path).map_err(inaccessible)?);
         let (clock, settings) = (Arc::clone(&self.clock), self.config.store.clone());
         let mut locked = UnrecoveredStore::open(disk, clock, settings).map_err(unusable)?;
+        locked = locked.with_progress(Arc::clone(&self.progress));
         if let Some(first) = first {
             locked = locked.with_metrics_of(first);
         }

@@ -5,11 +5,9 @@
 
 mod client;
 mod connections;
+mod starting;
 
-use std::{
-    io,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use axum::{
     Router,
@@ -25,11 +23,13 @@ use quipu_health::{checks::HealthMetrics, sampler, statistics::encode_metrics};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
 use quipu_replication::Opaque;
+use quipu_transport::Acceptor;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
-use self::{client::Client, connections::LimitedListener};
+pub(crate) use self::starting::StartingServer;
+use self::{client::Client, connections::LimitedListener, starting::Starting};
 use crate::api::{BrokerApi, Resource, Services};
 
 #[derive(Debug)]
@@ -43,38 +43,47 @@ struct Shared {
 /// The routes for all other paths. They are set after the node has started.
 pub(crate) type Console = Arc<OnceLock<Router>>;
 
-/// Serves `/metrics`, `/healthz` and `/readyz` until `stop` is cancelled.
-///
-/// # Errors
-/// Returns an error if the listener fails.
-pub(crate) async fn serve(
+/// Serves the port until `stop` is cancelled.
+async fn serve(
     listener: TcpListener,
+    acceptor: Acceptor,
+    starting: Starting,
+    stop: CancellationToken,
+) {
+    // A start that fails drops this future, and its connections must end too.
+    let _ends_connections = stop.clone().drop_guard();
+    let router = Router::new()
+        .fallback(starting::route)
+        .layer(map_response(async |response: Response| {
+            ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
+        }))
+        .with_state(starting)
+        .into_make_service_with_connect_info::<Client>();
+    let serving = axum::serve(LimitedListener::new(listener, acceptor), router);
+    if let Err(error) = serving.with_graceful_shutdown(stop.cancelled_owned()).await {
+        tracing::error!(%error, "the HTTP server failed");
+    }
+}
+
+/// Returns the routes of a running node.
+pub(crate) fn routes(
     services: Opaque<Services>,
     registry: Registry,
     health: Arc<HealthMetrics>,
     console: Console,
-    stop: CancellationToken,
-) -> io::Result<()> {
-    let listener = LimitedListener::new(listener, services.acceptor.clone());
+) -> Router {
     let shared = Arc::new(Shared {
         api: BrokerApi::new(services.clone()),
         services,
         registry: Mutex::new(registry),
         health,
     });
-    let router = Router::new()
+    Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .fallback(move |shared, client, request| pass_on(console, shared, client, request))
-        .layer(map_response(async |response: Response| {
-            ([(header::X_CONTENT_TYPE_OPTIONS, "nosniff")], response)
-        }))
         .with_state(shared)
-        .into_make_service_with_connect_info::<Client>();
-    axum::serve(listener, router)
-        .with_graceful_shutdown(stop.cancelled_owned())
-        .await
 }
 
 /// Authenticates a request for the console. The console cannot do that, because the limits for

@@ -27,7 +27,9 @@ use crate::{
     config::{BrokerConfig, Enforcement, Membership, reachable_address},
     directories::open_stores,
     failure::NodeFailure,
-    feature_level, http, identity,
+    feature_level,
+    http::{self, StartingServer},
+    identity,
     rejoin::resolve_identity,
     startup::{BootstrapConfig, StartError, Startup},
 };
@@ -107,11 +109,20 @@ impl Broker {
             checking.await?.map_err(StartError::Refused)?;
             // A wrong list of voters must not create a data directory.
             BootstrapConfig::new(&config, advertised.clone())?;
-            let (stores, recovery) = open_stores(&config, Arc::clone(&clock) as _).await?;
+            let (progress, http_stop) = (Arc::default(), CancellationToken::new());
+            let mut http_server = StartingServer::new(
+                http_listener,
+                security.clone(),
+                &progress,
+                http_stop.clone(),
+            );
+            let opening = open_stores(&config, Arc::clone(&clock) as _, &progress);
+            let (stores, recovery) = http_server.during(opening).await?;
             let connector = Connector::new(security.clone());
             let dir = config.data_dir.clone();
             let birthmark = spawn_blocking(move || identity::birthmark(&dir)).await?;
-            let notes = resolve_identity(&mut config, &stores, birthmark, &connector).await?;
+            let resolving = resolve_identity(&mut config, &stores, birthmark, &connector);
+            let notes = http_server.during(resolving).await?;
             let link_bytes = peer::max_link_bytes(config.memory_bytes);
             let links = PeerLinks::new(config.node_id, link_bytes, connector.clone());
             let environment = Environment {
@@ -143,16 +154,11 @@ impl Broker {
                 let server = client_grpc_server(&parts, &api, listener, &config);
                 client_servers.push(spawn_server(&parts, "gRPC server", serve_grpc(api, server)));
             }
-            let (console, http_stop) = (http::Console::default(), CancellationToken::new());
+            let (console, health) = (http::Console::default(), Arc::clone(&parts.health_metrics));
+            let routes = http::routes(parts.services.clone(), registry, health, console.clone());
             let broker = Self {
                 client_servers,
-                http: spawn_http(
-                    &parts,
-                    http_listener,
-                    registry,
-                    Arc::clone(&console),
-                    http_stop.clone(),
-                ),
+                http: spawn_server(&parts, "HTTP server", http_server.finish(routes)),
                 console,
                 advertised_grpc: environment.advertised,
                 parts,
@@ -357,24 +363,6 @@ fn spawn_server(
 ) -> JoinHandle<()> {
     let node = &parts.services.node;
     tokio::spawn(node.tasks.own_until(name, node.stop.clone(), server))
-}
-
-fn spawn_http(
-    parts: &Parts,
-    listener: TcpListener,
-    registry: Registry,
-
-    console: http::Console,
-    stop: CancellationToken,
-) -> JoinHandle<()> {
-    let (services, health) = (parts.services.clone(), Arc::clone(&parts.health_metrics));
-    let serving = http::serve(listener, services, registry, health, console, stop);
-    let serving = async move {
-        if let Err(error) = serving.await {
-            tracing::error!(%error, "the HTTP server failed");
-        }
-    };
-    spawn_server(parts, "HTTP server", serving.boxed())
 }
 
 /// Loads the certificates of a secure node.

@@ -92,7 +92,8 @@ impl Recovery {
                 further_data_dirs,
                 ..BrokerConfig::new(NodeId::new(0), data_dir.clone(), unused, unused)
             };
-            let (stores, _) = open_stores(&config, Arc::new(SystemClock::default())).await?;
+            let (stores, _) =
+                open_stores(&config, Arc::new(SystemClock::default()), &Arc::default()).await?;
             let recovery = Self::plan_opened(stores, data_dir, &loss)?;
             check_gone(&recovery.lost_addresses).await?;
             Ok(recovery)

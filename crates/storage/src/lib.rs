@@ -34,5 +34,7 @@ pub use log::{
 };
 pub use quipu_io as io;
 pub use quipu_remote::batch_places;
-pub use store::{RecoveryReport, Revision, Revisions, Store, Stores, UnrecoveredStore};
+pub use store::{
+    RecoveryProgress, RecoveryReport, Revision, Revisions, Store, Stores, UnrecoveredStore,
+};
 pub use wal::Completion;

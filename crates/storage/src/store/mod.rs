@@ -13,6 +13,7 @@ mod lifecycle;
 mod notes;
 mod open;
 mod peers;
+mod progress;
 mod revisions;
 mod scrub;
 mod shared_checkpoints;
@@ -38,6 +39,7 @@ pub(crate) use self::{
 };
 pub use self::{
     open::{RecoveryReport, UnrecoveredStore},
+    progress::RecoveryProgress,
     revisions::{Revision, Revisions},
     stores::Stores,
 };

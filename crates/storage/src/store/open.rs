@@ -14,6 +14,7 @@ use super::{
     Store, compactor,
     format::{self, FORMAT_FILE, RAFT_STATE_FILE, io_error},
     housekeeper,
+    progress::{RecoveryProgress, Stage},
 };
 use crate::{
     PartitionLog,
@@ -58,6 +59,7 @@ pub struct UnrecoveredStore {
     config: StoreConfig,
     workers: Arc<dyn Workers>,
     metrics: (WalMetrics, StoreMetrics),
+    progress: Arc<RecoveryProgress>,
     directory_id: [u8; 16],
     lock: Box<dyn std::fmt::Debug + Send + Sync>,
 }
@@ -90,6 +92,7 @@ impl UnrecoveredStore {
             config,
             workers: Arc::new(Threads),
             metrics: (WalMetrics::default(), StoreMetrics::new()),
+            progress: Arc::default(),
             directory_id,
             lock,
         })
@@ -107,6 +110,13 @@ impl UnrecoveredStore {
     pub fn with_metrics_of(mut self, other: &Store) -> Self {
         let Context { wal, metrics, .. } = &*other.context;
         self.metrics = (wal.metrics().clone(), metrics.clone());
+        self
+    }
+
+    /// Reports the progress of [`Self::recover`] to `progress`.
+    #[must_use]
+    pub fn with_progress(mut self, progress: Arc<RecoveryProgress>) -> Self {
+        self.progress = progress;
         self
     }
 
@@ -144,7 +154,9 @@ impl UnrecoveredStore {
         let present: HashSet<_> = found.keys.iter().copied().collect();
         let known = recovering.keys().copied();
         let mut lost: BTreeSet<_> = known.filter(|key| !present.contains(key)).collect();
-        wal.verify(after, &mut |record| {
+        self.progress.begin(Stage::Verifying, 0);
+        let verified = wal.verify(after, &mut |record| {
+            self.progress.advance();
             if record.kind == RecordKind::Removed {
                 lost.remove(&record.key);
             } else if record.kind != RecordKind::Mark && !present.contains(&record.key) {
@@ -160,7 +172,9 @@ impl UnrecoveredStore {
             self.create_lost_directories(lost)?;
             return self.recover();
         }
+        self.progress.begin(Stage::Replaying, verified.records);
         let (wal, replayed) = wal.replay(after, &*self.workers, &mut |record| {
+            self.progress.advance();
             if record.kind == RecordKind::Mark {
                 return Ok(());
             }
@@ -193,7 +207,7 @@ impl UnrecoveredStore {
             checkpointing: Mutex::new(None),
         });
         context.forget_removed(after);
-        let logs = finish(recovering, &context)?;
+        let logs = finish(recovering, &context, &self.progress)?;
         let is_empty = |dir: &&PathBuf| context.disk.list(dir).is_ok_and(|names| names.is_empty());
         let unused = found.unused_topics.iter().filter(is_empty);
         unused.for_each(|dir| context.remove_dir_now(dir));
@@ -271,19 +285,22 @@ impl UnrecoveredStore {
         }
         let stored = found.keys.iter().map(|key| (*key, states.remove(key)));
         let (disk, clock) = (Arc::clone(&self.disk), Arc::clone(&self.clock));
-        let mut recovering = in_parallel(&*self.disk, stored.collect(), move |key, state| {
-            let mut log = new_log(&disk, &*clock, key);
-            log.complete_repairs()
-                .map_err(|error| io_error("completing a repair in", partition_dir(key), error))?;
-            let removal = removals.get(&key).copied().unwrap_or_default();
-            log.skip_records_through(removal);
-            if let Some(state) = state.filter(|state| state.lsn >= removal) {
-                log.load(state).map_err(|error| {
-                    io_error("opening the segments of", partition_dir(key), error)
+        let stage = (&self.progress, Stage::Loading);
+        let mut recovering =
+            in_parallel(&*self.disk, stage, stored.collect(), move |key, state| {
+                let mut log = new_log(&disk, &*clock, key);
+                log.complete_repairs().map_err(|error| {
+                    io_error("completing a repair in", partition_dir(key), error)
                 })?;
-            }
-            Ok(Box::new(log))
-        })?;
+                let removal = removals.get(&key).copied().unwrap_or_default();
+                log.skip_records_through(removal);
+                if let Some(state) = state.filter(|state| state.lsn >= removal) {
+                    log.load(state).map_err(|error| {
+                        io_error("opening the segments of", partition_dir(key), error)
+                    })?;
+                }
+                Ok(Box::new(log))
+            })?;
         for key in states.into_keys() {
             let mut log = new_log(&self.disk, &*self.clock, key);
             log.mark_missing();
@@ -377,6 +394,7 @@ fn create(disk: &dyn Disk) -> Result<[u8; 16], OpenError> {
 fn finish(
     recovering: HashMap<PartitionKey, Box<RecoveringLog>>,
     context: &Arc<Context>,
+    progress: &Arc<RecoveryProgress>,
 ) -> Result<HashMap<PartitionKey, Arc<PartitionLog>>, OpenError> {
     let mut kept = Vec::new();
     for (key, log) in recovering {
@@ -390,8 +408,8 @@ fn finish(
             removed.empty(&*context.disk);
         }
     }
-    let shared = Arc::clone(context);
-    in_parallel(&*context.disk, kept, move |key, log| {
+    let (shared, stage) = (Arc::clone(context), (progress, Stage::Checking));
+    in_parallel(&*context.disk, stage, kept, move |key, log| {
         let log = log.finish(Arc::clone(&shared));
         log.map_err(|error| io_error("checking", partition_dir(key), error))
     })
@@ -401,12 +419,19 @@ fn finish(
 /// partition waits for a few small reads, which a disk serves best when they overlap.
 fn in_parallel<T: Send + 'static, R: Send + 'static>(
     disk: &dyn Disk,
+    (progress, stage): (&Arc<RecoveryProgress>, Stage),
     partitions: Vec<(PartitionKey, T)>,
     work: impl Fn(PartitionKey, T) -> Result<R, OpenError> + Send + Sync + 'static,
 ) -> Result<HashMap<PartitionKey, R>, OpenError> {
-    let threads = partitions.len() / PARTITIONS_PER_THREAD;
+    progress.begin(stage, partitions.len() as u64);
+    let (progress, threads) = (
+        Arc::clone(progress),
+        partitions.len() / PARTITIONS_PER_THREAD,
+    );
     let done = overlapped(disk, threads, partitions, move |(key, item)| {
-        work(key, item).map(|result| (key, result))
+        let result = work(key, item)?;
+        progress.advance();
+        Ok::<_, OpenError>((key, result))
     });
     Ok(done?.into_iter().collect())
 }

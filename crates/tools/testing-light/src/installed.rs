@@ -70,10 +70,11 @@ impl InstalledNode {
         command
     }
 
-    /// A node binds its ports before it has opened its data, so only a response counts.
+    /// A node binds its ports before it has opened its data, so only a response counts. The
+    /// probes answer earlier than this path.
     async fn probe(&self) -> io::Result<()> {
         let mut stream = TcpStream::connect(self.site.http()).await?;
-        stream.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").await?;
+        stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
         stream.read_u8().await.map(drop)
     }
 }

@@ -148,7 +148,7 @@ spec:
             - name: {{ $api }}-external
               containerPort: {{ int $listener.containerPort }}
             {{- end }}
-          # After a crash, recovery reads all unsealed data. This may take up to five minutes.
+          # /healthz answers while the node opens its data. An image before 0.6 may need minutes.
           startupProbe:
             httpGet:
               path: /healthz
