@@ -1,6 +1,6 @@
 //! The compaction of a partition, in steps.
 
-use std::{collections::VecDeque, io, ops::Range, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use quipu_model::{Decision, Offset, RecordBatch};
 
@@ -26,7 +26,7 @@ use crate::{
 /// pass starts from the beginning.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompactionError {
-    /// The log was trimmed, truncated, replaced or removed during the pass, or a copy has begun.
+    /// The log was replaced or removed during the pass, or a copy has begun.
     #[error("the log changed during the compaction")]
     Changed,
     #[error("no room to write a compacted segment: {0}")]
@@ -61,9 +61,9 @@ pub(crate) struct Progress {
 
 /// Segments that are merged into one.
 struct MergeGroup {
-    /// The indexes of the segments in the plan.
-    members: Range<usize>,
-    /// The index of the segment that is read.
+    /// Only the group holds them, so that their space is free once they are replaced.
+    members: Vec<Arc<Segment>>,
+    /// The index of the member that is read.
     at: usize,
     reader: SegmentReader,
     /// The writer of the new segment. For a single segment, it is created when the first record is
@@ -92,8 +92,6 @@ pub(crate) struct CompactionPass {
     /// The producer state at the end of the plan, if it is known.
     producers: Option<ProducerTable>,
     phase: Phase,
-    /// The size of the segments that were replaced since the last request for a checkpoint.
-    replaced_bytes: u64,
 }
 
 impl CompactionPass {
@@ -122,7 +120,6 @@ impl CompactionPass {
             phase: Phase::Mapping(first_dirty, SegmentReader::default()),
             log,
             plan,
-            replaced_bytes: 0,
         }
     }
 
@@ -138,11 +135,17 @@ impl CompactionPass {
     pub(crate) fn step(&mut self) -> Result<Progress, CompactionError> {
         let log = Arc::clone(&self.log);
         let _no_removal = log.compacting.lock();
-        // The directory is gone, or belongs to a later replica of the partition.
-        if log.inner.lock().removed {
-            return Err(CompactionError::Changed);
-        }
+        let first_base = {
+            let inner = log.inner.lock();
+            // The directory is gone, or belongs to a later replica of the partition.
+            if inner.removed {
+                return Err(CompactionError::Changed);
+            }
+            let first = inner.core.segments().next();
+            first.map_or(inner.core.end_offset, |segment| segment.base)
+        };
         self.log.check_undamaged()?;
+        self.skip_segments_below(first_base);
         let stepped = match &self.phase {
             _ if log.is_compaction_held() => Err(CompactionError::Changed),
             Phase::Mapping(..) => self.map(),
@@ -151,19 +154,31 @@ impl CompactionPass {
         if stepped.is_err() {
             self.discard();
         }
-        self.request_checkpoint_if_due(!matches!(stepped, Ok(Progress { is_done: false, .. })));
         stepped
     }
 
-    /// Requests a checkpoint if the pass has replaced enough data. The rest waits for the end of
-    /// the pass, and shares its checkpoint with other passes.
-    fn request_checkpoint_if_due(&mut self, is_over: bool) {
-        let context = &self.log.context;
-        if context.reaches_checkpoint_threshold(self.replaced_bytes) {
-            self.replaced_bytes = 0;
-            context.request_checkpoint();
-        } else if is_over && self.replaced_bytes > 0 {
-            context.share_checkpoint(Box::new(drop));
+    /// Forgets the segments that retention has deleted. Their keys can replace only records that
+    /// are gone too, so the rest of the pass stays valid.
+    fn skip_segments_below(&mut self, base: Offset) {
+        let gone = |segments: &[Arc<Segment>]| segments.partition_point(|it| it.base < base);
+        if let Phase::Mapping(at, reader) = &mut self.phase {
+            let gone = gone(&self.plan.segments);
+            self.plan.segments.drain(..gone);
+            if gone > *at {
+                *reader = SegmentReader::default();
+            }
+            *at = at.saturating_sub(gone);
+        }
+        while let Phase::Cleaning(groups) = &mut self.phase
+            && let Some(mut group) = groups.pop_front_if(|it| gone(&it.members) > 0)
+        {
+            let members = group.members.split_off(gone(&group.members));
+            if !members.is_empty() {
+                groups.push_front(MergeGroup::new(members));
+            }
+            if let Some(writer) = group.writer {
+                self.log.context.remove_files_now(&writer.files());
+            }
         }
     }
 
@@ -181,7 +196,7 @@ impl CompactionPass {
             return Ok(Progress::default());
         };
         let Some(segment) = self.plan.segments.get(*at) else {
-            self.phase = Phase::Cleaning(self.groups());
+            self.phase = Phase::Cleaning(self.take_groups());
             return Ok(Progress::default());
         };
         let (batches, read_bytes) = reader
@@ -216,7 +231,7 @@ impl CompactionPass {
         }
         if let Some(full) = full {
             self.offset_map_end = full;
-            self.phase = Phase::Cleaning(self.groups());
+            self.phase = Phase::Cleaning(self.take_groups());
         }
         Ok(Progress {
             read_bytes,
@@ -229,42 +244,34 @@ impl CompactionPass {
     /// A segment with tombstones that must still be retained is never merged. Otherwise, the
     /// retention time of the tombstones would restart whenever a small segment is merged with new
     /// data.
-    fn groups(&self) -> VecDeque<MergeGroup> {
+    fn take_groups(&mut self) -> VecDeque<MergeGroup> {
         let mut groups: VecDeque<MergeGroup> = VecDeque::new();
         let (mut bytes, mut markers) = (0, 0);
-        for (at, segment) in self.plan.segments.iter().enumerate() {
+        for segment in std::mem::take(&mut self.plan.segments) {
             if segment.base >= self.offset_map_end {
                 break;
             }
-            let status = self.status(segment);
+            let status = self.status(&segment);
             segment.load_markers(&*self.log.context.disk);
             let fits = status != SegmentStatus::KeepsTombstones
                 && markers + segment.indexed_markers() <= MAX_INDEXED_MARKERS
                 && bytes + segment.len() <= self.plan.config.segment_bytes;
             match groups.back_mut() {
-                Some(group) if fits && self.status_at(group.at) == status => {
-                    group.members.end = at + 1;
+                Some(group) if fits && self.status(&group.members[0]) == status => {
                     bytes += segment.len();
                     markers += segment.indexed_markers();
+                    group.members.push(segment);
                 }
                 _ => {
                     (bytes, markers) = (segment.len(), segment.indexed_markers());
-                    groups.push_back(MergeGroup {
-                        members: at..at + 1,
-                        at,
-                        reader: SegmentReader::default(),
-                        writer: None,
-                        markers: None,
-                        tombstones: 0,
-                    });
+                    groups.push_back(MergeGroup::new(vec![segment]));
                 }
             }
         }
         if self.offset_map.is_empty() {
             // There are no new keys, so only expired tombstones can be removed.
             groups.retain(|group| {
-                let members = &self.plan.segments[group.members.clone()];
-                members.iter().any(|segment| {
+                group.members.iter().any(|segment| {
                     self.is_expired(segment)
                         && segment
                             .compacted()
@@ -274,13 +281,6 @@ impl CompactionPass {
             });
         }
         groups
-    }
-
-    fn status_at(&self, at: usize) -> SegmentStatus {
-        self.plan
-            .segments
-            .get(at)
-            .map_or(SegmentStatus::Uncompacted, |segment| self.status(segment))
     }
 
     fn status(&self, segment: &Segment) -> SegmentStatus {
@@ -313,10 +313,9 @@ impl CompactionPass {
                 ..Progress::default()
             });
         };
-        if group.at == group.members.end {
+        let Some(segment) = group.members.get(group.at).cloned() else {
             return self.finish_group();
-        }
-        let segment = Arc::clone(&self.plan.segments[group.at]);
+        };
         if group.members.len() > 1 && group.writer.is_none() {
             self.start_writer()?;
         }
@@ -336,7 +335,7 @@ impl CompactionPass {
         }
         if group.markers.is_none() && batches.iter().any(|b| b.header().is_transactional()) {
             let snapshots = self.log.inner.lock().core.producer_snapshots();
-            let before = snapshots.before(&self.plan.segments[group.members.start]);
+            let before = snapshots.before(&group.members[0]);
             group.markers = Some(NeededMarkers::new(before.as_ref()));
         }
         let filter = BatchFilter {
@@ -345,7 +344,7 @@ impl CompactionPass {
             producers: self.producers.as_ref(),
             aborted: &aborted_batches(&self.log, &segment, &batches)?,
             tombstones_expired: expired,
-            end: self.plan.segments[group.members.end - 1].next_offset(),
+            end: group.members[group.members.len() - 1].next_offset(),
         };
         let index_interval = self.plan.config.index_interval_bytes;
         let lost = group.take(batches, &filter, &self.log, (&segment, index_interval))?;
@@ -379,15 +378,11 @@ impl CompactionPass {
         let Some(group) = groups.front_mut() else {
             return Ok(());
         };
-        let members = &self.plan.segments[group.members.clone()];
-        let writer = SegmentWriter::create(&self.log, &members[0]);
+        let writer = SegmentWriter::create(&self.log, &group.members[0]);
+        let writer = Some(writer.map_err(|error| write_failed(&self.log, error))?);
         *group = MergeGroup {
-            members: group.members.clone(),
-            at: group.members.start,
-            reader: SegmentReader::default(),
-            writer: Some(writer.map_err(|error| write_failed(&self.log, error))?),
-            markers: None,
-            tombstones: 0,
+            writer,
+            ..MergeGroup::new(std::mem::take(&mut group.members))
         };
         Ok(())
     }
@@ -400,7 +395,7 @@ impl CompactionPass {
         let Some(mut group) = groups.pop_front() else {
             return Ok(Progress::default());
         };
-        let members = &self.plan.segments[group.members.clone()];
+        let members = &group.members;
         let (Some(first), Some(last)) = (members.first(), members.last()) else {
             return Ok(Progress::default());
         };
@@ -440,8 +435,8 @@ impl CompactionPass {
             self.log.context.remove_files_now(&files);
             return Err(error);
         }
-        let replaced = members.iter().map(|member| member.len());
-        self.replaced_bytes += replaced.sum::<u64>();
+        // The replaced files stay until a checkpoint.
+        self.log.context.share_checkpoint(Box::new(drop));
         Ok(Progress::default())
     }
 }
@@ -457,6 +452,17 @@ enum SegmentStatus {
 }
 
 impl MergeGroup {
+    fn new(members: Vec<Arc<Segment>>) -> Self {
+        Self {
+            members,
+            at: 0,
+            reader: SegmentReader::default(),
+            writer: None,
+            markers: None,
+            tombstones: 0,
+        }
+    }
+
     /// Filters batches of a segment and passes the remaining ones to the writer. Returns `true` if
     /// records must be removed but there is no writer yet.
     fn take(

@@ -1,11 +1,12 @@
 //! The guarantees of compaction, one test for each.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use quipu_model::{CleanupPolicy, Offset, Ratio, TimestampMs, batch::Compression};
-use quipu_storage::{PartitionLog, RetentionPolicy};
+use quipu_storage::{PartitionLog, RetentionPolicy, io::FaultyDisk};
 
 use super::harness::{Harness, KEY, NewRecord, RETENTION_MS, START_MS};
+use crate::watched_disk::{Watched, Watcher};
 
 fn ms(count: u64) -> Duration {
     Duration::from_millis(count)
@@ -355,6 +356,55 @@ fn a_copy_keeps_the_segments_until_it_has_ended() {
         }
         harness.clock.advance(ms(10_000));
         harness.compact();
+        harness.check();
+        harness.check_compact();
+    }
+}
+
+/// Writes twenty segments of twelve distinct keys, each of which loses a key to the last one.
+fn large_table(mut harness: Harness) -> Harness {
+    for segment in 0..20 {
+        let keys = segment * 12..segment * 12 + 12;
+        let records: Vec<_> = keys.map(|key| key_value(key, &[key; 300])).collect();
+        harness.append(&records, Compression::None, 1);
+    }
+    let records: Vec<_> = (0..20).map(|it| key_value(it * 12, &[0; 100])).collect();
+    harness.append(&records, Compression::None, 1);
+    roll(&harness);
+    harness.purge();
+    harness.store.as_ref().unwrap().checkpoint().unwrap();
+    harness
+}
+
+#[test]
+fn a_pass_closes_the_files_of_each_segment_that_it_has_replaced() {
+    let (disk, watcher) = (FaultyDisk::new(1), Watcher::default());
+    let watched = Arc::new(Watched(disk.clone(), Arc::clone(&watcher)));
+    let harness = large_table(Harness::with_disk(disk, watched, 1 << 20));
+    // Each open file has a reference, and keeps its space after it is deleted.
+    let before = Arc::strong_count(&watcher);
+    while harness.manual_compactor.step() {
+        harness.store.as_ref().unwrap().checkpoint().unwrap();
+        let further = Arc::strong_count(&watcher).saturating_sub(before);
+        assert!(further <= 6, "{further} more files are open");
+    }
+    harness.check_compact();
+}
+
+#[test]
+fn a_trim_at_any_step_costs_a_pass_none_of_its_progress() {
+    let undisturbed = large_table(Harness::new(1, 1 << 20))
+        .manual_compactor
+        .finish();
+    for trim_at in (1..undisturbed).step_by(7) {
+        let harness = large_table(Harness::new(1, 1 << 20));
+        (0..trim_at).for_each(|_| assert!(harness.manual_compactor.step()));
+        harness.log.trim(Offset::new(36)).unwrap();
+        let steps = trim_at + harness.manual_compactor.finish();
+        assert!(
+            steps <= undisturbed,
+            "{steps} steps for a trim at {trim_at}"
+        );
         harness.check();
         harness.check_compact();
     }
