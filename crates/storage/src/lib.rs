@@ -29,8 +29,8 @@ pub use log::{
     EntryInfo, EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
     LogTransferError, MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload,
     ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
-    RetentionPolicy, SegmentRepair, TermEnd, Tiers, TimestampedOffset, UnfinishedAppend,
-    UploadStart, check_copied_batches,
+    RetentionPolicy, RewriteTurn, SegmentRepair, TermEnd, Tiers, TimestampedOffset,
+    UnfinishedAppend, UploadStart, check_copied_batches,
 };
 pub use quipu_io as io;
 pub use quipu_remote::batch_places;

@@ -93,7 +93,7 @@ impl Partition {
         let mark = log.compaction_mark();
         let sent = draft.resume(leading, mark).await;
         let (uploaded, damaged) = (log.remote().end(), self.replaceable_damage());
-        let start = log.upload_start(stable, damaged, place.bucket.object_bytes());
+        let (start, _turn) = log.upload_start(stable, damaged, place.bucket.object_bytes());
         let mut stored = self.reusable(place, start, sent).await?;
         let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), start.offset);
         let had_garbage = uploads.has_garbage.swap(true, Relaxed);

@@ -66,7 +66,10 @@ mod upload;
 use std::{
     collections::VecDeque,
     path::PathBuf,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64},
+    },
 };
 
 use bytes::Bytes;
@@ -85,6 +88,7 @@ use crate::{PartitionDamage, context::Context, error::StorageFailure, wal::Lsn};
 
 pub use self::{
     append::UnfinishedAppend,
+    compact::RewriteTurn,
     copied_batches::{InvalidCopy, check_copied_batches},
     epochs::TermEnd,
     error::{AppendError, ReadError, RepairError},
@@ -137,6 +141,8 @@ pub struct PartitionLog {
     compacting: Mutex<()>,
     /// The monotonic time in milliseconds until which compaction waits for a copy.
     compaction_held_until: AtomicU64,
+    /// Whether a [`RewriteTurn`] exists.
+    is_turn_taken: AtomicBool,
 }
 
 /// The last entry that Raft has applied, and the current membership with the entry that set it.

@@ -495,6 +495,7 @@ impl RecoveringLog {
             on_sealed: OnceLock::new(),
             compacting: Mutex::default(),
             compaction_held_until: 0.into(),
+            is_turn_taken: false.into(),
             files: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),

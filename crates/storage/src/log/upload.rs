@@ -1,9 +1,11 @@
 //! Selects and reads the batches of the next object.
 
+use std::sync::Arc;
+
 use quipu_model::{LeaderEpoch, Offset, TimestampMs};
 use quipu_remote::{BuiltObject, ObjectBuilder};
 
-use super::{PartitionLog, ReadError, core::LogCore};
+use super::{PartitionLog, ReadError, RewriteTurn, core::LogCore};
 
 /// The number of pending bytes that start an upload.
 const UPLOAD_BYTES: u64 = 64 << 20;
@@ -51,67 +53,24 @@ impl PartitionLog {
 
     /// Returns the beginning of the next upload. It replaces the `damaged` object, or merges tails
     /// into an object of at most `max_bytes`.
+    ///
+    /// An upload that replaces objects of a compacted partition gets a turn, which it must keep.
+    /// During a compaction, it replaces only the objects that it must.
     pub fn upload_start(
-        &self,
+        self: &Arc<Self>,
         stable: Offset,
         damaged: Option<Offset>,
         max_bytes: usize,
-    ) -> UploadStart {
+    ) -> (UploadStart, Option<RewriteTurn>) {
         let core = &self.inner.lock().core;
-        let (list, start) = (&core.remote, core.local_start());
-        let has_all = core.log_start() == start;
-        // Compaction may have removed a tombstone whose key an earlier object still has. Only an
-        // upload of the whole log may therefore replace compacted records.
-        let is_compacted = core.config.cleanup.compact;
-        let rewritten = core
-            .segments()
-            .rfind(|it| is_compacted && it.generation() > 0);
-        let unchanged_from = rewritten.map_or(Offset::ZERO, |it| it.next_offset());
-        let is_local = |base: Offset| (base >= start || has_all) && base >= unchanged_from;
-        let on_disk = list
-            .objects()
-            .iter()
-            .filter(|it| has_all || it.base >= start);
-        let bytes = on_disk.clone().map(|it| u64::from(it.data_bytes));
-        let is_bloated = is_compacted && bytes.sum::<u64>() > 2 * core.size_bytes();
-        let replacing_all = |offset| UploadStart {
-            offset,
-            keeps_later: false,
-            until: unchanged_from,
-        };
-        // Compaction does not wait for uploads while they are switched off.
-        let has_passed_list = list.end() < unchanged_from;
-        match damaged {
-            _ if (is_bloated || has_passed_list) && has_all => return replacing_all(start),
-            // A log with evicted records has all its tombstones.
-            None if is_bloated => {
-                return replacing_all(on_disk.map(|it| it.base).min().unwrap_or(start));
-            }
-            Some(base) if has_all && !is_local(base) => return replacing_all(start),
-            Some(base) => {
-                // In a rewritten segment, a batch can span the end of an object.
-                let mut later = core.segments().filter(|it| it.next_offset() > base);
-                return UploadStart {
-                    offset: base.max(start),
-                    keeps_later: later.all(|it| it.generation() == 0),
-                    until: Offset::ZERO,
-                };
-            }
-            None => {}
+        let start = core.upload_start(stable, damaged, max_bytes, true);
+        if !core.config.cleanup.compact || start.offset >= core.remote.end() {
+            return (start, None);
         }
-        let newest_first = list.objects().iter().rev();
-        let tails: Vec<_> = newest_first
-            .take_while(|it| {
-                u64::from(it.data_bytes) < TAIL_BYTES
-                    && is_local(it.base)
-                    && it.base >= list.adopted_end()
-            })
-            .take(MAX_TAILS)
-            .collect();
-        let sizes: Vec<_> = tails.iter().map(|it| u64::from(it.data_bytes)).collect();
-        let merged = merged_tails(&sizes, core.pending_bytes(stable), max_bytes as u64);
-        let first = tails[..merged].last();
-        replacing_all(first.map_or(list.end(), |it| it.base).max(start))
+        match self.take_turn() {
+            Some(turn) => (start, Some(turn)),
+            None => (core.upload_start(stable, damaged, max_bytes, false), None),
+        }
     }
 
     /// Returns a number that changes whenever compaction rewrites a segment.
@@ -154,6 +113,69 @@ impl PartitionLog {
 }
 
 impl LogCore {
+    fn upload_start(
+        &self,
+        stable: Offset,
+        damaged: Option<Offset>,
+        max_bytes: usize,
+        may_replace: bool,
+    ) -> UploadStart {
+        let (list, start) = (&self.remote, self.local_start());
+        let has_all = self.log_start() == start;
+        // Compaction may have removed a tombstone whose key an earlier object still has. Only an
+        // upload of the whole log may therefore replace compacted records.
+        let is_compacted = self.config.cleanup.compact;
+        let rewritten = self
+            .segments()
+            .rfind(|it| is_compacted && it.generation() > 0);
+        let unchanged_from = rewritten.map_or(Offset::ZERO, |it| it.next_offset());
+        let is_local = |base: Offset| (base >= start || has_all) && base >= unchanged_from;
+        let on_disk = list
+            .objects()
+            .iter()
+            .filter(|it| has_all || it.base >= start);
+        let bytes = on_disk.clone().map(|it| u64::from(it.data_bytes));
+        let is_bloated = may_replace && is_compacted && bytes.sum::<u64>() > 2 * self.size_bytes();
+        let replacing_all = |offset| UploadStart {
+            offset,
+            keeps_later: false,
+            until: unchanged_from,
+        };
+        // Compaction does not wait for uploads while they are switched off.
+        let has_passed_list = list.end() < unchanged_from;
+        match damaged {
+            _ if (is_bloated || has_passed_list) && has_all => return replacing_all(start),
+            // A log with evicted records has all its tombstones.
+            None if is_bloated => {
+                return replacing_all(on_disk.map(|it| it.base).min().unwrap_or(start));
+            }
+            Some(base) if has_all && !is_local(base) => return replacing_all(start),
+            Some(base) => {
+                // In a rewritten segment, a batch can span the end of an object.
+                let mut later = self.segments().filter(|it| it.next_offset() > base);
+                return UploadStart {
+                    offset: base.max(start),
+                    keeps_later: later.all(|it| it.generation() == 0),
+                    until: Offset::ZERO,
+                };
+            }
+            None => {}
+        }
+        let newest_first = list.objects().iter().rev();
+        let tails: Vec<_> = newest_first
+            .take_while(|it| {
+                u64::from(it.data_bytes) < TAIL_BYTES
+                    && is_local(it.base)
+                    && it.base >= list.adopted_end()
+            })
+            .take(if may_replace { MAX_TAILS } else { 0 })
+            .collect();
+        let sizes: Vec<_> = tails.iter().map(|it| u64::from(it.data_bytes)).collect();
+        let merged = merged_tails(&sizes, self.pending_bytes(stable), max_bytes as u64);
+        let first = tails[..merged].last();
+        replacing_all(first.map_or(list.end(), |it| it.base).max(start))
+    }
+
     fn pending_bytes(&self, stable: Offset) -> u64 {
         let uploaded = self.remote.end().max(self.start_offset);
         let pending = self

@@ -142,7 +142,8 @@ impl Compactor {
         match next {
             Some((_, log, plan)) => {
                 let memory_bytes = self.context.config.compaction_memory_bytes;
-                self.pass = Some(CompactionPass::begin(log, plan, memory_bytes));
+                let turn = log.take_turn();
+                self.pass = turn.map(|turn| CompactionPass::begin(turn, plan, memory_bytes));
                 Schedule::Now
             }
             None => Schedule::After(POLL_INTERVAL),

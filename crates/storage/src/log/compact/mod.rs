@@ -24,8 +24,10 @@ mod offset_map;
 mod pass;
 mod plan;
 mod reader;
+mod turn;
 mod writer;
 
+pub use self::turn::RewriteTurn;
 pub(crate) use self::{
     pass::{CompactionError, CompactionPass},
     plan::CompactionPlan,

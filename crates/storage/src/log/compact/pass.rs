@@ -10,6 +10,7 @@ use super::{
     offset_map::OffsetMap,
     plan::CompactionPlan,
     reader::SegmentReader,
+    turn::RewriteTurn,
     writer::SegmentWriter,
 };
 use crate::{
@@ -85,6 +86,7 @@ enum Phase {
 /// A running compaction. It holds no lock between steps.
 pub(crate) struct CompactionPass {
     log: Arc<PartitionLog>,
+    _turn: RewriteTurn,
     plan: CompactionPlan,
     offset_map: OffsetMap,
     /// The map contains the keys of the records below this offset.
@@ -97,7 +99,8 @@ pub(crate) struct CompactionPass {
 impl CompactionPass {
     /// Starts a pass. `memory_bytes` limits the size of the key table. In addition, a pass needs
     /// several buffers of 256 KiB, or the uncompressed size of its largest batch.
-    pub(crate) fn begin(log: Arc<PartitionLog>, plan: CompactionPlan, memory_bytes: usize) -> Self {
+    pub(crate) fn begin(turn: RewriteTurn, plan: CompactionPlan, memory_bytes: usize) -> Self {
+        let log = Arc::clone(turn.log());
         let end = plan
             .segments
             .last()
@@ -119,6 +122,7 @@ impl CompactionPass {
             producers: known,
             phase: Phase::Mapping(first_dirty, SegmentReader::default()),
             log,
+            _turn: turn,
             plan,
         }
     }

@@ -75,7 +75,8 @@ impl PartitionLog {
         let sealed = core.compactable_range(now, |segment, last| {
             segment.is_sealed() && Some(last) <= purged
         });
-        let may_begin = sealed.is_due && !self.is_compaction_held();
+        let may_begin =
+            sealed.is_due && !self.is_compaction_held() && !self.is_turn_taken.load(Relaxed);
         let plan = may_begin.then(|| CompactionPlan {
             segments: core.closed[..sealed.segments]
                 .iter()

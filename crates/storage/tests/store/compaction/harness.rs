@@ -147,10 +147,11 @@ impl Harness {
     /// Appends the first entry of a new leader. It has a Raft index but no offset.
     pub(crate) fn control(&mut self) {
         self.term += 1;
-        self.submit(Payload::Control(Control {
-            kind: ControlKind::Blank,
-            bytes: Default::default(),
-        }));
+        self.commit(ControlKind::Blank, Default::default());
+    }
+
+    pub(crate) fn commit(&mut self, kind: ControlKind, bytes: bytes::Bytes) {
+        self.submit(Payload::Control(Control { kind, bytes }));
     }
 
     fn submit(&mut self, payload: Payload) {

@@ -7,3 +7,4 @@ mod manual_compactor;
 mod property;
 mod repair;
 mod transactions;
+mod uploads;
