@@ -53,10 +53,11 @@ impl Opener {
             self.config.data_dir.clone(),
             self.config.further_data_dirs.clone(),
         );
-        // The page cache belongs to the machine, and the rate of compaction to the node.
+        // The page cache belongs to the machine, and the limits of compaction to the node.
         let (store, count) = (&mut self.config.store, paths.len() as u64 + 1);
         store.cached_bytes /= count;
         store.max_cached_bytes /= count;
+        store.compaction_memory_bytes /= count as usize;
         store.compaction_bytes_per_second = store.compaction_bytes_per_second.div_ceil(count);
         check_paths(&self.config)?;
         let (used, new): (Vec<_>, Vec<_>) = paths.into_iter().partition(|it| is_data_dir(it));

@@ -250,6 +250,7 @@ fn broker_config(
     if let Some(memory) = memory.or_else(crate::memory_limit::default_memory_bytes) {
         config.memory_bytes = memory;
     }
+    config.store.compaction_memory_bytes = config.memory_bytes / 8;
     if let Some(bytes) = crate::memory_limit::usable_bytes() {
         config.store.fit_to_memory(bytes);
     }

@@ -42,7 +42,8 @@ pub struct StoreConfig {
     /// The number of bytes per second that compaction reads and writes in total. 0 disables it.
     pub compaction_bytes_per_second: u64,
     /// The maximum size of compaction's key table in bytes. Each key needs about 22 bytes. If a
-    /// partition has more new keys, several passes compact it.
+    /// partition has more new keys, several passes compact it. The passes of smaller partitions
+    /// beside it take up to a third more.
     pub compaction_memory_bytes: usize,
 }
 

@@ -1,6 +1,10 @@
-//! The worker that compacts one partition at a time, at a limited rate.
+//! The worker that compacts partitions, at a limited rate.
+//!
+//! The pass of a large partition takes hours. Much smaller partitions therefore start their passes
+//! beside it, and all passes take steps in turn.
 
 use std::{
+    collections::VecDeque,
     io,
     sync::{
         Arc,
@@ -25,11 +29,23 @@ const POLL_INTERVAL: Duration = Duration::from_secs(15);
 /// The delay after a failed pass.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(60);
 
+/// A further pass has at most this part of the bytes of each running one, and of its memory.
+const SMALLER_BY: u64 = 4;
+
+struct RunningPass {
+    pass: CompactionPass,
+    log_bytes: u64,
+    memory_bytes: usize,
+}
+
 struct Compactor {
     context: Arc<Context>,
     partitions: Partitions,
     is_stopped: Arc<AtomicBool>,
-    pass: Option<CompactionPass>,
+    /// The first one takes the next step.
+    passes: VecDeque<RunningPass>,
+    /// The time of the next search for a partition while a pass is running.
+    search_at: Duration,
     /// The partition whose last pass failed. The next pass prefers other partitions.
     failed: Option<PartitionKey>,
 }
@@ -41,7 +57,8 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
         context: Arc::clone(context),
         partitions: Arc::clone(partitions),
         is_stopped: Arc::clone(&is_stopped),
-        pass: None,
+        passes: VecDeque::new(),
+        search_at: Duration::ZERO,
         failed: None,
     };
     let worker =
@@ -67,17 +84,24 @@ impl Worker for Compactor {
         if max_bytes_per_second == 0 {
             return Schedule::WhenWoken;
         }
-        let Some(pass) = &mut self.pass else {
-            return self.start_next_pass();
+        let now = self.context.clock.monotonic();
+        if self.passes.is_empty() || now >= self.search_at {
+            self.search_at = now + POLL_INTERVAL;
+            self.start_next_pass();
+        }
+        let Some(mut running) = self.passes.pop_front() else {
+            return Schedule::After(POLL_INTERVAL);
         };
         let metrics = &self.context.metrics.compaction;
-        match pass.step() {
+        match running.pass.step() {
             Ok(progress) => {
                 metrics.read_bytes.inc_by(progress.read_bytes);
                 metrics.written_bytes.inc_by(progress.written_bytes);
                 if progress.is_done {
                     metrics.passes.inc();
-                    self.pass = None;
+                    self.search_at = now;
+                } else {
+                    self.passes.push_back(running);
                 }
                 let bytes = progress.read_bytes + progress.written_bytes;
                 let seconds = bytes as f64 / max_bytes_per_second as f64;
@@ -89,8 +113,7 @@ impl Worker for Compactor {
                 Schedule::After(delay)
             }
             Err(error) => {
-                let partition = pass.log().key();
-                self.pass = None;
+                let partition = running.pass.log().key();
                 match error {
                     CompactionError::Changed => return Schedule::Now,
                     error => {
@@ -99,19 +122,31 @@ impl Worker for Compactor {
                 }
                 metrics.failures.inc();
                 self.failed = Some(partition);
-                Schedule::After(FAILURE_BACKOFF)
+                self.search_at = now + FAILURE_BACKOFF;
+                match self.passes.is_empty() {
+                    true => Schedule::After(FAILURE_BACKOFF),
+                    false => Schedule::Now,
+                }
             }
         }
     }
 }
 
 impl Compactor {
-    /// Starts a pass for the partition with the largest dirty ratio.
-    fn start_next_pass(&mut self) -> Schedule {
+    /// Starts a pass for the partition with the largest dirty ratio, among those that may begin.
+    fn start_next_pass(&mut self) {
         // With a clock that is ahead, compaction would remove tombstones and recent records too
         // early.
         let Some(now) = self.context.clock.confirmed() else {
-            return Schedule::After(POLL_INTERVAL);
+            return;
+        };
+        let smallest = self.passes.iter().min_by_key(|it| it.memory_bytes);
+        let (max_log_bytes, memory_bytes) = match smallest {
+            Some(it) => (
+                it.log_bytes / SMALLER_BY,
+                it.memory_bytes / SMALLER_BY as usize,
+            ),
+            None => (u64::MAX, self.context.config.compaction_memory_bytes),
         };
         let compacted = self.context.compacted.lock().clone();
         let logs = compacted
@@ -128,6 +163,7 @@ impl Compactor {
             }
             is_unsealed |= status.is_unsealed;
             if let Some(plan) = status.plan
+                && plan.bytes() < max_log_bytes
                 && next
                     .as_ref()
                     .is_none_or(|(ratio, ..)| status.dirty_ratio > *ratio)
@@ -139,14 +175,14 @@ impl Compactor {
         if is_unsealed {
             self.context.share_checkpoint(Box::new(drop));
         }
-        match next {
-            Some((_, log, plan)) => {
-                let memory_bytes = self.context.config.compaction_memory_bytes;
-                let turn = log.take_turn();
-                self.pass = turn.map(|turn| CompactionPass::begin(turn, plan, memory_bytes));
-                Schedule::Now
-            }
-            None => Schedule::After(POLL_INTERVAL),
+        if let Some((_, log, plan)) = next
+            && let Some(turn) = log.take_turn()
+        {
+            self.passes.push_back(RunningPass {
+                log_bytes: plan.bytes(),
+                memory_bytes,
+                pass: CompactionPass::begin(turn, plan, memory_bytes),
+            });
         }
     }
 }

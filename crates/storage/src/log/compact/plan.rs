@@ -30,6 +30,12 @@ pub(crate) struct CompactionPlan {
     pub(super) config: TopicConfig,
 }
 
+impl CompactionPlan {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.len()).sum()
+    }
+}
+
 /// The compaction state of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct CompactionStatus {

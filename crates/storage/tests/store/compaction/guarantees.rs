@@ -409,3 +409,26 @@ fn a_trim_at_any_step_costs_a_pass_none_of_its_progress() {
         harness.check_compact();
     }
 }
+
+#[test]
+fn a_small_partition_does_not_wait_for_the_pass_of_a_large_one() {
+    let mut harness = large_table(Harness::new(1, 1 << 20));
+    assert!(harness.manual_compactor.step());
+    let key = crate::support::key(9);
+    let store = harness.store.as_ref().unwrap();
+    let small = store.create_partition(key, harness.config.clone());
+    let large = std::mem::replace(&mut harness.log, small.unwrap());
+    for value in [b"old", b"new"] {
+        harness.append(&[key_value(1, value)], Compression::None, -1);
+    }
+    roll(&harness);
+    harness.purge();
+    harness.clock.advance(Duration::from_secs(15));
+    let untouched = large.compaction_mark();
+    while keys(&harness).len() > 1 {
+        assert!(harness.manual_compactor.step());
+    }
+    assert_eq!(large.compaction_mark(), untouched);
+    harness.manual_compactor.finish();
+    assert_ne!(large.compaction_mark(), untouched);
+}
