@@ -37,7 +37,8 @@ pub struct StoreConfig {
     pub max_cached_bytes: u64,
     /// The interval at which the background scrub checks each segment.
     pub scrub_interval: Duration,
-    /// The number of bytes per second that the scrub reads. 0 disables it.
+    /// The number of bytes per second that the scrub reads at least. It reads more if the stored
+    /// bytes need that for one round in each interval. 0 disables it.
     pub scrub_bytes_per_second: u64,
     /// The number of bytes per second that compaction reads and writes in total. 0 disables it.
     pub compaction_bytes_per_second: u64,

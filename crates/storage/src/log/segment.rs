@@ -272,6 +272,10 @@ impl Segment {
         self.newly_truncated.store(false, Ordering::Release);
     }
 
+    pub(crate) fn base(&self) -> Offset {
+        self.base
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.len.load(Ordering::Acquire)
     }

@@ -23,6 +23,7 @@ mod reference_choice;
 mod references;
 mod repair;
 mod replace;
+mod scrub;
 mod summaries;
 mod support;
 mod tail;
