@@ -9,8 +9,8 @@ pub struct StoreConfig {
     pub wal_file_bytes: u64,
     /// A checkpoint starts when this many bytes of the write-ahead log wait for one.
     pub checkpoint_bytes: u64,
-    /// From this size of the states of all partitions on, a checkpoint writes only the changed
-    /// ones.
+    /// From this size of the states of all partitions on, a checkpoint writes only their
+    /// changes.
     pub min_split_state_bytes: usize,
     /// A checkpoint adds to the summary of an active segment only if that lacks more than this many
     /// bytes. A start reads the bytes that the summary lacks.

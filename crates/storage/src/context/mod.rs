@@ -64,21 +64,7 @@ pub(crate) struct Context {
     pub(crate) left_topics: Mutex<BTreeSet<PathBuf>>,
     /// Held during a checkpoint. Two concurrent checkpoints could write their states in the wrong
     /// order.
-    pub(crate) checkpointing: Mutex<Option<Base>>,
-}
-
-/// The `raft-state` that this process has written, if checkpoints may store only their changes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Base {
-    pub(crate) id: BaseId,
-    pub(crate) partitions: usize,
-}
-
-/// Identifies the content of `raft-state`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BaseId {
-    pub(crate) lsn: Lsn,
-    pub(crate) crc: u32,
+    pub(crate) checkpointing: Mutex<()>,
 }
 
 impl Context {

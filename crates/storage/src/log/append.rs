@@ -297,7 +297,7 @@ impl PartitionLog {
         records: Vec<WalRecord>,
         done: Completion,
     ) -> Result<(), AppendError> {
-        inner.captured = None;
+        inner.is_captured = false;
         // The high watermark can pass the records as soon as they are submitted.
         self.publish_first_unstable(inner);
         let submitted = self.context.wal.submit(records, done)?;

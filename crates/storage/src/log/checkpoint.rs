@@ -6,13 +6,12 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
 use quipu_model::{LogId, Offset};
 
 use super::{
     Inner, PartitionLog,
     segment::{Segment, parse_base_offset},
-    state::PartitionState,
+    state::{EncodedState, PartitionState},
 };
 use crate::io::DiskFile;
 
@@ -25,20 +24,11 @@ impl std::fmt::Debug for SealedHook {
     }
 }
 
-/// How the last captured state of a partition relates to the base of the checkpoints.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InBase {
-    Absent,
-    Same,
-    Changed,
-}
-
 /// The state that a checkpoint captures from a partition.
 #[derive(Debug)]
 pub(crate) struct CapturedPartition {
-    /// The encoded [`PartitionState`].
-    pub(crate) state: Bytes,
-    pub(crate) in_base: InBase,
+    /// `None` if nothing has changed since the last checkpoint.
+    pub(crate) state: Option<EncodedState>,
     /// The files to sync before the state is stored.
     pub(crate) unsynced: Vec<(PathBuf, Arc<dyn DiskFile>)>,
     /// The files to remove once the state is durable.
@@ -53,17 +43,15 @@ pub(crate) struct CapturedPartition {
 }
 
 impl PartitionLog {
-    /// Returns the partition's state for a checkpoint. If nothing has changed, this is the state of
-    /// the last checkpoint. Returns `None` if the partition was removed.
+    /// Returns the partition's state for a checkpoint. Returns `None` if the partition was removed.
     pub(crate) fn capture(&self) -> Option<CapturedPartition> {
         let mut inner = self.inner.lock();
         if inner.removed {
             return None;
         }
-        if let Some(state) = inner.captured.clone() {
+        if std::mem::replace(&mut inner.is_captured, true) {
             return Some(CapturedPartition {
-                state,
-                in_base: inner.in_base,
+                state: None,
                 unsynced: Vec::new(),
                 obsolete: Vec::new(),
                 truncated: Vec::new(),
@@ -75,13 +63,7 @@ impl PartitionLog {
         inner.removed_entries.capture();
         let segment_bytes = inner.core.config.segment_bytes;
         inner.replayed_segment_bytes = segment_bytes.min(inner.replayed_segment_bytes);
-        let mut encoded = Vec::new();
-        inner.partition_state(self.key).encode(&mut encoded);
-        let state = Bytes::from(encoded);
-        inner.captured = Some(state.clone());
-        if inner.in_base == InBase::Same {
-            inner.in_base = InBase::Changed;
-        }
+        let state = Some(inner.partition_state(self.key).encoded());
         let unsealed = inner.core.segments().filter(|segment| !segment.is_sealed());
         let unsynced = unsealed
             .map(|segment| (segment.path.clone(), Arc::clone(&segment.file)))
@@ -96,7 +78,6 @@ impl PartitionLog {
         let sealed_to = sealed.map(|segment| segment.next_offset());
         Some(CapturedPartition {
             state,
-            in_base: inner.in_base,
             unsynced,
             obsolete,
             truncated,
@@ -104,11 +85,6 @@ impl PartitionLog {
             sealed_to,
             segment_bytes,
         })
-    }
-
-    /// Notes that a new base has the last captured state.
-    pub(crate) fn enter_base(&self) {
-        self.inner.lock().in_base = InBase::Same;
     }
 
     /// Removes the files that only earlier checkpoints refer to. Called once the checkpoint with
@@ -175,7 +151,7 @@ impl PartitionLog {
 
     /// Discards the captured state, because its checkpoint has failed.
     pub(crate) fn discard_capture(&self) {
-        self.inner.lock().captured = None;
+        self.inner.lock().is_captured = false;
     }
 
     /// Sets a function that is called after a checkpoint if more segments are sealed than

@@ -107,7 +107,7 @@ pub use self::{
     upload::UploadStart,
 };
 pub(crate) use self::{
-    checkpoint::{CapturedPartition, InBase},
+    checkpoint::CapturedPartition,
     compact::{CompactionError, CompactionPass, CompactionPlan},
     damage::read_damage_marker,
     index::{ENTRY_LEN, SparseIndex, decode as decode_index_entry},
@@ -117,7 +117,7 @@ pub(crate) use self::{
     reference::BatchReference,
     seal::{BLOCK_BYTES, Seal},
     segment::Segment,
-    state::{PartitionState, STATE_FORMAT, SegmentState},
+    state::{EncodedState, PartitionState, STATE_FORMAT, SegmentState},
     summary::{SUMMARY_FILE, SummaryPart},
 };
 
@@ -164,9 +164,8 @@ struct Inner {
     /// which the sealed segments end.
     checkpointed_applied: Option<LogId>,
     checkpointed_sealed_to: Option<Offset>,
-    /// The encoded state of the last checkpoint. `None` once something has changed.
-    captured: Option<Bytes>,
-    in_base: InBase,
+    /// Whether the last checkpoint has the current state.
+    is_captured: bool,
     summary: SummaryFile,
     /// The lowest `segment.bytes` that a replay can find. See [`recover`].
     replayed_segment_bytes: u64,
@@ -292,7 +291,7 @@ impl PartitionLog {
         if membership.is_some() {
             inner.applied.1 = membership;
         }
-        inner.captured = None;
+        inner.is_captured = false;
     }
 
     /// Returns the applied state in the checkpoint from which the log was last opened. It is never

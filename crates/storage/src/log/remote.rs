@@ -99,6 +99,6 @@ impl PartitionLog {
     pub fn apply_remote(&self, last: RaftIndex) {
         let mut inner = self.inner.lock();
         inner.core.apply_remote(last);
-        inner.captured = None;
+        inner.is_captured = false;
     }
 }

@@ -52,7 +52,7 @@ impl PartitionLog {
         };
         closed.splice(range, [switched]);
         inner.obsolete.extend(files_of(members));
-        inner.captured = None;
+        inner.is_captured = false;
         Ok(())
     }
 
@@ -69,7 +69,7 @@ impl PartitionLog {
             return Err(CompactionError::Changed);
         }
         segment.set_compacted(Some(compacted));
-        inner.captured = None;
+        inner.is_captured = false;
         Ok(())
     }
 
@@ -82,7 +82,7 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         check_not_reinstalled(&inner, install_count)?;
         inner.core.compacted_to = inner.core.compacted_to.max(to);
-        inner.captured = None;
+        inner.is_captured = false;
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ impl PartitionLog {
         let base = inner.core.active.as_ref().map(|active| active.segment.base);
         inner.core.close_active();
         inner.core.last_closed_at = base.map(|base| (base, self.context.clock.now()));
-        inner.captured = None;
+        inner.is_captured = false;
         Ok(())
     }
 }

@@ -84,7 +84,7 @@ impl PartitionLog {
             if let Some(at) = inner.core.closed.position(segment) {
                 inner.core.closed[at].producers = None;
             }
-            inner.captured = None;
+            inner.is_captured = false;
         }
     }
 }

@@ -115,8 +115,36 @@ pub(crate) struct PartitionState {
     pub(crate) remote: Arc<RemoteLog>,
 }
 
+/// A [`PartitionState`] in two consecutive parts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct EncodedState {
+    pub(crate) body: Bytes,
+    /// The origin. It is large and rarely changes, so it is not copied.
+    pub(crate) producers: Bytes,
+}
+
+impl EncodedState {
+    pub(crate) fn len(&self) -> usize {
+        self.body.len() + self.producers.len()
+    }
+}
+
 impl PartitionState {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_body(out);
+        out.put_slice(&self.base_producer_snapshot);
+    }
+
+    pub(crate) fn encoded(self) -> EncodedState {
+        let mut body = Vec::new();
+        self.encode_body(&mut body);
+        EncodedState {
+            body: body.into_boxed_slice().into(),
+            producers: self.base_producer_snapshot,
+        }
+    }
+
+    fn encode_body(&self, out: &mut Vec<u8>) {
         out.put_slice(self.key.topic.as_bytes());
         out.put_u32_le(self.key.partition.get());
         out.put_u64_le(self.lsn.get());
@@ -171,7 +199,7 @@ impl PartitionState {
             out.put_u64_le(tombstones);
         }
         out.put_u64_le(self.compacted_to.get());
-        put_bytes(out, &self.base_producer_snapshot);
+        out.put_u32_le(self.base_producer_snapshot.len() as u32);
     }
 
     /// Decodes one state at the start of `bytes` and removes it from there. Supports all formats up
@@ -299,5 +327,6 @@ pub(super) fn get_bytes(bytes: &mut Bytes) -> Result<Bytes, TryGetError> {
             available: bytes.len(),
         });
     }
-    Ok(bytes.split_to(len))
+    // A slice would keep the states of all partitions in memory.
+    Ok(Bytes::copy_from_slice(&bytes.split_to(len)))
 }

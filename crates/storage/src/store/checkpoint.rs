@@ -9,15 +9,13 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
-use super::{Partitions, ballast, format};
+use super::{Partitions, Stored, ballast, format, stored_states::StoredStates};
 use crate::{
     PartitionLog,
-    context::{Base, Context},
+    context::Context,
     error::StorageFailure,
     io::{DiskFile, MAX_FILE_SYNCS, is_disk_full, is_unsupported, overlapped},
-    log::{CapturedPartition, InBase},
+    log::CapturedPartition,
     wal::Lsn,
 };
 
@@ -38,9 +36,10 @@ pub(super) enum Layout {
 pub(super) fn run(
     context: &Arc<Context>,
     partitions: &Partitions,
+    stored: &Stored,
     layout: Layout,
 ) -> Result<(), StorageFailure> {
-    let mut base = context.checkpointing.lock();
+    let _alone = context.checkpointing.lock();
     // If a damaged partition could not replay all of its records, they exist only in the
     // write-ahead log. No part of the log may be recycled until its log is replaced or removed.
     let held_by = partitions
@@ -53,7 +52,7 @@ pub(super) fn run(
         return Ok(());
     }
     let started = context.clock.monotonic();
-    let outcome = write(context, partitions, (&mut base, layout));
+    let outcome = write(context, partitions, (&mut stored.lock(), layout));
     ballast::reserve(&*context.disk);
     match outcome {
         Ok(()) => {
@@ -75,13 +74,14 @@ pub(super) fn run(
 
 type Step<T> = Result<T, (&'static str, PathBuf, io::Error)>;
 
-type Target<'a> = (&'a mut Option<Base>, Layout);
+type Target<'a> = (&'a mut StoredStates, Layout);
 
 fn write(context: &Context, partitions: &Partitions, target: Target<'_>) -> Step<()> {
     // The states captured below include every WAL record up to `reflected`. A partition that is
     // created after this line has no earlier records, so it does not matter whether it is captured.
     let reflected = context.wal.last_submitted();
-    let logs: Vec<Arc<PartitionLog>> = partitions.read().values().cloned().collect();
+    let mut logs: Vec<Arc<PartitionLog>> = partitions.read().values().cloned().collect();
+    logs.sort_unstable_by_key(|log| log.key());
     let outcome = seal(&logs)
         .and_then(|()| summarize(&logs))
         .and_then(|()| write_states(context, reflected, &logs, target));
@@ -115,9 +115,9 @@ fn write_states(
     context: &Context,
     reflected: Lsn,
     logs: &[Arc<PartitionLog>],
-    target: Target<'_>,
+    (stored, layout): Target<'_>,
 ) -> Step<()> {
-    let captured: Vec<_> = logs
+    let mut captured: Vec<_> = logs
         .iter()
         .filter_map(|log| Some((log, log.capture()?)))
         .collect();
@@ -131,45 +131,17 @@ fn write_states(
         )
     })?;
     sync_segments(context, captured.iter().map(|(_, captured)| captured))?;
-    store(context, reflected, &captured, target)
+    let states = captured.iter_mut();
+    let states = states.map(|(log, it)| (log.key(), it.state.take()));
+    let min_base_bytes = (layout == Layout::Split).then_some(context.config.min_split_state_bytes);
+    stored
+        .store(&*context.disk, reflected, states.collect(), min_base_bytes)
         .map_err(|error| ("write", format::RAFT_STATE_FILE.into(), error))?;
     context.wal.recycle(reflected);
     context.forget_removed(reflected);
     captured
         .iter()
         .for_each(|(log, captured)| log.finish_checkpoint(captured));
-    Ok(())
-}
-
-/// Writes only the states that differ from the base, while they are few and none is removed.
-fn store(
-    context: &Context,
-    lsn: Lsn,
-    captured: &[(&Arc<PartitionLog>, CapturedPartition)],
-    (base, layout): Target<'_>,
-) -> io::Result<()> {
-    let (disk, all) = (&*context.disk, captured.iter().map(|it| &it.1));
-    let bytes: usize = all.clone().map(|it| it.state.len()).sum();
-    let is_split = layout == Layout::Split && bytes >= context.config.min_split_state_bytes;
-    let changed = all.clone().filter(|it| it.in_base != InBase::Same);
-    let changed: Vec<_> = changed.map(|it| it.state.clone()).collect();
-    let remaining = all
-        .clone()
-        .filter(|it| it.in_base != InBase::Absent)
-        .count();
-    let is_little = 2 * changed.iter().map(Bytes::len).sum::<usize>() <= bytes;
-    if let Some(base) = base.filter(|it| is_split && is_little && it.partitions == remaining) {
-        return ballast::lend(disk, || format::write_changes(disk, lsn, base.id, &changed));
-    }
-    let states: Vec<_> = all.map(|it| it.state.clone()).collect();
-    *base = None;
-    if !is_split {
-        return ballast::lend(disk, || format::write_raft_state(disk, lsn, &states));
-    }
-    let id = ballast::lend(disk, || format::write_base(disk, lsn, &states))?;
-    captured.iter().for_each(|(log, _)| log.enter_base());
-    let partitions = states.len();
-    *base = Some(Base { id, partitions });
     Ok(())
 }
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    Partitions, cached_ranges::CachedRanges, checkpoint, scrub::Scrubber,
+    Partitions, Stored, cached_ranges::CachedRanges, checkpoint, scrub::Scrubber,
     shared_checkpoints::SharedCheckpoints,
 };
 use crate::{
@@ -23,6 +23,7 @@ use crate::{
 struct Housekeeper {
     context: Arc<Context>,
     partitions: Partitions,
+    stored: Stored,
     tasks: mpsc::Receiver<Task>,
     scrubber: Scrubber,
     cached: CachedRanges,
@@ -105,7 +106,12 @@ impl Housekeeper {
 
     fn checkpoint(&mut self) {
         let served = self.shared.begin(self.context.clock.monotonic());
-        let result = checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Split);
+        let result = checkpoint::run(
+            &self.context,
+            &self.partitions,
+            &self.stored,
+            checkpoint::Layout::Split,
+        );
         if let Err(failure) = &result {
             tracing::error!(error = %failure, "a checkpoint failed");
         }
@@ -114,11 +120,16 @@ impl Housekeeper {
 }
 
 /// Starts the worker. Only from then on does the context's queue accept tasks.
-pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Result<()> {
+pub(super) fn start(
+    context: &Arc<Context>,
+    partitions: &Partitions,
+    stored: &Stored,
+) -> io::Result<()> {
     let (sender, tasks) = mpsc::channel();
     let housekeeper = Housekeeper {
         context: Arc::clone(context),
         partitions: Arc::clone(partitions),
+        stored: Arc::clone(stored),
         tasks,
         scrubber: Scrubber::default(),
         cached: CachedRanges::default(),

@@ -12,11 +12,13 @@ mod housekeeper;
 mod lifecycle;
 mod notes;
 mod open;
+mod patch;
 mod peers;
 mod progress;
 mod revisions;
 mod scrub;
 mod shared_checkpoints;
+mod stored_states;
 mod stores;
 
 use std::{collections::HashMap, sync::Arc};
@@ -53,6 +55,7 @@ pub use self::{
 pub struct Store {
     context: Arc<Context>,
     partitions: Partitions,
+    stored: Stored,
     file_jobs: file_jobs::FileJobs,
     /// Held while a partition is created or removed.
     lifecycle: Mutex<()>,
@@ -64,6 +67,7 @@ pub struct Store {
 }
 
 type Partitions = Arc<RwLock<HashMap<PartitionKey, Arc<PartitionLog>>>>;
+type Stored = Arc<Mutex<stored_states::StoredStates>>;
 
 impl Store {
     /// Returns the random id that the directory received when it was created.
@@ -170,7 +174,12 @@ impl Store {
     /// # Errors
     /// Returns an error if the store has failed.
     pub fn checkpoint(&self) -> Result<(), StorageFailure> {
-        checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Split)
+        checkpoint::run(
+            &self.context,
+            &self.partitions,
+            &self.stored,
+            checkpoint::Layout::Split,
+        )
     }
 
     /// Calls `done` after a checkpoint that begins after this call. All callers share these
@@ -187,8 +196,12 @@ impl Store {
     pub fn close(&self) -> Result<(), StorageFailure> {
         self.file_jobs.stop();
         self.context.stop_workers();
-        let checkpointed =
-            checkpoint::run(&self.context, &self.partitions, checkpoint::Layout::Whole);
+        let checkpointed = checkpoint::run(
+            &self.context,
+            &self.partitions,
+            &self.stored,
+            checkpoint::Layout::Whole,
+        );
         self.stop_logs();
         let closed = self.context.wal.close();
         // Remaining handles cannot write any more, so another process can use the directory.

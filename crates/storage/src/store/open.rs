@@ -204,7 +204,7 @@ impl UnrecoveredStore {
             removed: Mutex::new(found.removed),
             recent_removals: Mutex::default(),
             left_topics: Mutex::default(),
-            checkpointing: Mutex::new(None),
+            checkpointing: Mutex::default(),
         });
         context.forget_removed(after);
         let logs = finish(recovering, &context, &self.progress)?;
@@ -224,14 +224,15 @@ impl UnrecoveredStore {
             took_ms: (context.clock.monotonic() - started).as_millis() as u64,
         };
         super::ballast::reserve(&*context.disk);
-        let partitions = Arc::new(RwLock::new(logs));
-        let file_jobs = housekeeper::start(&context, &partitions)
+        let (partitions, stored) = (Arc::new(RwLock::new(logs)), Arc::default());
+        let file_jobs = housekeeper::start(&context, &partitions, &stored)
             .and_then(|()| compactor::start(&context, &partitions))
             .and_then(|()| super::file_jobs::FileJobs::start(&context))
             .map_err(|error| io_error("starting", "a thread", error))?;
         let store = Store {
             context,
             partitions,
+            stored,
             file_jobs,
             lifecycle: Mutex::default(),
             peers: super::peers::Peers::default(),

@@ -2,9 +2,14 @@
 
 use std::sync::{Arc, mpsc};
 
+use quipu_model::{
+    ProducerEpoch, ProducerId, Sequence,
+    batch::{BatchBuilder, Compression},
+};
 use quipu_storage::{
-    RecoveryReport, Store, StoreConfig, UnrecoveredStore,
-    io::{Disk, FaultyDisk, ManualClock, RealDisk},
+    Control, ControlKind, LogEntry, PartitionLog, Payload, RecoveryReport, Store, StoreConfig,
+    UnrecoveredStore,
+    io::{Disk, FaultyDisk, ManualClock, RealDisk, write_file},
 };
 
 use super::support::*;
@@ -142,6 +147,84 @@ fn a_checkpoint_writes_the_same_beside_ten_times_the_partitions() {
         disk.file_bytes(CHANGES).unwrap().len()
     });
     assert_eq!(few, many);
+}
+
+/// Gives a partition `count` departed producers, and as many control entries.
+fn add_history(log: &PartitionLog, count: u32) {
+    let of_producer = |id: u32| {
+        let mut builder = BatchBuilder::new(Compression::None);
+        builder.append(NOW, None, Some(b"value"), &[]);
+        builder.set_producer(
+            ProducerId::new(id.into()),
+            ProducerEpoch::new(0),
+            Sequence::new(0),
+        );
+        builder.build().unwrap()
+    };
+    let done = submit(log, 1, (0..count).map(of_producer).collect());
+    done.unwrap().recv().unwrap().unwrap();
+    log.trim(log.state().end_offset).unwrap();
+    for number in 0..count {
+        let (kind, bytes) = (ControlKind::Blank, value(number.into(), 80).into());
+        let (id, payload) = (next_id(log, 1), Payload::Control(Control { kind, bytes }));
+        log.append(vec![LogEntry { id, payload }], Box::new(drop))
+            .unwrap();
+    }
+}
+
+#[test]
+fn a_checkpoint_writes_the_same_after_ten_times_the_history() {
+    let [young, old] = [300, 3000].map(|count| {
+        let disk = FaultyDisk::new(1);
+        let store = store_with_base(&disk, PARTITIONS);
+        let log = store
+            .create_partition(key(PARTITIONS), small_segments())
+            .unwrap();
+        add_history(&log, count);
+        store.checkpoint().unwrap();
+        let base = disk.file_bytes("raft-state");
+        append(&log, 1, &value(0, VALUE_BYTES));
+        store.remove_partition(key(0)).unwrap();
+        store.checkpoint().unwrap();
+        assert!(disk.file_bytes("raft-state") == base);
+
+        let (recovered, report) = try_open(&crashed(&disk, 1)).unwrap();
+        assert_no_batch_replayed(&report);
+        assert!(recovered.partition(key(0)).is_none());
+        let found = recovered.partition(key(PARTITIONS)).unwrap();
+        assert_eq!(found.state(), log.state());
+        assert_eq!(found.producers().len(), count as usize);
+        disk.file_bytes(CHANGES).unwrap().len()
+    });
+    assert!(
+        old < 600 && old <= young * 12 / 10,
+        "{young} and {old} bytes"
+    );
+}
+
+#[test]
+fn changes_with_whole_states_are_read() {
+    let disk = FaultyDisk::new(1);
+    let store = store_with_base(&disk, PARTITIONS);
+    let base = disk.file_bytes("raft-state").unwrap();
+    append_to_new(&store, PARTITIONS);
+    store.close().unwrap();
+    // Release 0.5 has the states of format 5 after the LSN and the CRC of their base.
+    let whole = disk.file_bytes("raft-state").unwrap();
+    let (base_id, end) = (
+        [&base[12..20], &base[base.len() - 4..]].concat(),
+        whole.len() - 4,
+    );
+    let mut changes = [b"QUIPUCHG", &whole[8..20], &base_id, &whole[20..end]].concat();
+    changes.extend(crc32fast::hash(&changes).to_le_bytes());
+    write_file(&disk, "raft-state".as_ref(), &base).unwrap();
+    write_file(&disk, CHANGES.as_ref(), &changes).unwrap();
+
+    let (recovered, report) = try_open(&disk).unwrap();
+    assert_no_batch_replayed(&report);
+    assert_whole(&recovered);
+    let found = values(&recovered.partition(key(PARTITIONS)).unwrap());
+    assert!(found.unwrap() == [value(0, VALUE_BYTES)]);
 }
 
 #[test]

@@ -100,6 +100,7 @@ fn open(
         checkpoint_bytes: 48 << 10,
         wal_max_bytes: 1 << 30,
         min_referenced_bytes: 1024,
+        min_split_state_bytes: 0,
         min_summarized_bytes: 200,
         tail_bytes: 12 << 10,
         segment_write_bytes: 1024,
