@@ -117,7 +117,7 @@ impl ProducerSnapshots {
         let is_segment = |closed: &ClosedSegment| Arc::ptr_eq(&closed.segment, segment);
         match self.closed.iter().position(is_segment)? {
             0 if self.base_producer_snapshot.is_empty() => Some(ProducerTable::default()),
-            0 => ProducerTable::decode(&self.base_producer_snapshot),
+            0 => ProducerTable::decode_shared(&self.base_producer_snapshot),
             at => load_producer_snapshot(&*self.disk, &self.closed[at - 1].segment),
         }
     }
@@ -126,7 +126,7 @@ impl ProducerSnapshots {
     /// that it includes.
     fn newest(&self, closed: usize) -> (usize, ProducerTable) {
         let known = |closed: &ClosedSegment| match &closed.producers {
-            Some(bytes) => ProducerTable::decode(bytes),
+            Some(bytes) => ProducerTable::decode_shared(bytes),
             None => load_producer_snapshot(&*self.disk, &closed.segment),
         };
         let mut newest_first = self.closed.iter().take(closed).enumerate().rev();
@@ -134,7 +134,7 @@ impl ProducerSnapshots {
         found.unwrap_or_else(|| {
             (
                 0,
-                ProducerTable::decode(&self.base_producer_snapshot).unwrap_or_default(),
+                ProducerTable::decode_shared(&self.base_producer_snapshot).unwrap_or_default(),
             )
         })
     }
@@ -221,5 +221,5 @@ pub(super) fn load_producer_snapshot(disk: &dyn Disk, segment: &Segment) -> Opti
         return None;
     }
     let bytes = crate::io::read_file(disk, &segment.path.with_extension("producers")).ok()?;
-    ProducerTable::decode(&bytes)
+    ProducerTable::decode_shared(&bytes.into())
 }

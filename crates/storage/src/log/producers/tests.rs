@@ -1,0 +1,70 @@
+use std::collections::BTreeMap;
+
+use quipu_model::{
+    ProducerEpoch, Sequence,
+    batch::{BatchBuilder, Compression},
+};
+
+use super::*;
+
+const NOW: TimestampMs = TimestampMs::new(1_000_000);
+
+fn header_of(producer: i64) -> BatchHeader {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.append(NOW, None, Some(b"value"), &[]);
+    builder.set_producer(
+        ProducerId::new(producer),
+        ProducerEpoch::new(0),
+        Sequence::new(0),
+    );
+    *builder.build().unwrap().header()
+}
+
+fn offsets(entry: &ProducerEntry) -> Vec<u64> {
+    entry
+        .batches
+        .iter()
+        .map(|it| it.base_offset.get())
+        .collect()
+}
+
+#[test]
+fn packed_producers_keep_their_newest_batches() {
+    let (mut table, mut model) = (ProducerTable::default(), BTreeMap::<i64, Vec<u64>>::new());
+    let mut earlier = ProducerTable::default();
+    for offset in 0..6000_u64 {
+        // New producers alternate with those that return.
+        let id = [3 * offset, offset * offset % 3001][offset as usize % 2] as i64;
+        table.record_batch(&header_of(id), None, Offset::new(offset), NOW);
+        let batches = model.entry(id).or_default();
+        batches.push(offset);
+        batches.drain(..batches.len().saturating_sub(MAX_PRODUCER_BATCHES));
+        if offset == 3999 {
+            earlier = table.clone();
+        }
+    }
+    assert!(table.recent.len() < model.len() / 4);
+    earlier.apply_changes(table.changed_from(Offset::new(4000), &HashSet::new()));
+    let decoded = ProducerTable::decode(&table.encode()).unwrap();
+    for table in [table, earlier, decoded] {
+        for id in -1..18_100 {
+            let found = table.entry(ProducerId::new(id));
+            assert_eq!(found.as_ref().map(offsets).as_ref(), model.get(&id), "{id}");
+        }
+        assert_eq!(table.entries().len(), model.len());
+    }
+}
+
+#[test]
+fn a_steady_set_of_producers_stays_unpacked() {
+    let mut table = ProducerTable::default();
+    for offset in 0..4000 {
+        table.record_batch(
+            &header_of(offset % 1000),
+            None,
+            Offset::new(offset as u64),
+            NOW,
+        );
+    }
+    assert_eq!(table.recent.len(), 1000);
+}
