@@ -22,7 +22,7 @@ use super::{
     manifest::Manifest,
     marker_index::MAX_INDEXED_MARKERS,
     producers::ProducerTable,
-    raft_metadata::RaftMetadata,
+    raft_metadata::{MAX_SEGMENT_CONTROLS, RaftMetadata},
     segment::{Segment, SegmentError, segment_path},
     stamped::StampedBatch,
     types::{Control, ControlKind},
@@ -236,6 +236,7 @@ impl LogCore {
     pub(super) fn needs_next_segment(&self, batch: &RecordBatch) -> bool {
         self.active.as_ref().is_none_or(|active| {
             active.is_too_full_for(batch.bytes().len() as u64)
+                || self.raft.controls_from(active.segment.first_index) >= MAX_SEGMENT_CONTROLS
                 || (Marker::parse(batch.header(), batch.bytes()).is_some()
                     && active.segment.indexed_markers() >= MAX_INDEXED_MARKERS)
         })

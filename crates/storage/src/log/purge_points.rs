@@ -2,29 +2,35 @@
 
 use quipu_model::{LogId, Offset, RaftIndex};
 
-use super::PartitionLog;
+use super::{PartitionLog, raft_metadata::MAX_SEGMENT_CONTROLS};
 
 impl PartitionLog {
     /// Returns an entry up to which the Raft log can be purged, and the offset after that entry.
     /// Followers may still lack purged entries. They then copy segments instead.
     ///
-    /// The entry is the last one of a sealed segment. At least one more closed segment and at least
-    /// `keep_bytes` of data follow it. The last checkpoint shows that the entry was applied.
-    /// Returns `None` if there is nothing more to purge.
+    /// The entry is the last one of a sealed segment. At least one more closed segment follows it,
+    /// and `keep_bytes` of data or many control entries. The last checkpoint shows that the entry
+    /// was applied. Returns `None` if there is nothing more to purge.
     pub fn transfer_purge_point(&self, keep_bytes: u64) -> Option<(LogId, Offset)> {
         let inner = self.inner.lock();
         let core = &inner.core;
         let applied = inner.checkpointed_applied?;
         let mut kept = core.active.as_ref().map_or(0, |active| active.len());
         let mut at = core.closed.len();
-        while at > 1 && (kept < keep_bytes || at == core.closed.len()) {
+        let keeps_enough = |at: usize, kept: u64| {
+            core.closed.get(at).is_some_and(|next| {
+                let controls = core.raft.controls_from(next.segment.first_index);
+                kept >= keep_bytes || controls >= MAX_SEGMENT_CONTROLS
+            })
+        };
+        while at > 1 && !keeps_enough(at, kept) {
             at -= 1;
             kept += core.closed.get(at)?.segment.len();
         }
         let (before, next) = (core.closed.get(at.checked_sub(1)?)?, core.closed.get(at)?);
         let index = RaftIndex::new(next.segment.first_index.get().checked_sub(1)?);
         let purged = core.last_purged;
-        let possible = kept >= keep_bytes
+        let possible = keeps_enough(at, kept)
             && before.segment.is_sealed()
             && index <= applied.index
             && purged.is_none_or(|purged| purged.index < index);

@@ -10,6 +10,11 @@ use quipu_model::{LogId, RaftIndex, Term};
 
 use super::types::{Control, ControlKind};
 
+/// The number of control entries at which a segment is closed, and at which earlier segments are
+/// purged. An entry stays in memory until then, and a quiet partition gets one for each restore
+/// point.
+pub(super) const MAX_SEGMENT_CONTROLS: usize = 64;
+
 /// The part of a partition's Raft log that is not stored in its segments.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RaftMetadata {
@@ -65,6 +70,10 @@ impl RaftMetadata {
         last: RaftIndex,
     ) -> &[(RaftIndex, Control)] {
         &self.controls[self.count_through(after.min(last))..self.count_through(last)]
+    }
+
+    pub(super) fn controls_from(&self, index: RaftIndex) -> usize {
+        self.controls.len() - self.count_before(index)
     }
 
     fn count_before(&self, index: RaftIndex) -> usize {

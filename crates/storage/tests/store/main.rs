@@ -10,6 +10,7 @@ mod directories;
 mod failing_disk;
 mod full_disk;
 mod golden;
+mod history;
 mod inspect;
 mod lazy_writer;
 mod log_model;
