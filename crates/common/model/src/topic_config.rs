@@ -59,6 +59,8 @@ pub struct TopicConfig {
     pub remote: RemoteConfig,
     /// The parts of a record that need a known schema.
     pub schemas: SchemaRules,
+    /// The cluster's `producer.id.expiration.ms`: how long a partition remembers an idle producer.
+    pub producer_expiry_ms: u64,
 }
 
 /// The maximum of settings with 64 bits. As a time in milliseconds, it means no limit.
@@ -88,6 +90,7 @@ impl Default for TopicConfig {
             compression: None,
             remote: RemoteConfig::default(),
             schemas: SchemaRules::default(),
+            producer_expiry_ms: 7 * 24 * 60 * 60 * 1000,
         }
     }
 }

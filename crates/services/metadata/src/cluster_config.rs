@@ -57,11 +57,12 @@ const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("message.max.bytes", "max.message.bytes"),
 ];
 /// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 17] = [
+const DEFAULTS: [(&str, &str); 18] = [
     ("auto.create.topics.enable", ""),
     ("default.replication.factor", ""),
     ("delete.topic.enable", "true"),
     ("num.partitions", ""),
+    (ClusterConfig::PRODUCER_EXPIRY, "604800000"),
     ("quipu.balance.enable", "true"),
     ("quipu.balance.interval.ms", "60000"),
     ("quipu.catch.up.rate.bytes", ""),
@@ -78,6 +79,8 @@ const DEFAULTS: [(&str, &str); 17] = [
 ];
 /// A new leader loads the whole keyspace before it answers.
 const KEYSPACE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
+/// The values that Kafka accepts.
+const PRODUCER_EXPIRY_MS: RangeInclusive<u64> = 1..=i32::MAX as u64;
 const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Bytes per second. A message that was sent at a lower rate would delay the next one for minutes,
 /// even after the throttle was removed.
@@ -185,6 +188,7 @@ impl Default for ClusterConfig {
 
 impl ClusterConfig {
     pub const KEYSPACE_BYTES: &'static str = "quipu.keyspace.max.bytes";
+    pub(crate) const PRODUCER_EXPIRY: &'static str = "producer.id.expiration.ms";
 
     pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
         for (name, value) in &given {
@@ -203,6 +207,9 @@ impl ClusterConfig {
             })?;
         }
         let values = Values(&given);
+        if let Some(expiry_ms) = values.number(Self::PRODUCER_EXPIRY, PRODUCER_EXPIRY_MS)? {
+            topic_defaults.producer_expiry_ms = expiry_ms;
+        }
         let any = || 0..=i64::MAX as u64;
         let is_healing = values.text("quipu.healing.delay.ms") != Some("-1");
         let healing_delay = is_healing.then(|| values.delay("quipu.healing.delay.ms"));
@@ -452,6 +459,25 @@ mod tests {
             let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
             assert_eq!(crate::features::level_of(&record), 9);
         }
+    }
+
+    #[test]
+    fn the_expiry_of_producers_reaches_each_topic_from_level_12() {
+        let config = given(&[(ClusterConfig::PRODUCER_EXPIRY, "3600000")]);
+        let expiry_ms = |cluster: ClusterConfig| {
+            let topic =
+                cluster.topic_config(&TopicName::new("orders").unwrap(), None, &HashMap::new());
+            topic.unwrap().producer_expiry_ms
+        };
+        assert_eq!(
+            expiry_ms(ClusterConfig::new(config.clone()).unwrap()),
+            3_600_000
+        );
+        let default = TopicConfig::default().producer_expiry_ms;
+        assert_eq!(expiry_ms(ClusterConfig::default()), default);
+        assert!(ClusterConfig::new(given(&[(ClusterConfig::PRODUCER_EXPIRY, "0")])).is_err());
+        let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
+        assert_eq!(crate::features::level_of(&record), 12);
     }
 
     #[test]

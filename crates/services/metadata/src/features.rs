@@ -20,8 +20,10 @@ pub const UPGRADE_ADVICE: &str =
     "upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL";
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 11;
+pub const FEATURE_LEVEL: u32 = 12;
 
+/// The level of the setting `producer.id.expiration.ms`.
+const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the keyspace of Redis.
 pub const KEYSPACE_LEVEL: u32 = 11;
 /// The level of the schema registry.
@@ -87,6 +89,11 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicCreated(topic) if topic.name == TRANSACTIONS_TOPIC => TRANSACTIONS_LEVEL,
         Record::GroupConfigChanged(it) if it.config.keys().any(|name| is_push_setting(name)) => {
             PUSH_LEVEL
+        }
+        Record::ClusterConfigChanged(it)
+            if it.config.contains_key(ClusterConfig::PRODUCER_EXPIRY) =>
+        {
+            PRODUCER_EXPIRY_LEVEL
         }
         Record::ClusterConfigChanged(it)
             if it.config.contains_key(ClusterConfig::KEYSPACE_BYTES) =>

@@ -61,6 +61,8 @@ impl PartitionLog {
             });
         }
         inner.removed_entries.capture();
+        let expiry_ms = inner.core.config.producer_expiry_ms;
+        inner.core.producers.expire_if_due(expiry_ms);
         let segment_bytes = inner.core.config.segment_bytes;
         inner.replayed_segment_bytes = segment_bytes.min(inner.replayed_segment_bytes);
         let state = Some(inner.partition_state(self.key).encoded());

@@ -361,7 +361,7 @@ impl LogCore {
     /// Closes the active segment. The next batch starts a new one.
     pub(super) fn close_active(&mut self) {
         if let Some(active) = self.active.take() {
-            self.producers.expire();
+            self.producers.expire(Some(self.config.producer_expiry_ms));
             let producers = Some(Bytes::from(self.producers.encode()));
             let segment = active.segment;
             if self.is_replaying {

@@ -83,7 +83,7 @@ impl ProducerSnapshots {
             apply_batches(&mut table, segment, (start, segment.next_offset()), now)
                 .map_err(|error| CoreError::Segment(segment.path.clone(), error))?;
             if at < self.closed.len() {
-                table.expire();
+                table.expire(None);
                 if !segment.is_sealed() {
                     snapshots.push((Arc::clone(segment), table.encode().into()));
                 }

@@ -354,7 +354,11 @@ struct FoundPartitions {
 }
 
 fn new_log(disk: &Arc<dyn Disk>, clock: &dyn Clock, key: PartitionKey) -> RecoveringLog {
-    let config = TopicConfig::default();
+    // A checkpoint can run before the log has the settings of its topic.
+    let config = TopicConfig {
+        producer_expiry_ms: u64::MAX,
+        ..TopicConfig::default()
+    };
     RecoveringLog::new(
         Arc::clone(disk),
         partition_dir(key),

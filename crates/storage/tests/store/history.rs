@@ -1,7 +1,15 @@
 //! A partition forgets departed producers and past control entries.
 
-use quipu_model::TopicConfig;
-use quipu_storage::{Control, ControlKind, LogEntry, Payload, io::FaultyDisk};
+use std::{sync::Arc, time::Duration};
+
+use quipu_model::{
+    ProducerEpoch, ProducerId, Sequence, TopicConfig,
+    batch::{BatchBuilder, Compression},
+};
+use quipu_storage::{
+    Control, ControlKind, LogEntry, PartitionLog, Payload, Store, UnrecoveredStore,
+    io::{FaultyDisk, ManualClock},
+};
 
 use super::support::*;
 
@@ -42,4 +50,61 @@ fn a_quiet_partition_keeps_the_control_entries_of_two_segments() {
         let bytes = checkpoint_bytes_after(points);
         assert!(bytes < 13_000 + 2 * points as usize, "{bytes} bytes");
     }
+}
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn open_at(disk: &FaultyDisk, clock: &Arc<ManualClock>, hours: u64) -> (Store, Arc<PartitionLog>) {
+    let store = UnrecoveredStore::open(Arc::new(disk.clone()), clock.clone(), small_store());
+    let (store, _) = store.unwrap().recover().unwrap();
+    let config = TopicConfig {
+        producer_expiry_ms: hours * HOUR.as_millis() as u64,
+        ..small_segments()
+    };
+    let log = store.create_partition(key(0), config).unwrap();
+    (store, log)
+}
+
+fn write_as(log: &PartitionLog, producer: i64, bytes: usize) {
+    let mut builder = BatchBuilder::new(Compression::None);
+    builder.append(NOW, None, Some(&value(0, bytes)), &[]);
+    builder.set_producer(
+        ProducerId::new(producer),
+        ProducerEpoch::new(0),
+        Sequence::new(0),
+    );
+    let done = submit(log, 1, vec![builder.build().unwrap()]).unwrap();
+    done.recv().unwrap().unwrap();
+}
+
+#[test]
+fn a_checkpoint_forgets_the_producers_that_have_expired() {
+    let (disk, clock) = (FaultyDisk::new(1), Arc::new(ManualClock::new(NOW)));
+    let (store, log) = open_at(&disk, &clock, 8);
+    for hour in 0..=20 {
+        write_as(&log, hour, 10);
+        store.checkpoint().unwrap();
+        let oldest = log.producers()[0].0.get();
+        assert!(
+            (hour - 9..=(hour - 8).max(0)).contains(&oldest),
+            "{oldest} at {hour}"
+        );
+        clock.advance(HOUR);
+    }
+    assert_eq!(log.state().segments, 1);
+}
+
+#[test]
+fn a_start_forgets_no_producer_by_the_default_time() {
+    let (disk, clock) = (FaultyDisk::new(1), Arc::new(ManualClock::new(NOW)));
+    let (store, log) = open_at(&disk, &clock, 30 * 24);
+    for day in 0..12 {
+        write_as(&log, day, 3000);
+        if day == 9 {
+            store.checkpoint().unwrap();
+        }
+        clock.advance(24 * HOUR);
+    }
+    let (_store, log) = open_at(&disk.fork(1), &clock, 30 * 24);
+    assert_eq!(log.producers().len(), 12);
 }

@@ -224,8 +224,7 @@ fn producers_after_starts(times_ms: &[i64]) -> Vec<i64> {
     let mut known = Vec::new();
     for (producer, time_ms) in (0..).zip(times_ms) {
         let store = open_at(&disk, NOW.get() + time_ms);
-        let create = || store.create_partition(key(0), small_segments()).unwrap();
-        let log = store.partition(key(0)).unwrap_or_else(create);
+        let log = store.create_partition(key(0), small_segments()).unwrap();
         let mut builder = BatchBuilder::new(Compression::None);
         builder.append(NOW, None, Some(b"x"), &[]);
         let id = ProducerId::new(producer);

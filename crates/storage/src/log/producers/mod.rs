@@ -22,10 +22,8 @@ use super::{types::ProducerEntry, unstable::UnstableTransactions};
 /// in-flight batches.
 pub const MAX_PRODUCER_BATCHES: usize = 5;
 
-/// The time after which an inactive producer is removed, in milliseconds. It is checked when a
-/// segment is closed. The time is measured by this node's clock: timestamps come from producers,
-/// and one in the far future would make all other producers look inactive.
-const EXPIRY_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+/// A checkpoint searches for expired producers this many times in each expiry.
+const SEARCHES_PER_EXPIRY: i64 = 8;
 
 /// The maximum time between two appends that counts towards the expiry, in milliseconds. A node
 /// uses its own clock until it has compared it with others, and a jump must not expire producers.
@@ -62,6 +60,8 @@ pub(crate) struct ProducerTable {
     /// The number of recent producers that are not packed too.
     unpacked: u32,
     last_append_time: TimestampMs,
+    /// The time of the last search for expired producers. It is not stored.
+    expired_at: TimestampMs,
     unstable: UnstableTransactions,
 }
 
@@ -113,7 +113,7 @@ impl ProducerTable {
     fn pack_if_due(&mut self) {
         let packed = self.packed.as_ref().map_or(0, |packed| packed.count);
         if packed + self.unpacked as usize > 2 * MAX_PRODUCERS {
-            self.expire();
+            self.expire(None);
         } else if self.unpacked as usize > MIN_PACKED.max(packed / 8) {
             self.replace_all(self.sorted());
         }
@@ -168,9 +168,9 @@ impl ProducerTable {
         Self {
             unpacked: recent.len() as u32,
             recent,
-            packed: None,
             last_append_time: self.last_append_time,
             unstable: self.unstable.clone(),
+            ..Self::default()
         }
     }
 
@@ -221,10 +221,28 @@ impl ProducerTable {
         all.map(|(id, state)| (id, state.entry())).collect()
     }
 
-    /// Removes inactive producers, and the oldest ones if there are too many. Producers with an
-    /// open transaction stay.
-    pub(super) fn expire(&mut self) {
-        let oldest = self.last_append_time.get().saturating_sub(EXPIRY_MS);
+    /// Like [`Self::expire`], unless that has run recently.
+    pub(super) fn expire_if_due(&mut self, expiry_ms: u64) {
+        let since_ms = self
+            .last_append_time
+            .get()
+            .saturating_sub(self.expired_at.get());
+        if since_ms.saturating_mul(SEARCHES_PER_EXPIRY).unsigned_abs() >= expiry_ms {
+            self.expire(Some(expiry_ms));
+        }
+    }
+
+    /// Removes the producers that have been idle for `expiry_ms`, and the oldest ones if there are
+    /// too many. Producers with an open transaction stay.
+    ///
+    /// The time is this node's: timestamps come from producers, and one in the far future would
+    /// make all other producers look idle.
+    pub(super) fn expire(&mut self, expiry_ms: Option<u64>) {
+        let mut oldest = i64::MIN;
+        if let Some(expiry_ms) = expiry_ms {
+            self.expired_at = self.last_append_time;
+            oldest = self.expired_at.get().saturating_sub_unsigned(expiry_ms);
+        }
         let mut all = self.sorted();
         all.retain(|(_, state)| state.is_open() || state.last_timestamp.get() >= oldest);
         if let Some(excess) = all.len().checked_sub(MAX_PRODUCERS + 1) {
