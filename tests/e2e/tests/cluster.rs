@@ -280,7 +280,9 @@ fn lost_quorum_rejects_writes_and_serves_reads() -> Result<()> {
     let survivor = survivor.context("none")?;
     let other = (1..=Cluster::INITIAL_NODES).find(|node| ![dead, survivor].contains(node));
     cluster.take(other.context("none")?)?.kill()?;
-    // The survivor takes part in this write, so it learns that all earlier records are committed.
+    // The survivor takes part in the next write, so it learns that all earlier records are
+    // committed. A batch carries a newer commit only 100 ms after the last one that did.
+    thread::sleep(Duration::from_millis(100));
     produce(&cluster, 100..101)?;
     cluster.take(dead)?.kill()?;
     check_records(&cluster, 0..100).or_else(|_| check_records(&cluster, 0..101))?;
