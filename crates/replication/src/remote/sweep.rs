@@ -2,13 +2,16 @@
 
 use std::{collections::HashSet, sync::atomic::Ordering::Relaxed, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, try_join_all};
 use quipu_model::TimestampMs;
 use quipu_remote::{Change, Object};
 use tokio::time::Instant;
 
 use super::RemoteError;
 use crate::Partition;
+
+/// The uploads of a partition wait for its sweep, which must not take a round trip per object.
+const DELETED_TOGETHER: usize = 16;
 
 /// The times that decide a sweep.
 #[derive(Clone, Copy, Debug)]
@@ -57,10 +60,12 @@ impl Partition {
                 // Only an entry of an object's own epoch can name it, and this replica has applied
                 // all entries up to its epoch. Even a deposed leader thus deletes only garbage.
                 let is_decided = |epoch| !is_own || epoch <= leading.leader_epoch();
-                for name in stored.iter().filter(|it| !named.contains(*it)) {
-                    if Object::epoch_in(name).is_some_and(is_decided) {
-                        place.bucket.delete(&format!("{directory}/{name}")).await?;
-                    }
+                let garbage = stored.iter().filter(|name| {
+                    !named.contains(*name) && Object::epoch_in(name).is_some_and(is_decided)
+                });
+                let paths: Vec<_> = garbage.map(|name| format!("{directory}/{name}")).collect();
+                for together in paths.chunks(DELETED_TOGETHER) {
+                    try_join_all(together.iter().map(|path| place.bucket.delete(path))).await?;
                 }
             }
             uploads.has_garbage.store(!spared.is_empty(), Relaxed);
