@@ -181,6 +181,10 @@ impl PartitionLog {
         let is_contended = prepared == Prepared::Nothing && self.files.is_locked();
         let is_ready = !is_contended && core.growth_of_spare(bytes).is_none();
         if let Some(spare) = core.spare.take_if(|_| is_ready) {
+            if core.active_has_many_controls() {
+                // Their purge needs a seal, and a quiet node has no other checkpoints.
+                self.context.share_checkpoint(Box::new(drop));
+            }
             core.continue_in(spare, id, now);
         }
         is_ready

@@ -232,11 +232,16 @@ impl LogCore {
         }
     }
 
+    pub(super) fn active_has_many_controls(&self) -> bool {
+        let first = self.active.as_ref().map(|it| it.segment.first_index);
+        first.is_some_and(|first| self.raft.controls_from(first) >= MAX_SEGMENT_CONTROLS)
+    }
+
     /// Returns whether a batch belongs into a new segment.
     pub(super) fn needs_next_segment(&self, batch: &RecordBatch) -> bool {
         self.active.as_ref().is_none_or(|active| {
             active.is_too_full_for(batch.bytes().len() as u64)
-                || self.raft.controls_from(active.segment.first_index) >= MAX_SEGMENT_CONTROLS
+                || self.active_has_many_controls()
                 || (Marker::parse(batch.header(), batch.bytes()).is_some()
                     && active.segment.indexed_markers() >= MAX_INDEXED_MARKERS)
         })

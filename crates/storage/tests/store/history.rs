@@ -1,6 +1,9 @@
 //! A partition forgets departed producers and past control entries.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, mpsc},
+    time::Duration,
+};
 
 use quipu_model::{
     ProducerEpoch, ProducerId, Sequence, TopicConfig,
@@ -13,6 +16,15 @@ use quipu_storage::{
 
 use super::support::*;
 
+fn write_point(log: &PartitionLog, point: u64) {
+    let (kind, bytes) = (ControlKind::Blank, value(point, 79).into());
+    let (id, payload) = (next_id(log, 1), Payload::Control(Control { kind, bytes }));
+    log.append(vec![LogEntry { id, payload }], Box::new(drop))
+        .unwrap();
+    append(log, 1, &value(point, 10));
+    log.set_applied(log.state().last.unwrap(), None);
+}
+
 /// Writes one record for each restore point, and purges as the replication does.
 fn checkpoint_bytes_after(points: u64) -> usize {
     let disk = FaultyDisk::new(1);
@@ -20,12 +32,7 @@ fn checkpoint_bytes_after(points: u64) -> usize {
     let log = store.create_partition(key(0), TopicConfig::default());
     let log = log.unwrap();
     for point in 1..=points {
-        let (kind, bytes) = (ControlKind::Blank, value(point, 79).into());
-        let (id, payload) = (next_id(&log, 1), Payload::Control(Control { kind, bytes }));
-        log.append(vec![LogEntry { id, payload }], Box::new(drop))
-            .unwrap();
-        append(&log, 1, &value(point, 10));
-        log.set_applied(log.state().last.unwrap(), None);
+        write_point(&log, point);
         if point % 100 == 0 {
             store.checkpoint().unwrap();
             if let Some((last, next)) = log.transfer_purge_point(64 << 20) {
@@ -107,4 +114,14 @@ fn a_start_forgets_no_producer_by_the_default_time() {
     }
     let (_store, log) = open_at(&disk.fork(1), &clock, 30 * 24);
     assert_eq!(log.producers().len(), 12);
+}
+
+#[test]
+fn a_segment_that_control_entries_have_closed_is_sealed_unasked() {
+    let store = open(&FaultyDisk::new(1));
+    let log = store.create_partition(key(0), TopicConfig::default());
+    let (log, (sender, sealed)) = (log.unwrap(), mpsc::channel());
+    log.on_sealed(Box::new(move || sender.send(()).unwrap_or_default()));
+    (0..=64).for_each(|point| write_point(&log, point));
+    sealed.recv_timeout(Duration::from_secs(60)).unwrap();
 }
