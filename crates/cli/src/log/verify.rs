@@ -41,7 +41,7 @@ pub(super) fn run(dir: &Path) -> Result<()> {
     let problems = report.problems.len();
     ensure!(
         problems == 0,
-        "{problems} corrupt file ranges were found, and nothing was changed. A node of a cluster repairs corrupt segments from other replicas when it starts. \
+        "{problems} corrupt file ranges were found, and nothing was changed. A node of a cluster repairs corrupt segments from other replicas when it reads them. \
          For other files, keep this directory, and replace the node or restore a backup beside it"
     );
     writeln!(out, "no corruption found")?;

@@ -127,8 +127,16 @@ fn summary(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Res
     let mut rest = bytes.as_slice();
     while !rest.is_empty() {
         let position = (bytes.len() - rest.len()) as u64;
-        let detail = "a part is torn or corrupt, so the next start checks its batches instead";
-        let part = SummaryPart::decode(&mut rest).ok_or_else(|| damaged(path, position, detail))?;
+        let part = SummaryPart::decode(&mut rest).ok_or_else(|| {
+            let detail = format!(
+                "the part at position {position} is torn or corrupt. No record is affected, and \
+                 the next start replaces the file"
+            );
+            io_error(
+                path,
+                std::io::Error::new(std::io::ErrorKind::InvalidData, detail),
+            )
+        })?;
         visit(DumpItem::Summary {
             positions: part.positions,
             next_offset: part.next_offset,

@@ -98,7 +98,7 @@ impl LogCore {
 
     /// Returns whether a part describes the bytes of `segment` from `position` on.
     fn continues(&self, segment: &Segment, position: u64, part: &SummaryPart) -> bool {
-        (part.segment.base, part.segment.term) == (segment.base, segment.term)
+        (part.key, part.segment.base, part.segment.term) == (self.key, segment.base, segment.term)
             && part.positions.start == position
             && part.positions.end <= segment.len()
             && self.last.is_some_and(|last| part.last.index <= last.index)

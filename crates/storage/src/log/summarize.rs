@@ -152,6 +152,7 @@ fn describe(
     let markers = segment.markers_from(offset);
     let marked = markers.iter().flatten().map(|marker| marker.producer);
     Some(SummaryPart {
+        key: core.key,
         segment: SegmentName {
             base: segment.base,
             term: segment.term,

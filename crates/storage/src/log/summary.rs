@@ -5,7 +5,7 @@
 //! `docs/on-disk-format.md`. It is not synced: without it, a start checks the whole segment.
 
 use bytes::{Buf, BufMut};
-use quipu_model::{LogId, Offset, Term, TimestampMs};
+use quipu_model::{LogId, Offset, PartitionId, PartitionKey, Term, TimestampMs, TopicId};
 
 use super::{
     index::{self, IndexEntry},
@@ -25,6 +25,7 @@ const HEAD_LEN: usize = 16;
 /// The description of consecutive batches of a segment.
 #[derive(Debug)]
 pub(crate) struct SummaryPart {
+    pub(super) key: PartitionKey,
     pub(super) segment: SegmentName,
     pub(crate) positions: std::ops::Range<u64>,
     pub(crate) next_offset: Offset,
@@ -52,6 +53,8 @@ impl SummaryPart {
         let mut out = MAGIC.to_vec();
         out.put_u32_le(FORMAT);
         out.put_u32_le(0);
+        out.put_slice(self.key.topic.as_bytes());
+        out.put_u32_le(self.key.partition.get());
         out.put_u64_le(self.segment.base.get());
         out.put_u64_le(self.segment.term.get());
         out.put_u64_le(self.positions.start);
@@ -88,6 +91,10 @@ impl SummaryPart {
     }
 
     fn decode_fields(mut rest: &[u8]) -> Option<Self> {
+        let key = PartitionKey {
+            topic: TopicId::from_bytes(take(&mut rest, 1)?[0]),
+            partition: PartitionId::new(rest.try_get_u32_le().ok()?),
+        };
         let numbers: &[[u8; 8]; 8] = take(&mut rest, 8)?.try_into().ok()?;
         let [base, term, start, end, next, last_term, last_index, newest] =
             numbers.map(u64::from_le_bytes);
@@ -98,6 +105,7 @@ impl SummaryPart {
         let markers = rest.try_get_u32_le().ok()? as usize;
         let markers = take::<{ marker_index::ENTRY_LEN }>(&mut rest, markers)?;
         (start < end).then_some(Self {
+            key,
             segment: SegmentName {
                 base: Offset::new(base),
                 term: Term::new(term),

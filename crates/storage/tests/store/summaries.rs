@@ -159,6 +159,19 @@ fn the_summary_of_truncated_batches_does_not_describe_their_successors() {
 }
 
 #[test]
+fn the_summary_of_another_partition_is_ignored() {
+    let disk = FaultyDisk::new(1);
+    let (store, log) = filled(&disk, 10);
+    let other = store.create_partition(key(1), TopicConfig::default());
+    write(&other.unwrap(), 1, 10..20);
+    store.close().unwrap();
+    let foreign = disk.file_bytes(format!("{}/summary", dir(1))).unwrap();
+    write_file(&disk, Path::new(&summary()), &foreign).unwrap();
+    let (_, _store, started, _) = start(&disk);
+    assert_same(&started, &log);
+}
+
+#[test]
 fn reads_and_the_scrub_find_corruption_that_the_start_has_skipped() {
     let disk = FaultyDisk::new(1);
     filled(&disk, 20).0.close().unwrap();
