@@ -45,9 +45,14 @@ pub(crate) struct CapturedPartition {
 impl PartitionLog {
     /// Returns the partition's state for a checkpoint. Returns `None` if the partition was removed.
     pub(crate) fn capture(&self) -> Option<CapturedPartition> {
+        let now = self.context.clock.confirmed();
         let mut inner = self.inner.lock();
         if inner.removed {
             return None;
+        }
+        if let Some(now) = now {
+            let expiry_ms = inner.core.config.producer_expiry_ms;
+            inner.core.producers.expire_if_due(now, expiry_ms);
         }
         if std::mem::replace(&mut inner.is_captured, true) {
             return Some(CapturedPartition {
@@ -61,8 +66,6 @@ impl PartitionLog {
             });
         }
         inner.removed_entries.capture();
-        let expiry_ms = inner.core.config.producer_expiry_ms;
-        inner.core.producers.expire_if_due(expiry_ms);
         let segment_bytes = inner.core.config.segment_bytes;
         inner.replayed_segment_bytes = segment_bytes.min(inner.replayed_segment_bytes);
         let state = Some(inner.partition_state(self.key).encoded());

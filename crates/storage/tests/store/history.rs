@@ -99,6 +99,9 @@ fn a_checkpoint_forgets_the_producers_that_have_expired() {
         clock.advance(HOUR);
     }
     assert_eq!(log.state().segments, 1);
+    clock.advance(8 * HOUR);
+    store.checkpoint().unwrap();
+    assert!(log.producers().is_empty(), "the partition is idle");
 }
 
 #[test]

@@ -221,8 +221,9 @@ impl ProducerTable {
         all.map(|(id, state)| (id, state.entry())).collect()
     }
 
-    /// Like [`Self::expire`], unless that has run recently.
-    pub(super) fn expire_if_due(&mut self, expiry_ms: u64) {
+    /// Like [`Self::expire`] at the time `now`, unless that has run recently.
+    pub(super) fn expire_if_due(&mut self, now: TimestampMs, expiry_ms: u64) {
+        self.set_time(now);
         let since_ms = self
             .last_append_time
             .get()
