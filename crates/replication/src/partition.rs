@@ -521,6 +521,11 @@ impl Partition {
         self.log().set_config(config);
     }
 
+    /// Returns why the compaction of this replica keeps failing, if it does.
+    pub fn compaction_stall(&self) -> Option<String> {
+        self.log().compaction_stall()
+    }
+
     /// Quiesced followers would wait forever for a leader that stops.
     async fn wake_followers(&self) {
         let Inner {

@@ -13,6 +13,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
         mpsc,
     },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -38,6 +39,8 @@ const CACHED_RANGE_BYTES: u64 = 8 << 20;
 pub(crate) struct Context {
     /// The partitions of compacted topics. The compactor visits no others.
     pub(crate) compacted: Mutex<BTreeSet<PartitionKey>>,
+    /// The partitions whose passes fail: since when, by the monotonic clock, and the last cause.
+    pub(crate) failing_compactions: Mutex<BTreeMap<PartitionKey, (Duration, String)>>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) wal: Wal,

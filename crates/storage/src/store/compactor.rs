@@ -4,7 +4,7 @@
 //! beside it, and all passes take steps in turn.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     io,
     sync::{
         Arc,
@@ -93,12 +93,14 @@ impl Worker for Compactor {
             return Schedule::After(POLL_INTERVAL);
         };
         let metrics = &self.context.metrics.compaction;
+        let partition = running.pass.log().key();
         match running.pass.step() {
             Ok(progress) => {
                 metrics.read_bytes.inc_by(progress.read_bytes);
                 metrics.written_bytes.inc_by(progress.written_bytes);
                 if progress.is_done {
                     metrics.passes.inc();
+                    self.context.failing_compactions.lock().remove(&partition);
                     self.search_at = now;
                 } else {
                     self.passes.push_back(running);
@@ -112,14 +114,11 @@ impl Worker for Compactor {
                 }
                 Schedule::After(delay)
             }
+            Err(CompactionError::Changed) => Schedule::Now,
             Err(error) => {
-                let partition = running.pass.log().key();
-                match error {
-                    CompactionError::Changed => return Schedule::Now,
-                    error => {
-                        tracing::warn!(topic_id = %partition.topic, partition = %partition.partition, %error, "a compaction failed")
-                    }
-                }
+                tracing::warn!(topic_id = %partition.topic, partition = %partition.partition, %error, "a compaction failed");
+                let mut failing = self.context.failing_compactions.lock();
+                failing.entry(partition).or_insert((now, String::new())).1 = error.to_string();
                 metrics.failures.inc();
                 self.failed = Some(partition);
                 self.search_at = now + FAILURE_BACKOFF;
@@ -155,6 +154,7 @@ impl Compactor {
         let (mut dirtiest, mut is_unsealed) = (0.0_f64, false);
         let mut next: Option<(f64, Arc<PartitionLog>, CompactionPlan)> = None;
         let failed = self.failed.take();
+        let mut due = BTreeSet::from_iter(self.passes.iter().map(|it| it.pass.log().key()));
         for log in logs {
             let mut status = log.compaction_status(now);
             dirtiest = dirtiest.max(status.dirty_ratio);
@@ -162,6 +162,7 @@ impl Compactor {
                 status.dirty_ratio = -1.0;
             }
             is_unsealed |= status.is_unsealed;
+            due.extend(status.plan.is_some().then(|| log.key()));
             if let Some(plan) = status.plan
                 && plan.bytes() < max_log_bytes
                 && next
@@ -171,6 +172,8 @@ impl Compactor {
                 next = Some((status.dirty_ratio, log, plan));
             }
         }
+        let failing = &self.context.failing_compactions;
+        failing.lock().retain(|key, _| due.contains(key));
         self.context.metrics.compaction.dirty_ratio.set(dirtiest);
         if is_unsealed {
             self.context.share_checkpoint(Box::new(drop));

@@ -198,6 +198,7 @@ impl UnrecoveredStore {
             tasks: OnceLock::new(),
             compactor: OnceLock::new(),
             compacted: Mutex::default(),
+            failing_compactions: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
             checkpoint_proposed: AtomicBool::new(false),
             has_lagging_reader: AtomicBool::new(false),

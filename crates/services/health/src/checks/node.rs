@@ -238,6 +238,12 @@ fn check_replicas(
         for (assignment, running) in entry.assigned() {
             let replica = &running.partition;
             let key = replica.key();
+            if let Some(cause) = replica.compaction_stall() {
+                let node = checker.node.id;
+                let message =
+                    format!("the compaction on node {node} has failed for ten minutes: {cause}");
+                add(ProblemKind::Unknown, key.partition, message);
+            }
             if let Some(repair_status) = replica.repair_status() {
                 add(ProblemKind::ReplicaCorrupt, key.partition, repair_status);
             } else if replica.is_restoring() {

@@ -16,6 +16,9 @@ use crate::log::{
 /// A copy has ended if it takes no step for this time. Its leader resumes it every ten seconds.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time for which passes must fail before that counts as a problem. A disk can be full briefly.
+const STALL_TIME: Duration = Duration::from_secs(10 * 60);
+
 /// The task of a compaction pass.
 #[derive(Debug)]
 pub(crate) struct CompactionPlan {
@@ -67,6 +70,13 @@ impl PartitionLog {
     pub(super) fn is_compaction_held(&self) -> bool {
         let until = Duration::from_millis(self.compaction_held_until.load(Relaxed));
         self.context.clock.monotonic() < until
+    }
+
+    /// Returns the last cause if each pass of the last ten minutes has failed.
+    pub fn compaction_stall(&self) -> Option<String> {
+        let failing = self.context.failing_compactions.lock();
+        let (since, cause) = failing.get(&self.key)?;
+        (self.context.clock.monotonic() >= *since + STALL_TIME).then(|| cause.clone())
     }
 
     /// Returns the compaction state of the partition.

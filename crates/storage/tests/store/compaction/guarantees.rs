@@ -239,8 +239,14 @@ fn full_disk_postpones_compaction_without_leftover_files() {
     harness.manual_compactor.finish();
     assert_eq!(files(&harness), before);
     assert!(harness.store.as_ref().unwrap().failure().is_none());
+    assert_eq!(harness.log.compaction_stall(), None);
+    harness.clock.advance(Duration::from_secs(600));
+    harness.manual_compactor.finish();
+    let cause = harness.log.compaction_stall().unwrap();
+    assert!(cause.starts_with("no room to write"), "{cause}");
     harness.disk.set_capacity(u64::MAX);
     harness.manual_compactor.finish();
+    assert_eq!(harness.log.compaction_stall(), None);
     assert_eq!(keys(&harness).len(), 8);
     harness.store.as_ref().unwrap().checkpoint().unwrap();
 }
