@@ -104,6 +104,12 @@ impl Context {
         }
     }
 
+    /// Counts a piece of a replica's catch-up on this disk.
+    pub(crate) fn note_catch_up(&self) {
+        self.disk.note_catch_up();
+        self.wal.note_catch_up();
+    }
+
     /// Counts a read of a file, `lag_bytes` before the end of its log.
     pub(crate) fn note_read(&self, lag_bytes: u64) {
         if lag_bytes > CACHED_RANGE_BYTES {

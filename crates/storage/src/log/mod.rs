@@ -188,7 +188,7 @@ impl PartitionLog {
     /// Counts a piece of a catch-up on the log's disk, and returns the factor by which it must
     /// stretch its time.
     pub fn slowdown(&self) -> f64 {
-        self.context.disk.note_catch_up();
+        self.context.note_catch_up();
         self.context.disk.slowdown()
     }
 

@@ -78,7 +78,7 @@ impl PartitionLog {
     /// Counts a piece of a backlog that another replica gets. It will need the records that arrive
     /// meanwhile, so they stay in the page cache, where no pace slows them.
     pub fn note_catch_up(&self) {
-        self.context.disk.note_catch_up();
+        self.context.note_catch_up();
         self.context.note_read(u64::MAX);
     }
 

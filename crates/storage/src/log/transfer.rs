@@ -231,7 +231,7 @@ impl LogTransfer {
     /// Returns an error if the batches are invalid or the disk fails. Invalid batches are not
     /// written.
     pub fn append(&mut self, bytes: &Bytes) -> Result<(), LogTransferError> {
-        self.log.context.disk.note_catch_up();
+        self.log.context.note_catch_up();
         let last = self.manifest.last.term;
         if let Some(partial) = &mut self.partial {
             let target = partial.target;

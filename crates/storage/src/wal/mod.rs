@@ -9,6 +9,7 @@ mod active_file;
 mod bandwidth;
 mod dump;
 mod format;
+mod long_catch_up;
 mod metrics;
 mod preallocated;
 mod reader;
@@ -274,6 +275,11 @@ impl Wal {
     /// Returns whether an append is large enough that the writer may choose references for it.
     pub(crate) fn may_refer_to(&self, bytes: u64) -> bool {
         bytes >= referenced::Thresholds::lowest(&self.shared.config).file_bytes
+    }
+
+    /// Counts a piece of a catch-up, which shares the bandwidth of the disk with this log.
+    pub(crate) fn note_catch_up(&self) {
+        self.shared.has_catch_up.store(true, Ordering::Relaxed);
     }
 
     /// Returns the failure that stopped the log, if there was one.

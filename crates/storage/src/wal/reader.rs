@@ -348,6 +348,7 @@ impl UnrecoveredWal {
             metrics: self.metrics,
             state: Mutex::new(state),
             has_failed: false.into(),
+            has_catch_up: false.into(),
             writer: OnceLock::new(),
             preallocator: OnceLock::new(),
         };

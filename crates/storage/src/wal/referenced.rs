@@ -32,6 +32,16 @@ impl Thresholds {
         }
     }
 
+    /// The thresholds beside a long catch-up. No trial checks their gain, so each sync must save
+    /// more bytes than a cloud disk transfers for one operation.
+    pub(super) fn beside_catch_up(config: &WalConfig) -> Self {
+        let bytes = config.min_referenced_bytes / 8;
+        Self {
+            file_bytes: bytes,
+            flush_bytes: bytes,
+        }
+    }
+
     /// The thresholds while bandwidth is scarce. The sync of a segment writes whole blocks and
     /// metadata, so fewer bytes save nothing.
     pub(super) fn lowest(config: &WalConfig) -> Self {

@@ -227,6 +227,8 @@ pub(super) struct Shared {
     pub(super) state: Mutex<State>,
     /// Whether `state` has a failure. Each append asks.
     pub(super) has_failed: AtomicBool,
+    /// Set by each piece of a catch-up, and reset by each flush.
+    pub(super) has_catch_up: AtomicBool,
     pub(super) tails: Arc<Tails>,
     pub(super) writer: OnceLock<Arc<dyn WorkerHandle>>,
     /// The worker that keeps a file ready.

@@ -16,6 +16,7 @@ use super::{
     active_file::ActiveFile,
     bandwidth::Bandwidth,
     format::FRAME_HEADER_LEN,
+    long_catch_up::LongCatchUp,
     referenced::{self, Thresholds},
     shared::{LiveFile, QueuedRecord, Shared, State, stopped_failure},
     slow_syncs::SlowSyncs,
@@ -52,6 +53,7 @@ pub(super) struct Writer {
     /// Whether the next group has waited for reserved records.
     has_waited: bool,
     bandwidth: Bandwidth,
+    catch_up: LongCatchUp,
     slow_syncs: SlowSyncs,
     /// See [`SlowSyncs::pause`].
     paused_until: Option<Duration>,
@@ -68,6 +70,7 @@ impl Writer {
             sync_time: Duration::ZERO,
             has_waited: false,
             bandwidth: Bandwidth::new(),
+            catch_up: LongCatchUp::default(),
             slow_syncs: SlowSyncs::default(),
             paused_until: None,
         }
@@ -120,6 +123,7 @@ impl Writer {
     fn take_group(&self, state: &mut State) -> Step {
         let thresholds = match self.bandwidth.is_scarce() {
             true => Thresholds::lowest(&self.shared.config),
+            false if self.catch_up.is_running() => Thresholds::beside_catch_up(&self.shared.config),
             false => Thresholds::normal(&self.shared.config),
         };
         let most = group_len(&state.queue);
@@ -195,6 +199,8 @@ impl Writer {
             self.shared.disk.record_flush(took);
             metrics.bytes.inc_by(bytes);
             metrics.referenced_bytes.inc_by(referenced_bytes);
+            let has_worked = self.shared.has_catch_up.swap(false, Ordering::Relaxed);
+            self.catch_up.record(started, has_worked);
             let was_scarce = self.bandwidth.is_scarce();
             self.bandwidth
                 .record(started, took, bytes + referenced_bytes);
