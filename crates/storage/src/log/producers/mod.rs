@@ -163,7 +163,10 @@ impl ProducerTable {
         let recent = self.recent.iter().filter(|it| it.1.written_to() > offset);
         let ids = packed.map(|it| it.0).chain(recent.map(|it| *it.0));
         let changed = ids.chain(marked.iter().copied());
-        let changed = changed.filter_map(|id| Some((id, self.state(id)?.into_owned())));
+        // A marked producer can have expired since. Its transaction must still end, so it gets an
+        // empty state, which expires at once.
+        let expired = || ProducerState::new(TimestampMs::new(0));
+        let changed = changed.map(|id| (id, self.state(id).map_or_else(expired, Cow::into_owned)));
         let recent: HashMap<_, _> = changed.collect();
         Self {
             unpacked: recent.len() as u32,

@@ -68,3 +68,15 @@ fn a_steady_set_of_producers_stays_unpacked() {
     }
     assert_eq!(table.recent.len(), 1000);
 }
+
+#[test]
+fn the_changes_end_the_transaction_of_a_producer_that_has_expired() {
+    let (id, mut before) = (ProducerId::new(7), ProducerTable::default());
+    let (state, unstable) = before.state_mut(id, NOW);
+    state.transaction.open_since = Some(Offset::ZERO);
+    unstable.begin(Offset::ZERO, id);
+    // The later table has seen the marker, and has forgotten the producer since.
+    let later = ProducerTable::default();
+    before.apply_changes(later.changed_from(Offset::new(1), &HashSet::from([id])));
+    assert_eq!(before.unstable().first_offset(), None);
+}
