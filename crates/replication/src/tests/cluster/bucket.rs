@@ -464,8 +464,15 @@ async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records(
         let compacted = tokio::time::timeout(TEST_TIMEOUT, compacting).await;
         compacted.unwrap();
     }
-    write(b"key", Some(&value), 1).await;
-    assert!(leader.tiers().remote.data_bytes() < 40 << 10);
+    // An upload replaces no objects during a pass, and the last one may still be ending.
+    let replacing = async {
+        while leader.tiers().remote.data_bytes() >= 40 << 10 {
+            write(b"key", Some(&value), 1).await;
+            leader.prepare_compaction(NOW).await.unwrap();
+        }
+    };
+    let replaced = tokio::time::timeout(TEST_TIMEOUT, replacing).await;
+    replaced.expect("an upload must replace the objects of compacted records");
     let mut values = Vec::new();
     for batch in split_batches(bytes_from(leader, 0).await.into()) {
         let batch = batch.unwrap();
