@@ -119,8 +119,8 @@ async fn check_return(
     rng: &mut Rng,
 ) -> Check {
     let (source, leader) = find_leader(cluster, key).await?;
-    let (backlog, began) = (leader.size_bytes(), Instant::now());
-    let needed = Duration::from_secs(backlog / BYTES_PER_SECOND);
+    let (mut backlog, began) = (leader.size_bytes(), Instant::now());
+    let needed = |bytes: u64| Duration::from_secs(bytes / BYTES_PER_SECOND);
     note!(
         cluster.trace,
         "COPY of up to {backlog} bytes to node {follower}"
@@ -129,19 +129,28 @@ async fn check_return(
     // Each replica compacts by itself, so a new source has other segments.
     let has_equal_source = !cluster.is_compacted(key);
     let victim = [None, Some(follower), has_equal_source.then_some(source)];
-    let mut crash = rng.pick(&victim).map(|it| (it, began + needed / 2));
+    let mut crash = rng
+        .pick(&victim)
+        .map(|it| (it, began + needed(backlog) / 2));
     loop {
-        let committed = *find_leader(cluster, key).await?.1.high_watermark().borrow();
+        let (_, leader) = find_leader(cluster, key).await?;
+        let (committed, size) = (*leader.high_watermark().borrow(), leader.size_bytes());
         sleep(POLL_INTERVAL).await;
         if let Some((node, _)) = crash.take_if(|it| it.1 <= Instant::now()) {
             let kind = *rng.pick(&[CrashKind::Kill, CrashKind::PowerLoss]);
             cluster
                 .crash_and_restart(node, kind, rng.millis(0..5000))
                 .await;
+            // What the follower has missed in this second absence is backlog too.
+            if node == follower {
+                backlog += leader.size_bytes().saturating_sub(size);
+            }
         }
         let (copied, took) = (cluster.copy_rate.bytes.load(Relaxed), began.elapsed());
         let figures = format!("{copied} bytes of {backlog} in {took:?}");
-        if copied > backlog * 6 / 5 + MAX_REPEATED_BYTES || took > needed * 3 / 2 + PATIENCE {
+        if copied > backlog * 6 / 5 + MAX_REPEATED_BYTES
+            || took > needed(backlog) * 3 / 2 + PATIENCE
+        {
             let state = cluster.describe(key);
             return violated(
                 "copied",
