@@ -32,9 +32,12 @@ impl<'a> BucketCalls<'a> {
     pub fn status(self) -> BoxFuture<'a, Result<BucketStatus, BrokerError>> {
         Box::pin(async move {
             let mut status = self.authorize(Operation::Describe)?.status().await;
-            status
-                .topics
-                .retain(|it| self.session.may_describe(Resource::Topic(&it.topic)));
+            // A client that may verify the bucket must not take a part of it for the whole.
+            if !self.session.may(Operation::Alter, Resource::Cluster) {
+                status
+                    .topics
+                    .retain(|it| self.session.may_describe(Resource::Topic(&it.topic)));
+            }
             Ok(status)
         })
     }

@@ -91,6 +91,7 @@ impl<'a> MirrorCalls<'a> {
         if session.may(Operation::Alter, Resource::Cluster) {
             return status;
         }
+        let count = status.topics.len();
         status
             .topics
             .retain(|it| session.may_describe(Resource::Topic(&it.name)));
@@ -102,6 +103,10 @@ impl<'a> MirrorCalls<'a> {
             lines.truncate(1);
             lines.fill("the details need the right to alter the cluster".to_owned());
         }
+        // A problem keeps all clients from taking the shortened list for a healthy mirror.
+        let is_shortened = status.topics.len() < count;
+        let notice = is_shortened.then(|| MirrorStatus::HIDDEN_TOPICS.to_owned());
+        status.problems.extend(notice);
         status
     }
 

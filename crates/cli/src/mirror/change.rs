@@ -45,6 +45,16 @@ impl Selection {
         &self,
         mirror: &'a MirrorStatus,
     ) -> Result<Vec<&'a MirroredTopicStatus>> {
+        let has_all = self
+            .topics
+            .iter()
+            .all(|name| mirror.topics.iter().any(|it| it.name == *name));
+        ensure!(
+            !mirror.has_hidden_topics() || has_all && !self.is_whole(),
+            "cannot check mirror {}: {}",
+            self.name,
+            MirrorStatus::HIDDEN_TOPICS
+        );
         for name in &self.topics {
             ensure!(
                 mirror.topics.iter().any(|it| it.name == *name),

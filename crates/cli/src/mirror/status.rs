@@ -62,6 +62,10 @@ pub(super) async fn run(args: &StatusArgs) -> Result<()> {
             topic.name
         );
     }
+    if let Some(mirror) = all.iter().find(|it| it.has_hidden_topics()) {
+        let (name, cause) = (mirrors::name(mirror), MirrorStatus::HIDDEN_TOPICS);
+        bail!("cannot check mirror {name}: {cause}");
+    }
     match all.iter().find(|it| !it.problems.is_empty()) {
         Some(mirror) => bail!(
             "mirror {} does not follow all of its source",

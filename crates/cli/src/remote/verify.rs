@@ -42,6 +42,15 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
             "unknown topic {name:?}: `quipu topic list` lists the topics"
         );
     }
+    // The list is whole only for a user who may verify, and an empty one would never ask.
+    if status.topics.is_empty()
+        && let Err(error) = operations
+            .verify_bucket(&VerifyBucketRequest::default())
+            .await
+        && error.is_forbidden()
+    {
+        return Err(error.into());
+    }
     let total: u64 = status.topics.iter().map(|it| it.objects).sum();
     let (mut objects, mut bytes, mut problems) = (0, 0, 0);
     for (topic, partition) in status

@@ -39,3 +39,13 @@ pub mod internal {
 
 /// The descriptors of all packages, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/quipu_descriptor.bin");
+
+impl v1::MirrorStatus {
+    /// The problem of a status that lacks topics which the client may not describe.
+    pub const HIDDEN_TOPICS: &str = "some topics are hidden from this user: it needs Describe on all topics of the mirror, or Alter on the cluster";
+
+    /// Returns whether `topics` lacks some that the client may not describe.
+    pub fn has_hidden_topics(&self) -> bool {
+        self.problems.iter().any(|it| it == Self::HIDDEN_TOPICS)
+    }
+}

@@ -61,7 +61,12 @@ impl Lag {
             .topics
             .iter()
             .filter(|it| it.state() != MirrorState::Promoted);
-        Self::of(topics.flat_map(|it| &it.partitions))
+        let mut lag = Self::of(topics.flat_map(|it| &it.partitions));
+        if mirror.has_hidden_topics() {
+            lag.seconds = lag.seconds.max(mirror.lag_ms as f64 / 1000.0);
+            lag.unknown_partitions += 1;
+        }
+        lag
     }
 
     /// Returns the lag in records, unless a part of it is unknown.
