@@ -233,7 +233,7 @@ impl Cluster {
             corruption: Corruption::default(),
             copy_rate: Arc::default(),
             sizes: config.sizes,
-            queue_history: Arc::default(),
+            queue_history: Arc::new(Mutex::new(History::new(Rng::stream(seed, 80_001)))),
             compacts: config.compacts,
             deletes_by_age: config.clocks,
             producer_clock: Arc::new(NodeClock::new(start)),

@@ -112,6 +112,10 @@ pub(crate) enum Mutant {
     LimitsOffsetWindow,
     /// A queue takes new messages although its memory is used up.
     IgnoresMemoryLimit,
+    /// A queue with a backlog remembers no message ids.
+    ForgetsIds,
+    /// A queue ignores the priorities of the messages that it scans in a backlog.
+    IgnoresLatePriorities,
     /// A transaction coordinator sends markers before its decision is committed.
     MarksBeforeDecision,
     /// A transaction coordinator sends no marker to one of several partitions.
@@ -432,6 +436,8 @@ impl Mutant {
                 | Self::RenumbersDeadLetters
                 | Self::LimitsOffsetWindow
                 | Self::IgnoresMemoryLimit
+                | Self::ForgetsIds
+                | Self::IgnoresLatePriorities
         )
     }
 

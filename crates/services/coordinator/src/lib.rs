@@ -6,6 +6,7 @@
 //! interface between the two.
 #![forbid(unsafe_code)]
 
+mod budget;
 mod counts;
 pub mod group;
 pub mod queue;
@@ -14,6 +15,7 @@ mod topics;
 pub mod transaction;
 
 pub use self::{
+    budget::{Budget, BudgetUse, Share},
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
     topics::{RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},
 };

@@ -122,6 +122,20 @@ impl TopicsView {
             .collect()
     }
 
+    /// Returns whether a topic is not as in an earlier view.
+    pub(crate) fn differs_from(&self, earlier: &Self, name: &str) -> bool {
+        match (self.get(name), earlier.get(name)) {
+            // The copies share the topics that nobody has replaced.
+            (Some(now), Some(before)) => !std::ptr::eq(now, before) && now != before,
+            (now, before) => now.is_some() != before.is_some(),
+        }
+    }
+
+    pub(crate) fn has_acls_of(&self, other: &Self) -> bool {
+        let address = |it: &Self| it.acls.as_ref().map(|it| Arc::as_ptr(it).cast::<()>());
+        address(self) == address(other)
+    }
+
     /// Limits the topics that the patterns of members find.
     #[must_use]
     pub fn with_acls(self, acls: Arc<dyn TopicAcls>) -> Self {

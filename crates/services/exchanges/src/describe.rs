@@ -4,6 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
+use quipu_coordinator::BudgetUse;
 use quipu_proto::v1::{self, DescribeAmqpResponse};
 use quipu_queues::{QueueFigures, QueueName};
 use tokio::time::timeout;
@@ -129,6 +130,15 @@ impl Exchanges {
             false => Some((queue.resource.clone(), figures)),
         });
         named.collect()
+    }
+
+    /// Returns the use of the memory for volatile queues.
+    pub fn volatile_memory(&self) -> BudgetUse<String> {
+        let name = |queue: Arc<Queue>| match is_server_named(queue.name()) {
+            true => "amq.gen".to_owned(),
+            false => queue.name().to_owned(),
+        };
+        self.volatile.memory().named(name)
     }
 
     /// Returns the names that users gave volatile queues, by their derived names.

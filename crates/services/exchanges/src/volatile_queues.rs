@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_coordinator::BudgetUse;
 use quipu_model::TimestampMs;
 use quipu_proto::peer::v1::{VolatileCall, VolatileReply, volatile_call::Operation};
 use quipu_queues::QueueFigures;
@@ -18,7 +19,7 @@ use tokio::{
 };
 
 pub(crate) use self::state::{LEASE, message_of};
-use self::state::{Lack, Letter, State};
+use self::state::{Lack, Letter, MAX_SHARE, State};
 use crate::{
     discards::{Discard, Discards},
     entries::queue_key,
@@ -264,6 +265,18 @@ impl VolatileQueues {
         states
             .filter_map(|it| Some((Arc::clone(&it.queue), it.measure(now, time)?)))
             .collect()
+    }
+
+    pub(crate) fn memory(&self) -> BudgetUse<Arc<Queue>> {
+        let all = self.all.lock();
+        let states = all.slots.values().map(|it| &it.state);
+        let largest = states.max_by_key(|it| it.bytes);
+        BudgetUse {
+            used_bytes: all.bytes,
+            max_bytes: self.max_bytes,
+            largest: largest.map(|it| (Arc::clone(&it.queue), it.bytes)),
+            multiple: MAX_SHARE,
+        }
     }
 
     /// Returns the number of queues and their approximate memory.

@@ -498,6 +498,7 @@ fn is_repeatable(change: &Change) -> bool {
             | Change::CreateAmqpTopic(_)
             | Change::CreateKeysTopic(_)
             | Change::CreateSchemasTopic(_)
+            | Change::UseFeatureLevel(_)
             | Change::ReserveProducerIds(_)
     )
 }

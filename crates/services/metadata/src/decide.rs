@@ -116,6 +116,12 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
             }
             Ok(records)
         }
+        Change::UseFeatureLevel(level) => {
+            let is_new = level > image.used_feature_level;
+            Ok(Vec::from_iter(
+                is_new.then_some(Record::FeatureLevelUsed(level)),
+            ))
+        }
         Change::CreateSchemasTopic(_) => create_coordinator_topic(
             image,
             MetadataImage::SCHEMAS_TOPIC,

@@ -24,6 +24,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 
 /// The level of the setting `producer.id.expiration.ms`.
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
+/// The level at which queues park records.
+pub const PARKING_LEVEL: u32 = 12;
 /// The level of the keyspace of Redis.
 pub const KEYSPACE_LEVEL: u32 = 11;
 /// The level of the schema registry.

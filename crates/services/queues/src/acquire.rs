@@ -1,12 +1,12 @@
-//! Scans, reads and locks the records of a partition that this node leads.
+//! Reads and locks the records of a partition that this node leads.
 
 use std::{cmp::Reverse, time::Duration};
 
 use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
-        Acquire, AcquireMode, Acquired, OffsetRange, QueueCoordinator, QueueError,
-        QueueNotification, ReadRange, Receipt, Retries, ScanPlan, Stamp, push_range,
+        Acquire, AcquireMode, Acquired, OffsetRange, QueueError, QueueNotification, ReadRange,
+        Receipt, Retries, ScanKind, ScanPlan, Stamp, push_range,
     },
 };
 use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
@@ -14,19 +14,16 @@ use quipu_model::{Offset, PartitionKey, TimestampMs, batch::Record, headers};
 
 use crate::{
     batches::read_records,
-    inspect::inspect,
     led::LedQueue,
     messages::{QueueMember, QueueMessage, Receive, Received},
     pages::DecodedRecords,
+    scan::MAX_SCANS,
     turn::Turn,
 };
 
 /// The maximum number of reads for one request. Another read is necessary if compaction has removed
 /// the records that the previous read requested.
 const MAX_READS: usize = 32;
-/// The maximum number of scans for one request. It bounds the latency of a large backlog.
-const MAX_SCANS: usize = 32;
-const MAX_SCAN_BYTES: usize = 4 << 20;
 /// The maximum number of requests that share a read.
 const MAX_SHARERS: usize = 64;
 /// The maximum size of the messages that a member takes at once, unless there is only one.
@@ -171,11 +168,7 @@ impl LedQueue<'_> {
             let Some(wanted) = self.deliverable(&demand).await? else {
                 break;
             };
-            let read = self
-                .queues
-                .pages
-                .read(&self.data, self.isolation(group), &wanted, MAX_TAKE_BYTES)
-                .await?;
+            let read = self.read(group, &wanted, MAX_TAKE_BYTES).await?;
             let Some(last) = read.ranges.last() else {
                 return Ok(Some(Vec::new()));
             };
@@ -210,11 +203,7 @@ impl LedQueue<'_> {
             ..demand.clone()
         };
         let wanted = self.deliverable(&shared).await?.unwrap_or_default();
-        let isolation = self.isolation(&demand.group);
-        let pages = &self.queues.pages;
-        let mut read = pages
-            .read(&self.data, isolation, &wanted, MAX_TAKE_BYTES)
-            .await?;
+        let mut read = self.read(&demand.group, &wanted, MAX_TAKE_BYTES).await?;
         // A shorter read has offsets to skip, or may lack the highest priorities.
         let count: u64 = wanted.iter().map(|it| it.end.since(it.first)).sum();
         if read.records.len() as u64 != count {
@@ -271,12 +260,22 @@ impl LedQueue<'_> {
         if self.queues.group_config(&demand.group).queue.scans {
             self.data.expect_scattered_reads();
         }
+        // Further records become due during each scan, and must not hold the first ones back.
+        let mut is_current = false;
         for is_last in (0..=MAX_SCANS).map(|round| round == MAX_SCANS) {
             let own = demand.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
                 queues.log_start_moved(now, log_start, effects);
                 queues.drop_overflow(now, &own.group, end, own.max_records.into(), effects)?;
-                match queues.plan_scan(now, &own.group, end, effects)? {
+                let mut plan = match is_current {
+                    true => queues.plan_refill(now, &own.group)?,
+                    false => queues.plan_scan(now, &own.group, end, effects)?,
+                };
+                // The forwarder scans the rest of a large backlog.
+                if plan.take_if(|it| it.kind == ScanKind::Ahead).is_some() {
+                    effects.notifications.push(QueueNotification::ForwardingDue);
+                }
+                match plan {
                     Some(plan) if !is_last => Ok(Step::Scan(plan)),
                     _ => queues
                         .deliverable(now, &own.group, &own.acquire(&[]), end, effects)
@@ -284,7 +283,7 @@ impl LedQueue<'_> {
                 }
             });
             match planning.await? {
-                Ok(Step::Scan(plan)) => self.scan(&demand.group, plan).await?,
+                Ok(Step::Scan(plan)) => is_current |= self.scan(&demand.group, plan).await?,
                 Ok(Step::Read(Some(wanted))) if !(is_last && wanted.is_empty()) => {
                     return Ok(Some(wanted));
                 }
@@ -298,85 +297,6 @@ impl LedQueue<'_> {
             }
         }
         Ok(None)
-    }
-
-    /// Scans the records that are new or due. Returns whether none remain.
-    pub(crate) async fn catch_up(&self, group: &GroupId) -> Result<bool, BrokerError> {
-        self.catch_up_to(group, self.readable_end(group)).await
-    }
-
-    /// Like [`Self::catch_up`], but the records from `end` on do not count for the maximum length.
-    pub(crate) async fn catch_up_to(
-        &self,
-        group: &GroupId,
-        end: Offset,
-    ) -> Result<bool, BrokerError> {
-        let log_start = self.data.start_offset();
-        for _ in 0..MAX_SCANS {
-            let _turn = self.queue.turn(group).await;
-            let own = group.clone();
-            let planning = self.queue.prepare(move |queues, now, effects| {
-                queues.log_start_moved(now, log_start, effects);
-                let later = queues.describe(&own)?.next.since(end);
-                queues.drop_overflow(now, &own, end, later, effects)?;
-                queues.plan_scan(now, &own, end, effects)
-            });
-            match planning.await? {
-                Ok(Some(plan)) => self.scan(group, plan).await?,
-                Ok(None) | Err(QueueError::UnknownGroup(_)) => return Ok(true),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(false)
-    }
-
-    async fn scan(&self, group: &GroupId, plan: ScanPlan) -> Result<(), BrokerError> {
-        self.data.expect_scattered_reads();
-        let read = self
-            .queues
-            .pages
-            .read(
-                &self.data,
-                self.isolation(group),
-                &plan.ranges,
-                MAX_SCAN_BYTES,
-            )
-            .await?;
-        let (config, queue) = (
-            self.queues.group_config(group),
-            (self.topic.name.as_str(), group),
-        );
-        let records = read
-            .records
-            .iter()
-            .filter_map(|record| inspect(record, queue, &config, plan.time));
-        let mut records: Vec<_> = records.collect();
-        if config.queue.follows_amqp && self.queue.demand.exists() {
-            let earliest = self.queues.node.now().plus(QueueCoordinator::TIME_TO_TAKE);
-            for record in &mut records {
-                let expires_at = &mut record.attributes.expires_at;
-                *expires_at = expires_at.map(|it| it.max(earliest));
-            }
-        }
-        // Records that no member needs soon must not displace others from the cache.
-        if let [range] = read.ranges[..]
-            && records
-                .iter()
-                .all(|record| record.deliver_at > Some(plan.time))
-        {
-            self.queues.pages.evict(&self.data, config.isolation, range);
-        }
-        let (group, read) = (
-            group.clone(),
-            ScanPlan {
-                ranges: read.ranges,
-                ..plan
-            },
-        );
-        Ok(self
-            .queue
-            .prepare(move |queues, now, effects| queues.scan(now, &group, &read, &records, effects))
-            .await??)
     }
 
     /// Creates a group, unless it exists. Without `start`, the settings of the group determine it.
@@ -421,7 +341,7 @@ impl LedQueue<'_> {
         member: QueueMember,
         offset: Offset,
     ) -> Result<Vec<QueueMessage>, BrokerError> {
-        let record = match self.queues.pages.record(&self.data, offset).await {
+        let record = match self.queues.pages.record(None, &self.data, offset).await {
             Err(error) if error.reason == Reason::OffsetOutOfRange => None,
             record => record?,
         };

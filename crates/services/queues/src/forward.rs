@@ -14,7 +14,7 @@ use quipu_node::Sequenced;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    idle::{GRACE, Idle},
+    idle::{GRACE, Growth, Idle},
     led::LedQueue,
     peer::Append,
     route::TIMEOUT,
@@ -28,7 +28,7 @@ pub(crate) type Unsent = HashMap<GroupId, (Forwarding, Shipment)>;
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LedQueue<'_> {
-    /// Forwards one batch of each group. If no group has one, returns what to wait for.
+    /// Forwards one batch of each group, and scans backlogs. Without work, returns what to wait for.
     /// New records count for the limits of AMQP queues once they are below `settled`.
     pub(crate) async fn forward(
         &self,
@@ -68,6 +68,15 @@ impl LedQueue<'_> {
                 Err(error) => failure = Err(error),
             }
         }
+        let (scanned, mut has_scans) = (self.high_watermark(), false);
+        for group in groups.iter().filter(|it| target.is_none() && !is_amqp(it)) {
+            if configs.config(group).queue.scans {
+                has_scans = true;
+                // The members report a log that cannot be read.
+                let scanning = self.unless_bucket_fails(Box::pin(self.catch_up(group)));
+                is_busy |= matches!(scanning.await, Ok(Some(false)));
+            }
+        }
         if has_limits && *settled < self.high_watermark() {
             *settled = self.high_watermark();
             sleep(if is_busy { Duration::ZERO } else { GRACE }).await;
@@ -80,6 +89,7 @@ impl LedQueue<'_> {
         Ok(Some(Idle {
             appended: (target.is_some() || has_limits).then_some(appended),
             available: has_limits.then_some(available),
+            growth: has_scans.then(|| Growth::after(scanned, self.data.high_watermark())),
             due: due.map(|due| Box::pin(sleep(due.since(self.queues.node.now())))),
             topic: self.topic.id,
             target,

@@ -2,14 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_coordinator::group::GroupId;
+use quipu_coordinator::{group::GroupId, queue::OffsetRange};
 use quipu_metadata::{BrokerError, GroupConfig, Outcome, Reason, Topic, queue_state_key};
 use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TopicId};
 use quipu_node::{LogEnds, RequestPartition, TrafficCounters};
 use quipu_proto::peer::v1::{CreateQueueState, change_request::Change};
 use quipu_replication::{AppendError, Partition};
 
-use crate::{messages::QueueProgress, partition::QueuePartition, queues::Queues};
+use crate::{
+    messages::QueueProgress, pages::DecodedRecords, partition::QueuePartition, queues::Queues,
+};
 
 /// The interval at which a request checks whether the state partition has a leader.
 pub(crate) const STATE_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -35,6 +37,20 @@ impl LedQueue<'_> {
     /// Returns the offset at which a group stops.
     pub(crate) fn readable_end(&self, group: &GroupId) -> Offset {
         LogEnds::of(&self.data).readable(self.isolation(group))
+    }
+
+    /// Reads the first of some records for a group.
+    pub(crate) async fn read(
+        &self,
+        group: &GroupId,
+        wanted: &[OffsetRange],
+        max_bytes: usize,
+    ) -> Result<DecodedRecords, BrokerError> {
+        let (reader, source) = ((&*self.queue, group), (&self.data, self.isolation(group)));
+        let pages = &self.queues.pages;
+        pages
+            .read_for(Some(reader), source, wanted, max_bytes)
+            .await
     }
 
     pub(crate) fn progress(&self) -> QueueProgress {

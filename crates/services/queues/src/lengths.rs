@@ -190,6 +190,7 @@ impl LedQueue<'_> {
                 QueueLength {
                     oldest,
                     first_written,
+                    is_age_unknown: times.is_none(),
                     loaded_for: Some(loaded_for),
                     ..QueueLength::of(&view, counted_end)
                 },
@@ -221,16 +222,14 @@ impl LedQueue<'_> {
             .queue
             .prepare(move |queues, _, _| queues.head(&own, rest.end, MAX_HEAD_RECORDS));
         let head = listing.await?.unwrap_or_default();
-        let read = pages
-            .read(&self.data, config.isolation, &head, MAX_TAKE_BYTES)
-            .await?;
+        let read = self.read(group, &head, MAX_TAKE_BYTES).await?;
         let times = read.records.iter().filter(|it| has_time(it)).map(due);
         Ok(Some((first.timestamp, times.fold(due(&first), Ord::min))))
     }
 
     /// Returns `None` if a read may need the bucket, and fails or takes too long. Declarations and
     /// listings need a length, and must work during an outage.
-    async fn unless_bucket_fails<T>(
+    pub(crate) async fn unless_bucket_fails<T>(
         &self,
         reading: impl Future<Output = Result<T, BrokerError>>,
     ) -> Result<Option<T>, BrokerError> {

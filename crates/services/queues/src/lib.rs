@@ -41,6 +41,7 @@ mod receiver;
 mod route;
 
 mod router;
+mod scan;
 mod schedule_discards;
 mod schedule_leader;
 pub mod scheduled;
@@ -62,7 +63,7 @@ pub use messages::{
     QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress, QueueRequestError, Receive,
     Received,
 };
-pub use observe::{QueueFigures, Spared};
+pub use observe::{Completeness, QueueFigures, Spared};
 pub use pages::record_bytes;
 pub use peer::QueuesService;
 pub use queues::Queues;

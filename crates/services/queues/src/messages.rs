@@ -104,6 +104,8 @@ pub struct QueueLength {
     /// The timestamp of the first such message, from which retention counts. Only the leader of a
     /// partition has it.
     pub first_written: Option<TimestampMs>,
+    /// Whether the oldest message could not be read. Only the leader of a partition knows this.
+    pub is_age_unknown: bool,
     /// The time since a coordinator of the queue has loaded its state, which restarts the locks.
     pub loaded_for: Option<Duration>,
 }
@@ -118,7 +120,16 @@ impl QueueLength {
             dead: view.dead,
             oldest: None,
             first_written: None,
+            is_age_unknown: false,
             loaded_for: None,
+        }
+    }
+
+    #[must_use]
+    pub(crate) fn without_age(self) -> Self {
+        Self {
+            is_age_unknown: self.waiting + self.locked > 0,
+            ..self
         }
     }
 

@@ -3,10 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::{group::GroupId, queue::Outcomes};
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{FullAt, Lack, Outcomes},
+};
 use quipu_metadata::{BrokerError, Reason, queue_state_key};
 use quipu_model::{Offset, PartitionKey, TopicName};
-use quipu_node::{Admission, Rest, retention_ratio};
+use quipu_node::{Admission, LogEnds, Rest, retention_ratio};
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -39,22 +42,36 @@ pub struct QueueFigures {
     pub retention_ratio: f64,
     /// The outcomes since the previous measurement.
     pub outcomes: Outcomes,
+    pub completeness: Completeness,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Completeness {
+    Whole,
+    /// The numbers are known, but the oldest message could not be read in time.
+    WithoutAge,
+    /// The coordinator has not answered.
+    Unknown,
 }
 
 impl Admission for Queues {
-    /// Checks that no queue of a partition has reached its maximum length.
+    /// Checks that no queue of a partition is full.
     fn admit(&self, topic: &TopicName, data: &Partition) -> Result<(), BrokerError> {
         let queue = self.partition(data.key());
-        match queue.and_then(|queue| queue.full_group(*data.high_watermark().borrow())) {
-            Some(group) if data.is_leader() => Err(BrokerError::new(
-                Reason::QueueFull,
-                format!(
-                    "the queue of group {group} is full in partition {} of {topic}: retry after consumers have caught up, or raise quipu.share.max.length",
-                    data.key().partition
-                ),
-            )),
-            _ => Ok(()),
-        }
+        let limit = queue.and_then(|it| it.reached_limit(*data.high_watermark().borrow()));
+        let Some(FullAt { group, lack, .. }) = limit.filter(|_| data.is_leader()) else {
+            return Ok(());
+        };
+        let place = format!("partition {} of {topic}", data.key().partition);
+        let message = match lack {
+            Lack::Length => format!(
+                "the queue of group {group} is full in {place}: retry after consumers have caught up, or raise quipu.share.max.length"
+            ),
+            Lack::Memory => format!(
+                "the queue of group {group} has no memory for more message ids or delayed messages in {place}: retry later, shorten quipu.share.dedup.window.ms, or raise the broker's --memory"
+            ),
+        };
+        Err(BrokerError::new(Reason::QueueFull, message))
     }
 
     fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>> {
@@ -110,17 +127,38 @@ impl Queues {
                 continue;
             }
             let Ok(Ok(led)) = timeout_at(deadline, self.led_queue(key)).await else {
+                figures.extend(self.unknown_figures(key));
                 continue;
             };
             let state = self.node.table.replica(queue_state_key(key));
             let rest = state.and_then(|state| Rest::of(&led.data, &state));
             match led.recall(rest) {
                 Some(known) => figures.extend(known),
-                None => measuring.push(async move { led.measure(rest, deadline).await }),
+                None => measuring.push(async move {
+                    let measured = led.measure(rest, deadline).await;
+                    measured.unwrap_or_else(|| self.unknown_figures(key))
+                }),
             }
         }
-        figures.extend(join_all(measuring).await.into_iter().flatten().flatten());
+        figures.extend(join_all(measuring).await.into_iter().flatten());
         figures
+    }
+
+    /// Marks the queues of a partition, so that its messages do not count as none.
+    fn unknown_figures(&self, key: PartitionKey) -> Vec<(QueueName, QueueFigures)> {
+        let image = self.node.metadata.image();
+        let unknown = |group: &GroupId| {
+            let (topic, group) = (image.topic_by_id(key.topic)?.name.clone(), group.clone());
+            let figures = QueueFigures {
+                length: QueueLength::default(),
+                retention_ratio: 0.0,
+                outcomes: Outcomes::default(),
+                completeness: Completeness::Unknown,
+            };
+            Some((QueueName { topic, group }, figures))
+        };
+        let groups = image.group_configs.queues_of(key.topic);
+        groups.filter_map(unknown).collect()
     }
 }
 
@@ -130,7 +168,8 @@ impl LedQueue<'_> {
         let image = self.queues.node.metadata.image();
         let recalled = self.queue.measured.read(rest, |it| {
             let is_same = image.group_configs.has_version(&it.settings);
-            is_same.then(|| self.figures(it, BTreeMap::new()))
+            let must_free = it.holds_memory && self.queues.limits.memory.is_short();
+            (is_same && !must_free).then(|| self.figures(it, BTreeMap::new()))
         });
         recalled.flatten()
     }
@@ -142,11 +181,15 @@ impl LedQueue<'_> {
     ) -> Option<Vec<(QueueName, QueueFigures)>> {
         let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
         // An empty queue needs only this one event.
-        let reading = self.queue.prepare(|queues, _, _| {
+        let (ends, own) = (LogEnds::of(&self.data), Arc::clone(&configs));
+        let reading = self.queue.prepare(move |queues, now, effects| {
+            let end = |group: &GroupId| ends.readable(own.config(group).isolation);
+            let holds_memory = queues.free_memory(now, end, effects);
             let views = queues.groups().map(|(id, view)| (id.clone(), view));
-            (views.collect::<BTreeMap<_, _>>(), queues.take_outcomes())
+            let views: BTreeMap<_, _> = views.collect();
+            (views, queues.take_outcomes(), holds_memory)
         });
-        let (views, outcomes) = timeout_at(deadline, reading).await.ok()?.ok()?;
+        let (views, outcomes, holds_memory) = timeout_at(deadline, reading).await.ok()?.ok()?;
         for (group, outcomes) in &outcomes {
             self.note(group, Discarded::Dropped(*outcomes));
         }
@@ -155,7 +198,7 @@ impl LedQueue<'_> {
             && (configs.queues_of(self.topic.id)).all(|it| views.contains_key(it));
         let mut lengths: BTreeMap<_, _> = views
             .iter()
-            .map(|(group, view)| (group.clone(), QueueLength::of(view, end)))
+            .map(|(group, view)| (group.clone(), QueueLength::of(view, end).without_age()))
             .collect();
         let mut is_exact = is_empty;
         if !is_empty && let Ok(Ok(exact)) = timeout_at(deadline, Box::pin(self.lengths(None))).await
@@ -170,6 +213,7 @@ impl LedQueue<'_> {
         let measured = Measured {
             settings: configs.version(self.topic.id, lengths.keys().cloned()),
             lengths: lengths.iter().map(|(id, it)| (*it, oldest(id))).collect(),
+            holds_memory,
         };
         let figures = self.figures(&measured, outcomes.into_iter().collect());
         self.queue.measured.set(rest, || measured);
@@ -187,6 +231,10 @@ impl LedQueue<'_> {
                 length,
                 retention_ratio: self.retention_ratio(group, oldest, length),
                 outcomes: outcomes.remove(group).unwrap_or_default(),
+                completeness: match length.is_age_unknown {
+                    true => Completeness::WithoutAge,
+                    false => Completeness::Whole,
+                },
             };
             let (topic, group) = (self.topic.name.clone(), group.clone());
             (QueueName { topic, group }, figures)

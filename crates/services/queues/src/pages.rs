@@ -1,141 +1,33 @@
 //! A cache of decoded records. Without it, each delivery of one message would decode a whole batch.
+//!
+//! Delays and priorities scatter the reads of a group over its backlog. Of each batch, the cache
+//! then keeps only the records that the group reads soon.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+mod page;
 
-use bytes::{Bytes, BytesMut};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
 use parking_lot::Mutex;
-use quipu_coordinator::queue::{OffsetRange, push_range};
-use quipu_metadata::BrokerError;
-use quipu_model::{
-    Isolation, Offset, PartitionKey,
-    batch::{Compression, Record, RecordBatch, RecordHeader, split_batches},
+use quipu_coordinator::{
+    group::GroupId,
+    queue::{OffsetRange, push_range, sort_ranges},
 };
-use quipu_node::{LogEnds, read_visible};
+use quipu_metadata::BrokerError;
+use quipu_model::{Isolation, Offset, PartitionKey, batch::Record};
 use quipu_replication::Partition;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::time::Instant;
 
-/// The size of a read from the log. The first batch is read whatever its size.
-const READ_BYTES: usize = 32 << 10;
-/// The maximum number of reads for a page that begins with markers or aborted records.
-const MAX_READS: usize = 128;
-/// The size at which a page ends, even within a batch.
-const MAX_PAGE_BYTES: usize = 2 << 20;
+pub use self::page::record_bytes;
+use self::page::{Batches, Page};
+use crate::partition::QueuePartition;
+
 /// Most records are finished by then. A light load would otherwise fill the cache with them.
 const MAX_AGE: Duration = Duration::from_secs(60);
+/// The time within which a record must be due to be decoded with another one of its batch.
+const HORIZON: Duration = Duration::from_secs(30);
 
-/// Limits the number of batches that are decompressed at the same time. Each can take 64 MiB.
-static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
-
-/// Returns the approximate memory of a decoded record.
-pub fn record_bytes(record: &Record) -> usize {
-    let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers = record
-        .headers
-        .iter()
-        .map(|header| size_of::<RecordHeader>() + header.key.len() + length(&header.value));
-    size_of::<Record>() + length(&record.key) + length(&record.value) + headers.sum::<usize>()
-}
-
-/// All records of a range of offsets that are visible with one isolation level.
-#[derive(Debug)]
-struct Page {
-    range: OffsetRange,
-    records: Vec<Record>,
-    bytes: usize,
-}
-
-impl Page {
-    /// The approximate memory of an empty page in the cache.
-    const OVERHEAD_BYTES: usize = 256;
-
-    async fn read(
-        partition: &Partition,
-        isolation: Isolation,
-        from: Offset,
-    ) -> Result<Self, BrokerError> {
-        let ends = LogEnds::of(partition);
-        let (mut range, mut bytes) = (OffsetRange::new(from, from), Bytes::new());
-        for _ in 0..MAX_READS {
-            let visible = read_visible(partition, range.end, READ_BYTES, isolation, ends).await?;
-            (range.end, bytes) = (visible.next_offset, visible.bytes);
-            if !bytes.is_empty() || range.end >= ends.readable(isolation) {
-                break;
-            }
-        }
-        let batches = split_batches(bytes);
-        let batches = batches.collect::<Result<Vec<_>, _>>()?;
-        if batches
-            .iter()
-            .all(|batch| batch.header().compression() == Compression::None)
-        {
-            return Self::decode(batches, range);
-        }
-        let permit = DECOMPRESSION_PERMITS.acquire().await;
-        let decoding = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            Self::decode(batches, range)
-        });
-        decoding.await.map_err(|_| BrokerError::shutting_down())?
-    }
-
-    fn decode(batches: Vec<RecordBatch>, range: OffsetRange) -> Result<Self, BrokerError> {
-        let mut page = Self {
-            range,
-            records: Vec::new(),
-            bytes: Self::OVERHEAD_BYTES,
-        };
-        'batches: for batch in batches {
-            for record in batch.records()? {
-                let mut record = record?;
-                if page.bytes >= MAX_PAGE_BYTES {
-                    page.range.end = record.offset;
-                    break 'batches;
-                }
-                if record.offset >= range.first {
-                    record.headers.shrink_to_fit();
-                    page.bytes += record_bytes(&record);
-                    page.records.push(record);
-                }
-            }
-        }
-        page.detach();
-        Ok(page)
-    }
-
-    /// Returns the records at or after an offset.
-    fn records_from(&self, offset: Offset) -> &[Record] {
-        &self.records[self
-            .records
-            .partition_point(|record| record.offset < offset)..]
-    }
-
-    /// Copies the contents of the records. They would otherwise keep a deleted segment on disk, or
-    /// a large decompressed batch in memory.
-    fn detach(&mut self) {
-        self.records.shrink_to_fit();
-        let fields = self.records.iter_mut().flat_map(|record| {
-            let headers = record
-                .headers
-                .iter_mut()
-                .flat_map(|header| header.value.iter_mut().chain([&mut header.key]));
-            record
-                .key
-                .iter_mut()
-                .chain(&mut record.value)
-                .chain(headers)
-        });
-        let fields: Vec<_> = fields.collect();
-        let mut buffer = BytesMut::with_capacity(fields.iter().map(|field| field.len()).sum());
-        for field in fields {
-            buffer.extend_from_slice(field);
-            *field = buffer.split().freeze();
-        }
-    }
-}
+/// The group that a read is for.
+pub(crate) type Reader<'a> = (&'a QueuePartition, &'a GroupId);
 
 /// The records of the first part of the requested ranges.
 #[derive(Debug, Default)]
@@ -172,27 +64,50 @@ impl View {
     }
 }
 
+type Place = (View, Offset);
+
 #[derive(Debug, Default)]
 struct Pages {
-    by_offset: BTreeMap<(View, Offset), Arc<Page>>,
-    by_age: VecDeque<((View, Offset), Instant)>,
+    /// Each page has its number in `by_age`. No page lies within another.
+    by_offset: BTreeMap<Place, (Arc<Page>, u64)>,
+    by_age: BTreeMap<u64, (Place, Instant)>,
+    added: u64,
     bytes: usize,
 }
 
 impl Pages {
+    /// Returns the last page that begins at or before an offset.
+    fn before(&self, view: View, offset: Offset) -> Option<&Arc<Page>> {
+        let mut earlier = self.by_offset.range((view, Offset::ZERO)..=(view, offset));
+        Some(&earlier.next_back()?.1.0)
+    }
+
     /// Adds a page, and removes those that are too old or exceed `max_bytes`.
     fn add(&mut self, view: View, page: &Arc<Page>, max_bytes: usize, now: Instant) {
-        let place = (view, page.range.first);
-        if !page.range.is_empty() && !self.by_offset.contains_key(&place) {
-            self.by_offset.insert(place, Arc::clone(page));
-            self.by_age.push_back((place, now));
+        let (range, place) = (page.range, (view, page.range.first));
+        let earlier = self.before(view, range.first);
+        if !range.is_empty() && earlier.is_none_or(|it| it.range.end < range.end) {
+            self.remove(view, range);
+            self.added += 1;
+            self.by_offset.insert(place, (Arc::clone(page), self.added));
+            self.by_age.insert(self.added, (place, now));
             self.bytes += page.bytes;
         }
-        while let Some(&(oldest, added)) = self.by_age.front()
-            && (self.bytes > max_bytes || now >= added + MAX_AGE)
+        while let Some(oldest) = self.by_age.first_entry()
+            && (self.bytes > max_bytes || now >= oldest.get().1 + MAX_AGE)
         {
-            self.by_age.pop_front();
-            self.bytes -= self.by_offset.remove(&oldest).map_or(0, |page| page.bytes);
+            let removed = self.by_offset.remove(&oldest.remove().0);
+            self.bytes -= removed.map_or(0, |(page, _)| page.bytes);
+        }
+    }
+
+    /// Removes the pages that lie within a range.
+    fn remove(&mut self, view: View, range: OffsetRange) {
+        let places = (view, range.first)..(view, range.end);
+        let is_within = |_: &Place, it: &mut (Arc<Page>, u64)| it.0.range.end <= range.end;
+        for (_, (page, number)) in self.by_offset.extract_if(places, is_within) {
+            self.bytes -= page.bytes;
+            self.by_age.remove(&number);
         }
     }
 }
@@ -217,11 +132,33 @@ impl PageCache {
         wanted: &[OffsetRange],
         max_bytes: usize,
     ) -> Result<DecodedRecords, BrokerError> {
+        self.read_for(None, (partition, isolation), wanted, max_bytes)
+            .await
+    }
+
+    /// Like [`Self::read`]. With a reader, only the neighbors that it needs enter the cache.
+    pub(crate) async fn read_for(
+        &self,
+        reader: Option<Reader<'_>>,
+        (partition, isolation): (&Partition, Isolation),
+        wanted: &[OffsetRange],
+        max_bytes: usize,
+    ) -> Result<DecodedRecords, BrokerError> {
+        let view = View::new(partition, isolation);
         let (mut read, mut bytes, mut pages) = (DecodedRecords::default(), 0, 0);
         let mut last = Offset::ZERO;
-        for mut rest in wanted.iter().copied() {
+        for (index, mut rest) in wanted.iter().copied().enumerate() {
             while !rest.is_empty() {
-                let page = self.page(partition, isolation, rest.first).await?;
+                let cached = self.pages.lock().before(view, rest.first).cloned();
+                let page = match cached.filter(|it| it.range.contains(rest.first)) {
+                    Some(page) => page,
+                    None => {
+                        let batches = Batches::read(partition, isolation, rest.first).await?;
+                        let later = &wanted[index + 1..];
+                        let kept = self.kept(reader, &batches, rest, later).await;
+                        self.add(view, batches.decode(kept).await?, rest.first)
+                    }
+                };
                 let mut part = page.range.intersection(rest);
                 // A record keeps its whole page in memory, so scattered records count more.
                 pages +=
@@ -256,17 +193,16 @@ impl PageCache {
 
     /// Returns the record at an offset, even if its transaction is open or aborted. Returns `None`
     /// if compaction has removed it.
-    ///
-    /// # Errors
-    /// Returns an error if the log cannot be read.
-    pub async fn record(
+    pub(crate) async fn record(
         &self,
+        reader: Option<Reader<'_>>,
         partition: &Partition,
         offset: Offset,
     ) -> Result<Option<Record>, BrokerError> {
         // Most groups read committed records, so that page is probably in the cache.
         for isolation in [Isolation::ReadCommitted, Isolation::ReadUncommitted] {
-            let mut read = self.read(partition, isolation, &[offset.into()], 0).await?;
+            let (source, wanted) = ((partition, isolation), [offset.into()]);
+            let mut read = self.read_for(reader, source, &wanted, 0).await?;
             if let Some(record) = read.records.pop() {
                 return Ok(Some(record));
             }
@@ -276,48 +212,47 @@ impl PageCache {
 
     /// Removes the pages that end within a range.
     pub(crate) fn evict(&self, partition: &Partition, isolation: Isolation, range: OffsetRange) {
-        let key = View::new(partition, isolation);
-        let Pages {
-            by_offset,
-            by_age,
-            bytes,
-        } = &mut *self.pages.lock();
-        let before = by_offset
-            .range((key, Offset::ZERO)..=(key, range.first))
-            .next_back();
-        let first = before.map_or((key, range.first), |(first, _)| *first);
-        for (place, page) in by_offset.extract_if(first..(key, range.end), |_, page| {
-            range.first < page.range.end && page.range.end <= range.end
-        }) {
-            *bytes -= page.bytes;
-            if let Some(index) = by_age.iter().rposition(|it| it.0 == place) {
-                by_age.remove(index);
-            }
-        }
+        let (view, mut pages) = (View::new(partition, isolation), self.pages.lock());
+        let earlier = pages.before(view, range.first).map(|it| it.range);
+        let first = earlier
+            .filter(|it| it.contains(range.first))
+            .unwrap_or(range);
+        pages.remove(view, OffsetRange::new(first.first, range.end));
     }
 
-    /// Returns a page that contains an offset, or an empty page at the end of the log.
-    async fn page(
+    /// Returns the offsets to decode for a read of `next` and of the `later` ranges.
+    async fn kept(
         &self,
-        partition: &Partition,
-        isolation: Isolation,
-        offset: Offset,
-    ) -> Result<Arc<Page>, BrokerError> {
-        let key = View::new(partition, isolation);
-        if let Some((_, page)) = self
-            .pages
-            .lock()
-            .by_offset
-            .range((key, Offset::ZERO)..=(key, offset))
-            .next_back()
-            && page.range.contains(offset)
-        {
-            return Ok(Arc::clone(page));
+        reader: Option<Reader<'_>>,
+        batches: &Batches,
+        next: OffsetRange,
+        later: &[OffsetRange],
+    ) -> Vec<OffsetRange> {
+        let within = batches.range;
+        let Some((queue, group)) = reader.filter(|_| next.end < within.end) else {
+            return vec![OffsetRange::new(next.first, within.end)];
+        };
+        // The cache must keep these records until they are due, beside those of other queues.
+        let max_timed = (self.max_bytes / 2 / batches.bytes_for_each()) as u64;
+        let group = group.clone();
+        let asking = queue.prepare(move |queues, now, _| {
+            queues.upcoming(now, &group, within, (HORIZON, max_timed))
+        });
+        // Without its coordinator, the group has no use for the neighbors.
+        let mut kept = Box::pin(asking).await.unwrap_or_default();
+        kept.push(next);
+        kept.extend(later.iter().take_while(|it| it.first < within.end));
+        sort_ranges(kept)
+    }
+
+    /// Returns the page that begins at an offset, which is empty at the end of the log.
+    fn add(&self, view: View, decoded: Vec<Page>, offset: Offset) -> Arc<Page> {
+        let (mut pages, now, mut found) = (self.pages.lock(), Instant::now(), None);
+        for page in decoded.into_iter().map(Arc::new) {
+            pages.add(view, &page, self.max_bytes, now);
+            found = found.or((page.range.first == offset).then_some(page));
         }
-        let page = Arc::new(Page::read(partition, isolation, offset).await?);
-        let mut pages = self.pages.lock();
-        pages.add(key, &page, self.max_bytes, Instant::now());
-        Ok(page)
+        found.unwrap_or_else(|| Arc::new(Page::empty(OffsetRange::new(offset, offset))))
     }
 }
 
@@ -340,7 +275,7 @@ mod tests {
         for (room, kept) in [(1000, 60), (10, 10)] {
             let (mut pages, start) = (Pages::default(), Instant::now());
             for second in 0..200 {
-                let page = Page::decode(Vec::new(), Offset::new(second).into()).unwrap();
+                let page = Page::empty(Offset::new(second).into());
                 let now = start + Duration::from_secs(second);
                 pages.add(view, &Arc::new(page), room * Page::OVERHEAD_BYTES, now);
             }

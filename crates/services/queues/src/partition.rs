@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use quipu_coordinator::{
     Now,
     group::GroupId,
-    queue::{Effects, QueueCoordinator, QueueNotification},
+    queue::{Effects, FullAt, QueueCoordinator, QueueNotification},
 };
-use quipu_metadata::{BrokerError, Metadata, SettingsVersion};
+use quipu_metadata::{BrokerError, Metadata, PARKING_LEVEL, SettingsVersion};
 use quipu_model::{Offset, PartitionKey};
 use quipu_node::{CoordinatorHandle, NotificationHandler, Resting};
 use quipu_replication::{Watchable, Watched};
@@ -42,6 +42,8 @@ pub(crate) struct Measured {
     pub(crate) settings: SettingsVersion,
     /// The length and the oldest unfinished offset of each group of `settings`.
     pub(crate) lengths: Box<[(QueueLength, Offset)]>,
+    /// Whether a group has memory that it may give back.
+    pub(crate) holds_memory: bool,
 }
 
 /// The queue groups of one partition.
@@ -131,11 +133,13 @@ impl QueuePartition {
         self.events.forwarding_due.subscribe()
     }
 
-    /// Returns a group that has reached its maximum length and rejects new records.
-    pub(crate) fn full_group(&self, high_watermark: Offset) -> Option<GroupId> {
+    /// Returns the limit for which the partition rejects new records.
+    pub(crate) fn reached_limit(&self, high_watermark: Offset) -> Option<FullAt> {
         let full_at = self.events.full_at.lock();
-        let (offset, group) = full_at.as_ref()?;
-        (high_watermark >= *offset).then(|| group.clone())
+        full_at
+            .as_ref()
+            .filter(|it| high_watermark >= it.offset)
+            .cloned()
     }
 
     /// Waits for the earlier requests that read records for a group.
@@ -189,7 +193,7 @@ struct QueueEvents {
     /// Increases whenever records become available.
     available: Watchable<u64>,
     forwarding_due: Watchable<()>,
-    full_at: Mutex<Option<(Offset, GroupId)>>,
+    full_at: Mutex<Option<FullAt>>,
     upkeep: mpsc::UnboundedSender<QueueNotification>,
 }
 
@@ -204,6 +208,9 @@ impl QueueEvents {
     fn follow_metadata(&self, queues: &mut QueueCoordinator, now: Now, effects: &mut Effects) {
         let image = self.metadata.image();
         queues.settings_changed(image.group_configs.queues(), effects);
+        if image.used_feature_level >= PARKING_LEVEL {
+            queues.allow_parking();
+        }
         if let Some(end) = image.assignment(self.data).and_then(|it| it.recovered_end) {
             queues.rewind(now, end, effects);
         }

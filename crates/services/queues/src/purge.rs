@@ -75,7 +75,7 @@ impl LedQueue<'_> {
                 return Ok(Some(end));
             }
         }
-        let max = self.queues.limits.bytes;
+        let max = self.queues.limits.memory.max_bytes();
         let purging = self.remove(group, move |queues, now, group, effects| {
             let next = queues.describe(group)?.next;
             match config.queue.scans && next < readable {

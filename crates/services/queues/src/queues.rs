@@ -91,10 +91,7 @@ impl Queues {
             partitions: RwLock::default(),
             newly_started: Mutex::default(),
             has_started: Notify::new(),
-            limits: QueueLimits {
-                bytes: memory_bytes / 4,
-                ..QueueLimits::default()
-            },
+            limits: QueueLimits::new(memory_bytes / 4),
             pages: PageCache::new(memory_bytes / 8),
             consumers: QueueConsumers::default(),
             router: OnceLock::new(),

@@ -34,7 +34,7 @@ impl LedQueue<'_> {
         let offsets: Vec<_> = ranges.flat_map(OffsetRange::offsets).collect();
         let mut versions = Versions::default();
         for offset in offsets {
-            if let Some(record) = self.queues.pages.record(&self.data, offset).await?
+            if let Some(record) = self.queues.pages.record(None, &self.data, offset).await?
                 && let Some(cron) = Cron::of(&record)
             {
                 let (name, digest) = (cron.name.clone(), Some(scheduled::digest(&record)));

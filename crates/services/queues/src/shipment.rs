@@ -131,7 +131,7 @@ impl LedQueue<'_> {
             let Some(record) = self
                 .queues
                 .pages
-                .record(&self.data, outgoing.offset)
+                .record(Some((&self.queue, group)), &self.data, outgoing.offset)
                 .await?
             else {
                 // Compaction has removed the record, which ends with its neighbors.
@@ -266,7 +266,7 @@ impl LedQueue<'_> {
             let mut copy = match self
                 .queues
                 .pages
-                .record(&self.data, outgoing.offset)
+                .record(Some((&self.queue, group)), &self.data, outgoing.offset)
                 .await?
             {
                 Some(mut record) if config.queue.publishes => {

@@ -219,6 +219,7 @@ impl From<v1::QueueLength> for QueueLength {
             dead: length.dead,
             oldest: length.oldest_timestamp_ms.map(TimestampMs::new),
             first_written: None,
+            is_age_unknown: false,
             loaded_for: None,
         }
     }

@@ -1,7 +1,9 @@
 //! Measures the groups of the streams that this node leads.
 
-use futures::future::{BoxFuture, join_all};
-use quipu_coordinator::queue::Outcomes;
+use std::collections::HashSet;
+
+use futures::future::{BoxFuture, FutureExt, join_all};
+use quipu_coordinator::{BudgetUse, queue::Outcomes};
 use quipu_metadata::BrokerError;
 use quipu_metadata::stream_names::{escape, group_resource};
 use quipu_model::{Offset, TimestampMs, TopicId};
@@ -15,18 +17,38 @@ use crate::{
 };
 
 impl Streams {
-    /// Leaves out the streams that do not answer before the deadline.
+    /// Returns the use of the memory for the groups of streams.
+    pub fn group_memory(&self) -> BudgetUse<TopicId> {
+        self.ledger_memory.usage()
+    }
+
+    /// A stream that does not answer before the deadline keeps its last figures.
     pub fn measure_groups(&self, deadline: Instant) -> BoxFuture<'_, Vec<StreamLag>> {
         let states = self.states.read();
         let active = states.iter().filter(|(_, state)| {
             let state = state.upgrade();
             state.is_some_and(|it| it.ledger.handle.while_active(|| ()).is_ok())
         });
-        let measuring =
-            join_all(active.map(|(id, _)| timeout_at(deadline, self.measure(*id, deadline))));
+        let measuring = join_all(active.map(|(&id, _)| {
+            timeout_at(deadline, self.measure(id, deadline)).map(move |it| (id, it))
+        }));
         Box::pin(async {
-            let lags = measuring.await.into_iter().flatten().flatten().flatten();
-            let lags: Vec<_> = lags.collect();
+            let (mut lags, mut late) = (Vec::new(), HashSet::new());
+            for (id, measured) in measuring.await {
+                match measured {
+                    Ok(measured) => lags.extend(measured.into_iter().flatten()),
+                    Err(_) => late.extend(self.node.topic_name(id)),
+                }
+            }
+            let last = self.last_lags().into_iter();
+            lags.extend(
+                last.filter(|it| late.contains(&it.topic))
+                    .map(|it| StreamLag {
+                        is_incomplete: true,
+                        outcomes: Outcomes::default(),
+                        ..it
+                    }),
+            );
             self.last_lags.lock().clone_from(&lags);
             lags
         })
@@ -71,7 +93,8 @@ async fn measure_anew(
         // A slow bucket must not hide the lag. A topic without append times has the time 0.
         let time = timeout_at(deadline, log.time_at(first)).await;
         let time = time.ok().and_then(Result::ok);
-        rest = rest.filter(|_| time.is_some());
+        let is_incomplete = time.is_none();
+        rest = rest.filter(|_| !is_incomplete);
         let time = time.flatten().filter(|ms| *ms > 0);
         let lag = StreamLag {
             topic: led.topic.name.clone(),
@@ -81,6 +104,7 @@ async fn measure_anew(
             pending: it.pending,
             oldest: time.map(|ms| TimestampMs::new(ms.cast_signed())),
             retention_ratio: 0.0,
+            is_incomplete,
             outcomes: it.outcomes,
         };
         lags.push((lag, Offset::new(first)));

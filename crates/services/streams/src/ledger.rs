@@ -32,9 +32,9 @@ pub(crate) use self::{
     claims::Claim,
     deliveries::{Delivery, Plan, Reader},
     lifetime::Deadline,
-    memory::LedgerMemory,
+    memory::{LedgerMemory, LedgerShare},
 };
-use self::{group::Group, memory::Share, progress::Tally};
+use self::{group::Group, progress::Tally};
 use crate::{
     extent::Extent,
     id::{IdExt, TRIM_STEP},
@@ -98,7 +98,7 @@ pub(crate) struct Ledger {
     /// The tokens and the offsets of the last deliveries. The record of a consumer has only its own
     /// last one, but several connections can use its name.
     recent: VecDeque<(u64, Range<u64>)>,
-    memory: Share,
+    memory: LedgerShare,
     logged_bytes: usize,
     deadline: Deadline,
     next_tick: Option<Duration>,
@@ -109,7 +109,7 @@ pub(crate) fn full(message: impl Into<String>) -> BrokerError {
 }
 
 impl Ledger {
-    pub(crate) fn new(memory: Arc<LedgerMemory>) -> Self {
+    pub(crate) fn new(memory: LedgerShare) -> Self {
         Self {
             head: StreamHead::default(),
             extent: Arc::default(),
@@ -117,7 +117,7 @@ impl Ledger {
             group_bytes: 0,
             tallies: BTreeMap::new(),
             recent: VecDeque::new(),
-            memory: Share::new(memory),
+            memory,
             logged_bytes: 0,
             deadline: Deadline::default(),
             next_tick: None,

@@ -47,7 +47,7 @@ pub struct Streams {
     pub(crate) keys: Keys,
     pub(crate) last_lags: Mutex<Vec<StreamLag>>,
     pub(crate) lanes: Lanes<Self>,
-    pub(crate) ledger_memory: Arc<LedgerMemory>,
+    pub(crate) ledger_memory: LedgerMemory,
 }
 
 impl std::fmt::Debug for Streams {
@@ -68,6 +68,8 @@ pub struct StreamLag {
     /// The time of the oldest entry that is undelivered or pending.
     pub oldest: Option<TimestampMs>,
     pub retention_ratio: f64,
+    /// Whether these are earlier figures, or the time could not be read.
+    pub is_incomplete: bool,
     /// The outcomes since the previous measurement.
     pub outcomes: Outcomes,
 }

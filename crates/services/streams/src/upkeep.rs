@@ -80,12 +80,12 @@ impl Streams {
     }
 
     fn start_stream(self: &Arc<Self>, data: PartitionKey, running: &RunningReplica) {
-        let (this, memory) = (Arc::clone(self), Arc::clone(&self.ledger_memory));
+        let (this, memory) = (Arc::clone(self), self.ledger_memory.clone());
         let deadline = Deadline::default();
         let state = Arc::new(StreamState {
             deadline: deadline.clone(),
             ledger: self.start_machine("__stream_state", running, move || {
-                Ledger::new(Arc::clone(&memory)).sharing(deadline.clone())
+                Ledger::new(memory.share(data.topic)).sharing(deadline.clone())
             }),
             appends: tokio::sync::RwLock::default(),
             prepared_in: Mutex::default(),

@@ -7,14 +7,20 @@
 //! - `keyed`: a message is delivered only after the previous message with its key is finished.
 //! - `due`: a message is delivered only after a leader's clock has shown its time. If a leader
 //!   without a confirmed time has begun the delay of a retry, the whole delay must really pass.
+//! - `unique`: a message that repeats a recent id is not delivered, at any backlog.
+//! - `urgent`: no scanned message waits behind one with a lower priority, at any backlog.
 //! - `dead`: each dead letter is stored once, with its cause and its number of failures.
 //! - `bounded`: the state stays within its memory, and snapshots shorten its log.
 //! - `independent`: a message that is never settled stops no other. The load checks this.
 
 use std::collections::BTreeMap;
 
-use quipu_coordinator::queue::{QueueCoordinator, SettleAction};
-use quipu_model::TimestampMs;
+use quipu_coordinator::{
+    Now,
+    group::GroupId,
+    queue::{OffsetRange, QueueCoordinator, SettleAction},
+};
+use quipu_model::{Offset, TimestampMs};
 use tokio::time::Instant;
 
 use super::{Check, violated};
@@ -37,13 +43,39 @@ pub(crate) fn check_memory(queues: &QueueCoordinator, limit: usize) -> Check {
     Ok(())
 }
 
+/// Checks the messages that a member has just received as the first.
+pub(crate) fn check_priorities(
+    (queues, now, group): (&QueueCoordinator, Now, &GroupId),
+    history: &History,
+    received: impl Iterator<Item = Offset>,
+) -> Check {
+    let message = |offset: Offset| history.messages[offset.get() as usize];
+    let Some(lowest) = received.min_by_key(|it| message(*it).priority) else {
+        return Ok(());
+    };
+    let next = queues.describe(group).map_or(Offset::ZERO, |it| it.next);
+    let scanned = queues.undelivered(group, OffsetRange::new(Offset::ZERO, next), usize::MAX);
+    let pending = queues
+        .pending(now, group, Offset::ZERO, usize::MAX)
+        .unwrap_or_default();
+    let mut offsets = scanned.into_iter().flatten().flat_map(OffsetRange::offsets);
+    let overtaken = offsets.find(|it| {
+        message(*it).priority > message(lowest).priority
+            && queues.is_due(now, group, *it)
+            && pending.iter().all(|run| !run.range.contains(*it))
+    });
+    overtaken.map_or(Ok(()), |it| {
+        violated("urgent", format!("{lowest} has overtaken {it}"))
+    })
+}
+
 /// Checks the history of queues that have finished all messages.
 pub(crate) fn check(history: &History, letters: &[Letter]) -> Check {
     for queue in Queue::ALL {
         let states = history.messages.iter().map(|message| State {
             due: message
                 .deliver_at
-                .filter(|_| queue == Queue::Ordered)
+                .filter(|_| queue != Queue::Plain)
                 .map(|at| Due::Shown(at, message.earlier_times)),
             ..State::default()
         });
@@ -60,7 +92,14 @@ pub(crate) fn check(history: &History, letters: &[Letter]) -> Check {
             states[letter.offset.get() as usize].letters.push(letter);
         }
         for (offset, state) in states.iter().enumerate() {
-            if let Some(invariant) = state.violated_at_end() {
+            let first = history.messages[offset]
+                .id
+                .filter(|_| queue != Queue::Plain);
+            let invariant = match first.is_some_and(|it| it.get() < offset as u64) {
+                true => state.first_delivery.map(|_| "unique"),
+                false => state.violated_at_end(),
+            };
+            if let Some(invariant) = invariant {
                 return violated(invariant, format!("{queue:?} {offset} ends as {state:?}"));
             }
         }

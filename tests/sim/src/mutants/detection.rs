@@ -99,6 +99,8 @@ impl Mutant {
             Self::RenumbersDeadLetters => &["dead"],
             Self::LimitsOffsetWindow => &["independent"],
             Self::IgnoresMemoryLimit => &["bounded"],
+            Self::ForgetsIds => &["unique"],
+            Self::IgnoresLatePriorities => &["urgent"],
             // If only the offsets or only the output are committed, an input is not processed once.
             Self::MarksBeforeDecision => &["atomic", "aborted-read", "final", "once"],
             Self::ForgetsParticipant

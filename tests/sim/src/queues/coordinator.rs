@@ -25,14 +25,17 @@ use tokio::time::{Instant, timeout};
 
 use super::history::{Event, EventKind, History, Queue};
 use crate::{
-    cluster::Cluster, invariants::queues::check_memory, mutants::Mutant, rng::Rng, trace::note,
+    cluster::Cluster,
+    invariants::{Invariants, queues::check_memory},
+    mutants::Mutant,
+    rng::Rng,
+    trace::note,
 };
 
 pub(crate) const MAX_FAILURES: u16 = 3;
 pub(super) const MAX_LOCKS: u32 = 100;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Message ids fill this memory regularly. Before that, their snapshot needs several chunks.
-const MAX_MEMORY_BYTES: usize = 128 << 10;
+pub(super) const DEDUP_WINDOW: Duration = Duration::from_secs(2);
 
 /// The coordinator of one replica.
 #[derive(Debug)]
@@ -49,16 +52,23 @@ impl Coordinator {
             clock: cluster.clock(node)?,
             history: Arc::clone(&cluster.queue_history),
         });
-        let mut limits = QueueLimits::default();
-        if cluster.mutant != Some(Mutant::IgnoresMemoryLimit) {
-            limits.bytes = MAX_MEMORY_BYTES;
-        }
+        let history = cluster.queue_history.lock();
+        let (memory_bytes, may_park) = (history.memory_bytes, history.may_park);
+        drop(history);
+        let limits = match cluster.mutant {
+            Some(Mutant::IgnoresMemoryLimit) => QueueLimits::default(),
+            _ => QueueLimits::new(memory_bytes),
+        };
         let is_fresh = Arc::<AtomicBool>::default();
         let (loads, trace) = (Arc::clone(&is_fresh), cluster.trace.clone());
         let queues = StandaloneQueues::start(node, state.clone(), clock, move || {
             note!(trace, "node {node} loads the queues");
             loads.store(true, Ordering::Relaxed);
-            QueueCoordinator::new(limits.clone(), Arc::new(settings()))
+            let mut queues = QueueCoordinator::new(limits.clone(), Arc::new(settings()));
+            if may_park {
+                queues.allow_parking();
+            }
+            queues
         });
         Some(Arc::new(Self {
             queues,
@@ -78,12 +88,20 @@ fn settings() -> QueueSettings {
     let ordered = GroupSettings {
         scans: true,
         backoff: [100, 1000].map(Duration::from_millis).into(),
-        dedup_window: Duration::from_secs(3600),
+        dedup_window: DEDUP_WINDOW,
         ..plain.clone()
     };
+    let urgent = GroupSettings {
+        has_strict_priorities: true,
+        ..ordered.clone()
+    };
+    let groups = [
+        (Queue::Ordered.group(), ordered),
+        (Queue::Urgent.group(), urgent),
+    ];
     QueueSettings {
         default: plain,
-        groups: [(Queue::Ordered.group(), ordered)].into_iter().collect(),
+        groups: groups.into_iter().collect(),
     }
 }
 
@@ -123,6 +141,7 @@ pub(super) struct Context<'a> {
     /// The high watermark of the state partition when the request was sent.
     pub(super) state_end: Offset,
     pub(super) mutant: Option<Mutant>,
+    pub(super) invariants: &'a Invariants,
 }
 
 impl Context<'_> {
@@ -186,6 +205,7 @@ impl Client {
                 history,
                 state_end,
                 mutant,
+                invariants: &cluster.invariants,
             };
             if is_fresh.swap(false, Ordering::Relaxed) && mutant == Some(Mutant::ForgetsLocks) {
                 context.forget_locks();
@@ -193,7 +213,8 @@ impl Client {
             let result = request(&mut context);
             cluster
                 .invariants
-                .note(check_memory(queues, MAX_MEMORY_BYTES));
+                .note(check_memory(queues, history.memory_bytes));
+            history.full_at = queues.full_at().map(|it| it.offset);
             (result, first..history.events.len())
         };
         let response = match self.cluster.mutant {

@@ -6,16 +6,20 @@ use quipu_coordinator::{group::GroupId, queue::SettleAction};
 use quipu_model::{Offset, TimestampMs};
 use tokio::time::Instant;
 
+use crate::rng::Rng;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Queue {
     /// Ignores keys and headers, like a share group of Kafka.
     Plain,
     /// Observes keys, priorities and delivery times, and remembers message ids.
     Ordered,
+    /// Like `Ordered` without keys, and with strict priorities.
+    Urgent,
 }
 
 impl Queue {
-    pub(crate) const ALL: [Self; 2] = [Self::Plain, Self::Ordered];
+    pub(crate) const ALL: [Self; 3] = [Self::Plain, Self::Ordered, Self::Urgent];
 
     pub(super) fn group(self) -> GroupId {
         GroupId::new(&format!("{self:?}")).expect("the name consists of letters")
@@ -31,9 +35,23 @@ pub(crate) struct History {
     pub(crate) events: Vec<Event>,
     /// The times of day that coordinators have read from their clocks, in order.
     pub(crate) times: Vec<TimestampMs>,
+    /// The memory of each coordinator.
+    pub(crate) memory_bytes: usize,
+    /// Whether the coordinators may park messages.
+    pub(crate) may_park: bool,
+    /// The offset from which the last coordinator refused messages.
+    pub(crate) full_at: Option<Offset>,
 }
 
 impl History {
+    pub(crate) fn new(mut rng: Rng) -> Self {
+        Self {
+            memory_bytes: *rng.pick(&[48 << 10, 80 << 10, 128 << 10]),
+            may_park: rng.per_mille(800),
+            ..Self::default()
+        }
+    }
+
     /// Returns the offset of the next message.
     pub(crate) fn end(&self) -> Offset {
         Offset::new(self.messages.len() as u64)
@@ -45,6 +63,8 @@ pub(crate) struct Message {
     pub(crate) key: u64,
     pub(crate) priority: u8,
     pub(crate) timestamp: TimestampMs,
+    /// The offset of the first message with this id.
+    pub(crate) id: Option<Offset>,
     pub(crate) deliver_at: Option<TimestampMs>,
     /// The length of [`History::times`] when the message was produced.
     pub(crate) earlier_times: usize,

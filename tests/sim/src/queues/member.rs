@@ -6,7 +6,7 @@ use quipu_coordinator::{
     group::MemberId,
     queue::{
         Acquire, AcquireMode, Attributes, KeyHash, MessageId, QueueError, ReadRange, Retries,
-        ScannedRecord, SettleAction, Settlement,
+        ScanKind, ScannedRecord, SettleAction, Settlement,
     },
 };
 use quipu_model::Offset;
@@ -18,7 +18,7 @@ use super::{
     history::{EventKind, Message, Queue},
 };
 use crate::{
-    invariants::{Check, violated},
+    invariants::{Check, queues::check_priorities, violated},
     mutants::Mutant,
 };
 
@@ -173,8 +173,13 @@ fn scan(event: &mut Context<'_>, end: Offset) -> Result<(), QueueError> {
         return Ok(());
     };
     let offsets = plan.ranges.iter().flat_map(|range| range.offsets());
-    let records =
-        offsets.map(|offset| inspect(offset, event.history.messages[offset.get() as usize]));
+    let records = offsets.map(|offset| {
+        inspect(
+            event.queue,
+            offset,
+            event.history.messages[offset.get() as usize],
+        )
+    });
     let mut records: Vec<_> = records.collect();
     match event.mutant {
         Some(Mutant::IgnoresClockSetBack) => {
@@ -190,6 +195,12 @@ fn scan(event: &mut Context<'_>, end: Offset) -> Result<(), QueueError> {
                 record.attributes.key = None;
             }
         }
+        Some(Mutant::ForgetsIds) if event.queues.describe(event.group)?.waiting > 100 => {
+            records.iter_mut().for_each(|record| record.id = None);
+        }
+        Some(Mutant::IgnoresLatePriorities) if plan.kind != ScanKind::Rest => {
+            records.iter_mut().for_each(|it| it.attributes.priority = 0);
+        }
         Some(Mutant::DropsScheduled) => {
             let next = event.queues.describe(event.group)?.next;
             records.retain(|record| record.offset >= next);
@@ -199,19 +210,20 @@ fn scan(event: &mut Context<'_>, end: Offset) -> Result<(), QueueError> {
     event
         .queues
         .scan(event.now, event.group, &plan, &records, event.effects)
+        .map(drop)
 }
 
-fn inspect(offset: Offset, message: Message) -> ScannedRecord {
+fn inspect(queue: Queue, offset: Offset, message: Message) -> ScannedRecord {
     ScannedRecord {
         offset,
         attributes: Attributes {
-            key: KeyHash::new(message.key + 1),
+            key: KeyHash::new(message.key + 1).filter(|_| queue == Queue::Ordered),
             priority: message.priority,
             expires_at: None,
         },
         deliver_at: message.deliver_at,
-        id: Some(MessageId {
-            hash: u128::from(offset.get()).to_le_bytes(),
+        id: message.id.map(|first| MessageId {
+            hash: u128::from(first.get()).to_le_bytes(),
             timestamp: message.timestamp,
         }),
     }
@@ -229,7 +241,11 @@ fn acquire(
         member,
         max_records,
         mode: AcquireMode::Strict,
-        retries: Retries::Separated,
+        // The separation of failed messages would reorder the others.
+        retries: match event.queue {
+            Queue::Urgent => Retries::Together,
+            _ => Retries::Separated,
+        },
         lock_duration: Some(lock),
         read: &[],
     };
@@ -253,6 +269,11 @@ fn acquire(
             );
             receipts.push((offset, run.deliveries));
         }
+    }
+    if event.queue == Queue::Urgent {
+        let first = receipts.iter().filter(|it| it.1 == 1).map(|it| it.0);
+        let checked = check_priorities((event.queues, now, group), event.history, first);
+        event.invariants.note(checked);
     }
     Ok(receipts)
 }

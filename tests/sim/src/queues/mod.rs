@@ -1,4 +1,4 @@
-//! Simulates two queues that read the same messages.
+//! Simulates three queues that read the same messages, and share a tiny budget of memory.
 //!
 //! The real coordinator stores their state in a replicated partition, and dead letters go to a
 //! second one. The messages are fictitious. The simulator also replaces the broker's code that
@@ -20,7 +20,7 @@ use tokio::{
 
 pub(crate) use self::coordinator::{Coordinator, MAX_FAILURES};
 use self::{
-    coordinator::Client,
+    coordinator::{Client, DEDUP_WINDOW},
     history::{Message, Queue},
     member::Member,
 };
@@ -45,6 +45,8 @@ const MEMBERS_PER_QUEUE: usize = 3;
 /// The second forwarder acts like a deposed leader whose batch is still in transit.
 const FORWARDERS_PER_QUEUE: usize = 2;
 const KEYS: u64 = 200;
+/// Their attributes exceed each budget.
+const BURST_MESSAGES: usize = 1500;
 /// The maximum time without a finished message after the faults have ended.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -103,6 +105,7 @@ impl QueueLoad {
             cluster.set_clock_skew(*node, skew.unwrap_or_default().as_millis() as i64);
         }
         self.drain(Queue::Ordered, 0, "kept").await?;
+        self.drain(Queue::Urgent, 0, "kept").await?;
         self.drain(Queue::Plain, 1, "independent").await?;
         let accept = Settlement {
             receipt: quipu_coordinator::queue::Receipt {
@@ -162,20 +165,47 @@ impl QueueLoad {
 }
 
 async fn produce(Client { cluster, mut rng }: Client) {
+    let mut next_burst = Instant::now() + rng.millis(2000..20_000);
     loop {
         sleep(rng.millis(0..40)).await;
         if cluster.stays_idle(&mut rng) {
             continue;
         }
         let (now, mut history) = (cluster.true_time(), cluster.queue_history.lock());
-        let message = Message {
-            key: rng.within(0..KEYS),
-            priority: rng.within(0..3) as u8,
-            timestamp: now,
-            deliver_at: rng.per_mille(100).then(|| now.plus(rng.millis(0..20_000))),
-            earlier_times: history.times.len(),
-        };
-        history.messages.push(message);
+        if history.full_at.is_some_and(|it| history.end() >= it) {
+            continue;
+        }
+        let is_burst = Instant::now() >= next_burst;
+        if is_burst {
+            next_burst = Instant::now() + rng.millis(60_000..180_000);
+        }
+        for number in 0..if is_burst { BURST_MESSAGES } else { 1 } {
+            let end = history.end();
+            let recent = history
+                .messages
+                .iter()
+                .zip(0..end.get() as usize)
+                .rev()
+                .take(20);
+            let mut originals = recent.filter(|(it, offset)| {
+                it.id == Some(Offset::new(*offset as u64))
+                    && now.since(it.timestamp) < DEDUP_WINDOW / 2
+            });
+            let repeated = originals
+                .next_back()
+                .and_then(|it| it.0.id)
+                .filter(|_| rng.per_mille(50));
+            let message = Message {
+                key: rng.within(0..KEYS),
+                priority: rng.within(0..3) as u8,
+                timestamp: now,
+                // The ids of a whole burst would not fit, and a broker would refuse it.
+                id: repeated.or((number == 0).then_some(end)),
+                deliver_at: rng.per_mille(100).then(|| now.plus(rng.millis(0..20_000))),
+                earlier_times: history.times.len(),
+            };
+            history.messages.push(message);
+        }
     }
 }
 
@@ -192,10 +222,12 @@ async fn step_clocks(Client { cluster, mut rng }: Client) {
     }
 }
 
-/// Begins snapshots much more often than the coordinator requests them.
+/// Frees memory, and begins snapshots much more often than the coordinator requests them.
 async fn take_snapshots(mut client: Client) {
     loop {
         let beginning = client.call(Queue::Plain, |event| {
+            let end = event.history.end();
+            event.queues.free_memory(event.now, |_| end, event.effects);
             event.queues.begin_snapshot(event.state_end);
             Ok(())
         });

@@ -8,7 +8,7 @@ use super::{
     record::{RawRecord, take_body},
     varint,
 };
-use crate::{SchemaUses, TimestampMs};
+use crate::{Offset, SchemaUses, TimestampMs};
 
 /// The size of the window in which compressed records are validated.
 const WINDOW_BYTES: usize = 64 << 10;
@@ -35,6 +35,26 @@ impl RecordIter {
             expected_delta: 0,
             failed: false,
         }
+    }
+
+    /// Passes over the records before an offset without decoding their headers. Stops at an
+    /// invalid record, for which the iterator then returns its error.
+    pub fn skip_to(&mut self, offset: Offset) {
+        let (last, has_gaps) = (self.header.last_offset_delta, self.header.has_offset_gaps());
+        let mut unread: &[u8] = &self.rest;
+        while self.next < self.header.record_count {
+            let mut rest = unread;
+            let raw = take_body(&mut rest).and_then(RawRecord::parse);
+            match raw.and_then(|it| it.check_offset_delta(self.expected_delta, last, has_gaps)) {
+                Ok(delta) if self.header.base_offset.plus(delta.into()) < offset => {
+                    (unread, self.expected_delta) = (rest, delta + 1);
+                    self.next += 1;
+                }
+                _ => break,
+            }
+        }
+        let read = self.rest.len() - unread.len();
+        self.rest.advance(read);
     }
 
     fn read(&mut self) -> Result<Record, RecordProblem> {

@@ -1335,7 +1335,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60, 61"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -1427,6 +1427,9 @@ pub mod change_request {
         SetReplicationFactor(super::super::super::v1::SetReplicationFactorRequest),
         #[prost(message, tag = "60")]
         AlterMirror(super::AlterMirror),
+        /// Refuses nodes below this level from then on. It needs feature level 12.
+        #[prost(uint32, tag = "61")]
+        UseFeatureLevel(u32),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4022,6 +4025,9 @@ pub struct Backlog {
     /// The size of the replica. Unset up to 0.4.0.
     #[prost(uint64, optional, tag = "9")]
     pub size_bytes: ::core::option::Option<u64>,
+    /// Whether the timestamp is unset because the node could not read it.
+    #[prost(bool, tag = "10")]
+    pub timestamp_unread: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReadRedrivesRequest {

@@ -7175,6 +7175,15 @@ pub struct NodeStatistics {
     /// Set only on the leader of the keyspace, and only if the request names no topic and no group.
     #[prost(message, optional, tag = "7")]
     pub keyspace: ::core::option::Option<KeyspaceStatistics>,
+    /// The kind of each entry of `groups`, in the same order. Empty up to 0.5.0.
+    #[prost(enumeration = "ProgressKind", repeated, tag = "8")]
+    pub group_kinds: ::prost::alloc::vec::Vec<i32>,
+    /// The groups that also read a topic which the client may not describe, and the topics that also
+    /// have a group which it may not describe. A sum over their entries of `groups` is incomplete.
+    #[prost(string, repeated, tag = "9")]
+    pub partial_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, repeated, tag = "10")]
+    pub partial_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The keys of Redis clients. The numbers are 0 if the client may not describe the cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -7326,9 +7335,12 @@ pub struct GroupDetails {
     /// Whether the group is an AMQP queue in the memory of the node. Its topic does not exist.
     #[prost(bool, tag = "5")]
     pub volatile: bool,
-    /// The partitions of a consumer group whose leaders have not answered. The lag lacks them.
+    /// The partitions that the figures lack, wholly or in part, because they could not be measured in
+    /// time. The figures are then lower bounds or earlier values.
     #[prost(uint32, tag = "6")]
     pub unmeasured_partitions: u32,
+    #[prost(enumeration = "ProgressKind", tag = "7")]
+    pub kind: i32,
 }
 #[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct PartitionLag {
@@ -7438,6 +7450,41 @@ pub struct QueueConsumer {
     /// The delivered messages, averaged over at least ten seconds.
     #[prost(double, tag = "4")]
     pub messages_per_second: f64,
+}
+/// Groups of different kinds can have the same name and topic. Each has its own figures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ProgressKind {
+    Unspecified = 0,
+    Consumers = 1,
+    /// A queue of any protocol, or a share group of Kafka.
+    Queue = 2,
+    /// The group of a Redis stream.
+    Stream = 3,
+}
+impl ProgressKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PROGRESS_KIND_UNSPECIFIED",
+            Self::Consumers => "PROGRESS_KIND_CONSUMERS",
+            Self::Queue => "PROGRESS_KIND_QUEUE",
+            Self::Stream => "PROGRESS_KIND_STREAM",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PROGRESS_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "PROGRESS_KIND_CONSUMERS" => Some(Self::Consumers),
+            "PROGRESS_KIND_QUEUE" => Some(Self::Queue),
+            "PROGRESS_KIND_STREAM" => Some(Self::Stream),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]

@@ -21,6 +21,7 @@ use super::{
     offsets::{CommittedOffset, GroupOffsets, PendingOffset},
     records::{GroupKind, GroupRecord, StoredClassic, StoredGroup},
     share::ShareGroup,
+    spec::TopicsChange,
     tickets::Tickets,
     view::{GroupDescription, GroupSummary},
 };
@@ -247,7 +248,15 @@ impl StateMachine for GroupCoordinator {
         let before = std::mem::replace(&mut self.topics, topics);
         self.rewind_lost_offsets(effects);
         let deleted = self.topics.deleted_since(&before);
-        for group in self.groups.keys().cloned().collect::<Vec<_>>() {
+        let mut change = TopicsChange::new(&before, &self.topics);
+        // A member can still own partitions of a deleted topic that it has left.
+        let concerned = self.groups.iter().filter(|(_, it)| match &it.members {
+            Members::None | Members::Classic(_) => false,
+            _ if !deleted.is_empty() => true,
+            Members::Consumer(members) => members.specs().any(|it| change.concerns(it)),
+            Members::Share(members) => members.specs().any(|it| change.concerns(it)),
+        });
+        for group in concerned.map(|it| it.0.clone()).collect::<Vec<_>>() {
             let _ = self.consumer_event(now, &group, effects, |members, context| {
                 members.topics_changed(context, &deleted);
             });
@@ -269,7 +278,7 @@ impl GroupCoordinator {
         let before = known.members.bytes();
         let changed = change(known);
         let after = known.members.bytes();
-        self.member_bytes.resize(before, after);
+        self.member_bytes.resize(group, before, after);
         changed
     }
 
@@ -463,11 +472,12 @@ impl GroupCoordinator {
             group,
             now,
             topics: &self.topics,
-            member_memory: &self.limits.member_memory,
+            member_memory: self.limits.member_memory.room(bytes),
             effects,
         };
         let (answer, is_changed) = event(known, &mut context)?;
-        self.member_bytes.resize(bytes, known.members.bytes());
+        self.member_bytes
+            .resize(group, bytes, known.members.bytes());
         let (epoch, next) = (known.epoch, known.members.deadline());
         if is_changed {
             self.store_group(group, effects);

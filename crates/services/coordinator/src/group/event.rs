@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quipu_model::PartitionKey;
 
 use super::{
-    member_memory::MemberMemory,
+    member_memory::MemberRoom,
     names::{GroupError, GroupId, MemberId},
     records::GroupRecord,
 };
@@ -31,7 +31,7 @@ pub(super) struct EventContext<'a> {
     pub(super) group: &'a GroupId,
     pub(super) now: Now,
     pub(super) topics: &'a TopicsView,
-    pub(super) member_memory: &'a MemberMemory,
+    pub(super) member_memory: MemberRoom,
     pub(super) effects: &'a mut Effects,
 }
 

@@ -1,47 +1,61 @@
 //! The memory that the members of groups hold on this node.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
+use std::collections::HashMap;
 
-use super::names::GroupError;
-use crate::counts::resized;
+use super::names::{GroupError, GroupId};
+use crate::{Budget, BudgetUse, Share, counts::resized};
+
+/// A group may have this multiple of the memory that it leaves free.
+const MAX_SHARE: usize = 15;
 
 /// Limits the memory of the members of all groups on this node: their metadata, subscriptions and
 /// assignments.
 #[derive(Clone, Debug)]
-pub struct MemberMemory {
-    used: Arc<AtomicUsize>,
-    max: usize,
-}
+pub struct MemberMemory(Budget<GroupId>);
 
 impl MemberMemory {
     /// A limit of `max` bytes. All clones share it.
     pub fn new(max: usize) -> Self {
-        Self {
-            used: Arc::default(),
-            max,
+        Self(Budget::new(max))
+    }
+
+    pub fn usage(&self) -> BudgetUse<GroupId> {
+        self.0.usage(MAX_SHARE)
+    }
+
+    /// Returns the room of a group whose members hold these bytes.
+    pub(super) fn room(&self, held: usize) -> MemberRoom {
+        MemberRoom {
+            bytes: self.0.room(held, MAX_SHARE),
+            max: self.0.max_bytes(),
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn used(&self) -> usize {
+        self.0.used_bytes()
+    }
+}
+
+/// The bytes that the members of a group may add.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MemberRoom {
+    bytes: usize,
+    max: usize,
+}
+
+impl MemberRoom {
     /// Checks whether a request may add `growth` bytes. A request that adds none is always
     /// accepted, so existing members can rejoin even if a failover brought too many groups to this
     /// node.
     ///
     /// # Errors
     /// Returns an error if the members would exceed the limit.
-    pub(super) fn check(&self, growth: usize) -> Result<(), GroupError> {
-        let used = self.used.load(Ordering::Relaxed);
-        match growth == 0 || used.saturating_add(growth) <= self.max {
+    pub(super) fn check(self, growth: usize) -> Result<(), GroupError> {
+        match growth <= self.bytes {
             true => Ok(()),
             false => Err(GroupError::OutOfMemory { max: self.max }),
         }
-    }
-
-    #[cfg(test)]
-    pub(super) fn used(&self) -> usize {
-        self.used.load(Ordering::Relaxed)
     }
 }
 
@@ -49,12 +63,17 @@ impl MemberMemory {
 #[derive(Debug)]
 pub(super) struct MemberBytes {
     memory: MemberMemory,
+    shares: HashMap<GroupId, Share>,
     bytes: usize,
 }
 
 impl MemberBytes {
     pub(super) fn new(memory: MemberMemory) -> Self {
-        Self { memory, bytes: 0 }
+        Self {
+            memory,
+            shares: HashMap::new(),
+            bytes: 0,
+        }
     }
 
     pub(super) fn get(&self) -> usize {
@@ -62,18 +81,16 @@ impl MemberBytes {
     }
 
     /// Records that the members of a group held `before` bytes and now hold `after`.
-    pub(super) fn resize(&mut self, before: usize, after: usize) {
-        let bytes = resized(self.bytes, after, before);
-        // Update the total in one atomic operation, so that other coordinators never see an
-        // inflated value. A decrease is applied as a wrapping addition.
-        let change = bytes.wrapping_sub(self.bytes);
-        self.memory.used.fetch_add(change, Ordering::Relaxed);
-        self.bytes = bytes;
-    }
-}
-
-impl Drop for MemberBytes {
-    fn drop(&mut self) {
-        self.memory.used.fetch_sub(self.bytes, Ordering::Relaxed);
+    pub(super) fn resize(&mut self, group: &GroupId, before: usize, after: usize) {
+        self.bytes = resized(self.bytes, after, before);
+        match after {
+            _ if after == before => {}
+            0 => drop(self.shares.remove(group)),
+            _ => {
+                let share = self.shares.entry(group.clone());
+                let share = share.or_insert_with(|| self.memory.0.share(group.clone()));
+                share.set(after);
+            }
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quipu_model::{LeaderEpoch, Offset, PartitionKey, TimestampMs, TransactionNumber};
+use quipu_model::{
+    LeaderEpoch, Offset, PartitionKey, RedrivenOffsets, TimestampMs, TransactionNumber,
+};
 
 use super::names::{GroupError, GroupId};
 
@@ -54,7 +56,7 @@ impl CommittedOffset {
     ///
     /// # Errors
     /// Returns an error if one of them is out of bounds.
-    pub(super) fn check(&self) -> Result<(), GroupError> {
+    pub(super) fn check(&self, group: &GroupId) -> Result<(), GroupError> {
         if let CommittedPosition::At(offset) = self.position
             && i64::try_from(offset.get()).is_err()
         {
@@ -64,11 +66,12 @@ impl CommittedOffset {
             )));
         }
         let length = self.metadata.encode_utf16().count();
-        if length > Self::MAX_METADATA_LEN {
-            return Err(GroupError::MetadataTooLong {
-                length,
-                max: Self::MAX_METADATA_LEN,
-            });
+        let max = match group.as_str().ends_with(RedrivenOffsets::GROUP_SUFFIX) {
+            true => RedrivenOffsets::MAX_BYTES,
+            false => Self::MAX_METADATA_LEN,
+        };
+        if length > max {
+            return Err(GroupError::MetadataTooLong { length, max });
         }
         Ok(())
     }

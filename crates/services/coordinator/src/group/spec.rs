@@ -193,6 +193,45 @@ fn compile(pattern: &str) -> Result<Regex, GroupError> {
         })
 }
 
+/// The difference between two views of the topics, without deletions.
+pub(super) struct TopicsChange<'a> {
+    before: &'a TopicsView,
+    after: &'a TopicsView,
+    /// The new and the changed topics. Only patterns need this list.
+    names: Option<Vec<&'a str>>,
+    /// Whether each pattern so far matches one of them.
+    patterns: HashMap<Box<str>, bool>,
+}
+
+impl<'a> TopicsChange<'a> {
+    pub(super) fn new(before: &'a TopicsView, after: &'a TopicsView) -> Self {
+        Self {
+            before,
+            after,
+            names: None,
+            patterns: HashMap::new(),
+        }
+    }
+
+    /// Returns whether a member may get other partitions.
+    pub(super) fn concerns(&mut self, spec: &MemberSpec) -> bool {
+        let (before, after) = (self.before, self.after);
+        let differs = |name: &&str| after.differs_from(before, name);
+        if spec.topics.iter().any(|name| differs(&&**name)) {
+            return true;
+        }
+        let Some(pattern) = &spec.pattern else {
+            return false;
+        };
+        let all = || after.iter().map(|it| it.0).filter(differs).collect();
+        let names = self.names.get_or_insert_with(all);
+        let matches = self.patterns.entry(pattern.clone()).or_insert_with(|| {
+            compile(pattern).is_ok_and(|it| names.iter().any(|name| it.is_match(name)))
+        });
+        *matches || !after.has_acls_of(before)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::{collections::BTreeSet, time::Duration};

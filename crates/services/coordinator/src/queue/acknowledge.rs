@@ -207,7 +207,7 @@ fn settle_one(
             if counts.deliveries == request.receipt.delivery && request.receipt.delivery > 0 => {}
         None if accepts
             && offset < group.next
-            && !group.is_scheduled(offset)
+            && !group.awaits_scan(offset)
             && group.dead.get(offset).is_none() =>
         {
             return Ok(());

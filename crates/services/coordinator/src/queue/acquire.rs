@@ -9,7 +9,7 @@ use super::{
     coordinator::{Effects, QueueCoordinator},
     error::QueueError,
     group::Group,
-    locks::Tenths,
+    locks::{Counts, Tenths},
     range::{OffsetRange, covers, push_range},
     settings::GroupSettings,
 };
@@ -113,10 +113,14 @@ impl QueueCoordinator {
         let (known, settings) = (self.find(group)?, self.settings.of(group));
         let free = known.free_locks(request.member, settings);
         let max_records = free.min(request.max_records.into());
+        let max_records = max_records.min(known.urgent_records());
         let admitted = known.admitted_failures(request, settings);
+        let has_memory = known.account.may_deliver();
+        // Only the end of a record that was delivered frees its memory.
+        let is_usable = |it: Counts| it.failures <= admitted && (has_memory || it.deliveries > 0);
         let first_usable = |run| match admitted {
-            u16::MAX => Some(run),
-            _ => known.waiting_where(run, |it| it <= admitted).next(),
+            u16::MAX if has_memory => Some(run),
+            _ => Some(known.waiting.overlapping(run).find(|it| is_usable(it.1))?.0),
         };
         let mut ranges = known.order.select(
             max_records,
@@ -157,7 +161,6 @@ impl QueueCoordinator {
                 Ok(None)
             });
         }
-        let has_memory = self.has_memory();
         if has_memory && known.allows_new(settings) {
             let left = max_records - ranges.iter().map(|range| range.len()).sum::<u64>();
             push_range(
@@ -183,11 +186,12 @@ impl QueueCoordinator {
         group: &GroupId,
         end: Offset,
     ) -> Result<(), QueueError> {
-        let (max_locks, has_memory) = (self.settings.of(group).max_locks, self.has_memory());
+        let max_locks = self.settings.of(group).max_locks;
         let known = self.find_mut(group)?;
+        let has_memory = known.account.may_deliver();
         let (locked, waiting) = (
             known.locks.records(),
-            known.waiting.records() + end.since(known.next),
+            known.backlog() + end.since(known.next),
         );
         let limit = match (locked >= u64::from(max_locks), has_memory) {
             (true, _) => "share.partition.max.record.locks",
@@ -223,10 +227,9 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<Vec<Acquired>, QueueError> {
         let (known, settings) = (self.find(group)?, self.settings.of(group));
-        // Waiting records can always be locked, because only finishing them frees their memory.
-        if !self.has_memory() && known.waiting.records() == 0 {
+        if !known.account.may_deliver() && known.waiting.records() == 0 {
             return Err(QueueError::OutOfMemory {
-                max: self.limits.bytes,
+                max: self.limits.memory.max_bytes(),
             });
         }
         let admitted = known.admitted_failures(request, settings);

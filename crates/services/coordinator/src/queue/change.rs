@@ -8,6 +8,7 @@ use super::{
     locks::{Counts, Tenths},
     message_ids::MessageId,
     order::Attributes,
+    parked::Level,
     range::OffsetRange,
     schedule::WakeUp,
 };
@@ -52,6 +53,8 @@ pub(super) enum Change {
         waiting: Vec<OffsetRange>,
         details: Box<Details>,
     },
+    /// These records wait, and their attributes are only in the log.
+    Park(Vec<(OffsetRange, Level)>),
     /// Removes the message ids of the records before this offset.
     ForgetIds(Offset),
     Forward(Forwarding),
@@ -73,6 +76,7 @@ impl Change {
                 scanned: ranges, ..
             }
             | Self::Return { ranges, .. } => ranges.is_empty(),
+            Self::Park(runs) => runs.is_empty(),
             Self::Start(_)
             | Self::ForgetIds(_)
             | Self::Forward(_)

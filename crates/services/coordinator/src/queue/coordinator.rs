@@ -1,22 +1,18 @@
 //! The state machine of the queue groups of one partition.
 
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
 use quipu_model::{Offset, TimestampMs};
 
 use super::{
+    admission::FullAt,
     change::Change,
     error::QueueError,
     group::Group,
     locks::Tenths,
-    range::OffsetRange,
+    range::{OffsetRange, sort_ranges},
     records::QueueRecord,
-    settings::{Overflow, QueueLimits, QueueSettings},
+    settings::{QueueLimits, QueueSettings},
     settlement::Settling,
     snapshot::{Snapshots, Step},
 };
@@ -33,9 +29,8 @@ pub enum QueueNotification {
     Available(GroupId),
     /// A group may have records to forward. See [`QueueCoordinator::outbox`].
     ForwardingDue,
-    /// A group reaches its maximum length at this high watermark, so the partition must reject
-    /// records from then on. `None` if no group has such a limit.
-    FullAt(Option<(Offset, GroupId)>),
+    /// The partition has another limit for new records, or none.
+    FullAt(Option<FullAt>),
     /// A group without a dead-letter topic has finished records that used all their attempts.
     Skipped {
         group: GroupId,
@@ -55,8 +50,8 @@ pub struct QueueCoordinator {
     pub(super) settings: Arc<QueueSettings>,
     /// Boxed, because the map allocates room for eleven, and most partitions have one.
     pub(super) groups: BTreeMap<GroupId, Box<Group>>,
-    /// The approximate memory of all groups.
-    bytes: usize,
+    /// Whether all nodes can read the change that parks records.
+    pub(super) may_park: bool,
     /// The time from which locks count. A pause of the node postpones it.
     pub(super) loaded_at: Duration,
     /// The time of the last change or tick. It relates times of day to the monotonic clock.
@@ -64,7 +59,7 @@ pub struct QueueCoordinator {
     /// The last time at which a group moved on to later records.
     advanced_at: TimestampMs,
     /// The last limit that was reported.
-    full_at: Option<(Offset, GroupId)>,
+    pub(super) full_at: Option<FullAt>,
     pub(super) snapshots: Snapshots,
 }
 
@@ -90,7 +85,11 @@ impl StateMachine for QueueCoordinator {
     fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
         self.loaded_at = now.elapsed;
         self.last_time = (now.elapsed, now.wall);
-        self.report_length_limit(effects);
+        for (id, group) in self.groups.iter_mut().filter(|it| !it.1.ids.is_empty()) {
+            let window = self.settings.of(id).dedup_window;
+            group.ids.note_arrival(group.next, now.elapsed, window);
+        }
+        self.report_full_at(effects);
         effects.notifications.push(QueueNotification::ForwardingDue);
     }
 
@@ -121,14 +120,6 @@ impl StateMachine for QueueCoordinator {
     }
 }
 
-impl Drop for QueueCoordinator {
-    fn drop(&mut self) {
-        self.limits
-            .used_bytes
-            .fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 impl QueueCoordinator {
     /// A record must be stored before it can be delivered, so a shorter time to live is raised to
     /// this one. A record that expires this soon may therefore be past its real time.
@@ -141,8 +132,6 @@ impl QueueCoordinator {
     const MAX_EXPIRED_RUNS: usize = 10_000;
     /// The maximum time between two ticks while records are delayed. The time of day can jump.
     const MAX_TICK_INTERVAL: Duration = Duration::from_secs(5);
-    /// The memory that a partition may use even if other partitions have used up the limit.
-    const RESERVED_BYTES: usize = 64 << 10;
     /// A change advances a snapshot by one more chunk for each this many bytes, so that the
     /// snapshot overtakes a growing group.
     const BYTES_PER_CHUNK: usize = 2048;
@@ -152,7 +141,7 @@ impl QueueCoordinator {
             limits,
             settings,
             groups: BTreeMap::new(),
-            bytes: 0,
+            may_park: false,
             loaded_at: Duration::ZERO,
             last_time: (Duration::ZERO, TimestampMs::NONE),
             advanced_at: TimestampMs::NONE,
@@ -174,27 +163,17 @@ impl QueueCoordinator {
         effects
             .notifications
             .extend(changed.cloned().map(QueueNotification::Available));
-        self.report_length_limit(effects);
+        self.report_full_at(effects);
+    }
+
+    /// Lets the groups park records. Without that, they scan only what fits into their windows.
+    pub fn allow_parking(&mut self) {
+        self.may_park = true;
     }
 
     /// Returns the approximate memory of all groups, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// Returns whether the groups may take new records.
-    pub(super) fn has_memory(&self) -> bool {
-        let QueueLimits {
-            bytes: max,
-            used_bytes,
-            ..
-        } = &self.limits;
-        self.bytes < Self::RESERVED_BYTES.min(*max) || used_bytes.load(Ordering::Relaxed) < *max
-    }
-
-    /// Returns whether the groups may scan records that no member needs yet.
-    pub(super) fn has_memory_to_scan(&self) -> bool {
-        self.limits.used_bytes.load(Ordering::Relaxed) < self.limits.bytes / 2
+        self.groups.values().map(|it| it.account.bytes()).sum()
     }
 
     /// Creates a group that begins at `start`, unless it exists.
@@ -299,11 +278,14 @@ impl QueueCoordinator {
             Ok(true)
         })?;
         if is_sorted_out {
-            self.purge_waiting(now, group, OffsetRange::MAX_END, effects)?;
+            let window = self.find(group)?.waiting.overlapping(OffsetRange::ALL);
+            let finish = Change::Finish(sort_ranges(window.map(|it| it.0).collect()));
+            self.store(now, group, vec![finish], effects);
         }
         // Waiting records can have kept the scan from scheduled ones that are due.
         let known = self.find(group)?;
-        let may_have_more = known.next < end || had_waiting && known.delayed_records() > 0;
+        let unscanned = known.parked.first_offset().unwrap_or(known.next);
+        let may_have_more = unscanned < end || had_waiting && known.delayed_records() > 0;
         Ok(is_sorted_out && !may_have_more && known.dead.records() == 0)
     }
 
@@ -443,8 +425,9 @@ impl QueueCoordinator {
         {
             effects.notifications.push(QueueNotification::ForwardingDue);
         }
-        if self.full_at.is_some() || self.settings.of(id).max_length.is_some() {
-            self.report_length_limit(effects);
+        let has_scanned = changes.iter().any(|it| matches!(it, Change::Scan { .. }));
+        if has_scanned || self.full_at.is_some() || self.settings.of(id).max_length.is_some() {
+            self.report_full_at(effects);
         }
         let record = QueueRecord {
             group: id.clone(),
@@ -467,39 +450,17 @@ impl QueueCoordinator {
             });
     }
 
-    fn report_length_limit(&mut self, effects: &mut Effects) {
-        let limits = self.groups.iter().filter_map(|(id, group)| {
-            let settings = self.settings.of(id);
-            let max = settings
-                .max_length
-                .filter(|_| settings.overflow == Overflow::Reject)?;
-            Some((
-                group
-                    .next
-                    .plus(max.saturating_sub(group.tracked_records() - group.dead.records())),
-                id.clone(),
-            ))
-        });
-        let full_at = limits.min();
-        if full_at != self.full_at {
-            self.full_at.clone_from(&full_at);
-            effects
-                .notifications
-                .push(QueueNotification::FullAt(full_at));
-        }
-    }
-
     /// Returns whether more records can be delivered after the changes than before.
     fn makes_available(&mut self, id: &GroupId, changes: &[Change]) -> bool {
         let Some(group) = self.groups.get_mut(id) else {
             return false;
         };
         let available = changes.iter().any(|change| match change {
-            Change::Return { .. } | Change::Start(_) => true,
+            Change::Return { .. } | Change::Start(_) | Change::Park(_) => true,
             // This notification replaces the tick for scheduled records that a scan finds first.
             Change::Scan { waiting, .. } => !waiting.is_empty(),
             Change::Finish(_) | Change::Dead { .. } => {
-                group.short_of_locks || group.order.has_waiting_keys()
+                group.short_of_locks || group.order.has_waiting_keys() || group.parked.records() > 0
             }
             Change::Delay { .. } => group.short_of_locks,
             _ => false,
@@ -509,43 +470,27 @@ impl QueueCoordinator {
     }
 
     fn apply(&mut self, id: &GroupId, change: &Change, time: Tenths) {
-        let measure = |it: &Group| (it.memory_bytes(), it.next);
-        let (before, next_before) = self
-            .groups
-            .get(id)
-            .map(|it| measure(it))
-            .unwrap_or_default();
-        match change {
-            Change::Delete => drop(self.groups.remove(id)),
-            Change::Start(offset) => {
-                self.groups
-                    .insert(id.clone(), Box::new(Group::new(*offset)));
-            }
-            Change::Snapshot(chunk) if chunk.range.first == Offset::ZERO => {
-                let group = self.groups.entry(id.clone());
-                let group = group.or_insert_with(|| Box::new(Group::new(chunk.next)));
-                group.apply(change, time);
-            }
-            // A replay that begins with a snapshot may find changes of a group before its first
-            // chunk. These changes are skipped, because the snapshot includes their effect.
-            _ => {
-                if let Some(group) = self.groups.get_mut(id) {
-                    group.apply(change, time);
-                }
-            }
+        let next_of = |queues: &Self| queues.groups.get(id).map(|it| it.next);
+        let before = next_of(self).unwrap_or_default();
+        let first = match change {
+            Change::Start(offset) => Some(*offset),
+            Change::Snapshot(chunk) if chunk.range.first == Offset::ZERO => Some(chunk.next),
+            _ => None,
+        };
+        if let Some(first) = first {
+            let new = || Box::new(Group::new(first, self.limits.memory.account(id)));
+            self.groups.entry(id.clone()).or_insert_with(new);
         }
-        let (after, next) = self
-            .groups
-            .get(id)
-            .map(|it| measure(it))
-            .unwrap_or_default();
-        if next > next_before {
+        // A replay that begins with a snapshot may find changes of a group before its first chunk.
+        // These changes are skipped, because the snapshot includes their effect.
+        if *change == Change::Delete {
+            self.groups.remove(id);
+        } else if let Some(group) = self.groups.get_mut(id) {
+            group.apply(change, time);
+        }
+        if next_of(self) > Some(before) {
             self.advanced_at = self.last_time.1;
         }
-        self.bytes = self.bytes + after - before;
-        self.limits
-            .used_bytes
-            .fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
     }
 
     /// Writes the next chunk of a snapshot, or reports that one is due.
@@ -555,13 +500,12 @@ impl QueueCoordinator {
             Step::None => {}
             Step::Due => effects.notifications.push(QueueNotification::SnapshotDue),
             Step::Chunk(group, chunk) => {
-                let is_first = chunk.range.first == Offset::ZERO;
+                let (range, known) = (chunk.range, self.groups.get(&group));
                 let mut changes = vec![Change::Snapshot(chunk)];
-                let forwarding = self
-                    .groups
-                    .get(&group)
-                    .filter(|_| is_first)
-                    .and_then(|it| it.forwarding.clone());
+                let parked = known.into_iter().flat_map(|it| it.parked.within(range));
+                changes.extend(Some(Change::Park(parked.collect())).filter(|it| !it.is_empty()));
+                let first = known.filter(|_| range.first == Offset::ZERO);
+                let forwarding = first.and_then(|it| it.forwarding.clone());
                 changes.extend(forwarding.map(Change::Forward));
                 let record = QueueRecord { group, changes };
                 self.snapshots.count_chunk(record.approximate_bytes());

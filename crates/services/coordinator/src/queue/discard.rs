@@ -10,13 +10,15 @@ use super::{
     error::QueueError,
     group::DropReason,
     range::{OffsetRange, push_range},
-    scan::MAX_WAITING_RECORDS,
+    scan::LARGE_BACKLOG,
     settings::Overflow,
 };
 use crate::{Now, group::GroupId};
 
 /// The maximum number of records that one event expires.
 const MAX_EXPIRED_RECORDS: usize = 4096;
+/// The maximum number of ranges that one event purges.
+const MAX_PURGED_RANGES: usize = 100_000;
 /// The time after which a group looks again at a head that its members may have taken.
 const HEAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -66,7 +68,8 @@ impl QueueCoordinator {
         Ok(())
     }
 
-    /// Finishes the waiting records before `end`. New records stay, because they can have a delay.
+    /// Finishes the waiting records before `end`, or the first of them. New records stay, because
+    /// they can have a delay.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -78,11 +81,11 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
         let (known, mut purged) = (self.find(group)?, Vec::new());
-        for (run, _) in known
-            .waiting
-            .overlapping(OffsetRange::new(Offset::ZERO, end))
-        {
+        for run in known.backlog_in(OffsetRange::new(Offset::ZERO, end)) {
             push_range(&mut purged, run);
+            if purged.len() == MAX_PURGED_RANGES {
+                break;
+            }
         }
         self.store(now, group, vec![Change::Finish(purged)], effects);
         Ok(())
@@ -112,7 +115,7 @@ impl QueueCoordinator {
                     None => return Ok(Some(soon).filter(|_| known.locks.records() > 0)),
                 }
             }
-            Ok(None)
+            Ok(Some(now.wall).filter(|_| known.parked.records() > 0))
         })
     }
 
@@ -165,19 +168,20 @@ impl QueueCoordinator {
         let max = max + if follows_amqp { in_demand } else { 0 };
         // A scan may find that new records are filtered or duplicates, so they count only if the
         // group cannot scan them.
-        let end = if settings.scans && self.find(group)?.waiting.records() < MAX_WAITING_RECORDS {
-            Offset::ZERO
-        } else {
-            high_watermark
+        let known = self.find(group)?;
+        let can_scan = known.backlog() < LARGE_BACKLOG && self.room_for_new(now, known) > 0;
+        let end = match settings.scans && can_scan {
+            true => Offset::ZERO,
+            false => high_watermark,
         };
         self.settle_with(now, group, effects, |settlement| {
             let known = settlement.group;
             let new = OffsetRange::new(known.next, end);
-            let mut excess = (known.waiting.records() + new.len()).saturating_sub(max);
-            let waiting = known
-                .waiting
-                .overlapping(OffsetRange::ALL)
-                .map(|(run, _)| run);
+            let mut excess = (known.backlog() + new.len()).saturating_sub(max);
+            if excess == 0 {
+                return Ok(());
+            }
+            let waiting = known.backlog_in(OffsetRange::ALL);
             // Only a record that was scanned can become a dead letter.
             for run in waiting.chain(Some(new).filter(|_| !follows_amqp)) {
                 if excess == 0 {

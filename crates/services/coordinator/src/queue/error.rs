@@ -32,7 +32,7 @@ pub enum QueueError {
     #[error("a partition may have at most {max} queue groups: delete groups that are not needed")]
     TooManyGroups { max: usize },
     #[error(
-        "the queue groups of this node use their {max} bytes of memory: retry after members have acknowledged records"
+        "the queue uses its share of the {max} bytes of memory for queues: retry after members have acknowledged records"
     )]
     OutOfMemory { max: usize },
 }

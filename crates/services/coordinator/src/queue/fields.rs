@@ -40,6 +40,16 @@ impl Field for TimestampMs {
     }
 }
 
+impl Field for u8 {
+    fn write(&self, writer: &mut Writer) {
+        writer.byte(*self);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        reader.byte()
+    }
+}
+
 impl Field for Arc<str> {
     fn write(&self, writer: &mut Writer) {
         writer.text(self);

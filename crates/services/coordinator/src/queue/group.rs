@@ -11,8 +11,10 @@ use super::{
     former_holders::FormerHolders,
     last_attempts::LastAttempts,
     locks::{Counts, Locks, Tenths},
+    memory::Account,
     message_ids::MessageIds,
     order::Order,
+    parked::Parked,
     range::{OffsetRange, push_range},
     runs::Runs,
     schedule::Schedule,
@@ -50,12 +52,13 @@ pub struct Outcomes {
 
 /// The state of the records for one group.
 ///
-/// Records at or after `next` are new. Each earlier record is waiting, locked, delayed, scheduled,
-/// dead or finished. Finished records take no memory, because only the others are tracked.
+/// Records at or after `next` are new. Each earlier record is waiting, parked, locked, delayed,
+/// scheduled, dead or finished. Finished records take no memory: only the others are tracked.
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub(super) next: Offset,
     pub(super) waiting: Runs<Counts>,
+    pub(super) parked: Parked,
     pub(super) locks: Locks,
     pub(super) former_holders: FormerHolders,
     pub(super) delays: Delays,
@@ -80,6 +83,11 @@ pub(super) struct Group {
     pub(super) is_scan_requested: bool,
     /// The time of the last scan that found a message id, as [`Now::elapsed`](crate::Now).
     pub(super) last_id_at: Duration,
+    /// The time before which no new record is scanned, because the index had no room.
+    pub(super) scans_paused_until: Duration,
+    /// Whether the scans have reached the end of the log since the state was loaded.
+    pub(super) has_caught_up: bool,
+    pub(super) account: Account,
     /// The number of deliveries since the state was loaded.
     pub(super) delivered: u64,
     pub(super) outcomes: Outcomes,
@@ -91,9 +99,10 @@ impl Group {
     /// The approximate memory of a run with a small value, in bytes.
     const RUN_BYTES: usize = 36;
 
-    pub(super) fn new(next: Offset) -> Self {
+    pub(super) fn new(next: Offset, account: Account) -> Self {
         Self {
             next,
+            account,
             ..Self::default()
         }
     }
@@ -104,7 +113,11 @@ impl Group {
         let first = [
             self.locks.first_offset(),
             self.waiting.first_offset(),
-            self.delays.runs().first_offset(),
+            self.parked.first_offset(),
+            self.delays
+                .overlapping(OffsetRange::ALL)
+                .next()
+                .map(|it| it.0.first),
             self.dead.first_offset(),
             scheduled(&self.soon),
             scheduled(&self.later),
@@ -114,12 +127,27 @@ impl Group {
 
     /// Returns the number of records that wait for a retry or for their delivery time.
     pub(super) fn delayed_records(&self) -> u64 {
-        self.delays.runs().records() + self.soon.records() + self.later.records()
+        self.delays.records() + self.soon.records() + self.later.records()
+    }
+
+    /// Returns the number of scanned or returned records that wait for a member.
+    pub(super) fn backlog(&self) -> u64 {
+        self.waiting.records() + self.parked.records()
+    }
+
+    /// Returns these records in ascending order.
+    pub(super) fn backlog_in(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> {
+        let mut waiting = self.waiting.overlapping(range).map(|it| it.0).peekable();
+        let mut parked = self.parked.within(range).map(|it| it.0).peekable();
+        std::iter::from_fn(move || {
+            let is_first = |run: &OffsetRange| parked.peek().is_none_or(|it| run.first < it.first);
+            waiting.next_if(is_first).or_else(|| parked.next())
+        })
     }
 
     /// Returns the number of unfinished records before `next`.
     pub(super) fn tracked_records(&self) -> u64 {
-        self.waiting.records() + self.locks.records() + self.delayed_records() + self.dead.records()
+        self.backlog() + self.locks.records() + self.delayed_records() + self.dead.records()
     }
 
     /// Returns the time at which the members must be notified of scheduled records.
@@ -132,6 +160,11 @@ impl Group {
             .filter(|_| !self.is_scan_requested)
     }
 
+    /// Returns whether a record is unfinished, and needs another scan before its first delivery.
+    pub(super) fn awaits_scan(&self, offset: Offset) -> bool {
+        self.is_scheduled(offset) || self.parked.contains(offset)
+    }
+
     pub(super) fn is_scheduled(&self, offset: Offset) -> bool {
         self.soon.contains(offset) || self.later.contains(offset)
     }
@@ -142,7 +175,7 @@ impl Group {
         let counts = locked
             .map(|(_, lock)| lock.counts)
             .or_else(|| self.waiting.get(offset));
-        counts.or_else(|| Some(self.delays.runs().get(offset)?.0))
+        counts.or_else(|| Some(self.delays.get(offset)?.0))
     }
 
     /// Returns the records that a member holds and has not reported as failed, in order.
@@ -158,17 +191,21 @@ impl Group {
         unsettled
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        Self::OVERHEAD_BYTES
+    fn update_account(&mut self) {
+        let deliveries = Self::OVERHEAD_BYTES
             + self.locks.memory_bytes()
             + self.delays.memory_bytes()
+            + self.order.other_bytes()
+            + (self.first_failures.len() + self.former_holders.runs()) * Self::RUN_BYTES
+            + self.dead.len() * MAX_CAUSE_BYTES;
+        let index = self.ids.memory_bytes()
             + self.soon.memory_bytes()
             + self.later.memory_bytes()
-            + self.order.memory_bytes()
-            + self.ids.memory_bytes()
-            + (self.waiting.len() + self.first_failures.len() + self.former_holders.runs())
-                * Self::RUN_BYTES
-            + self.dead.len() * MAX_CAUSE_BYTES
+            + self.parked.memory_bytes();
+        let window = self.waiting.len() * Self::RUN_BYTES + self.order.waiting_bytes();
+        self.account.deliveries.set(deliveries);
+        self.account.index.set(index);
+        self.account.window.set(window);
     }
 
     /// Returns the locked and the waiting records of a range, in order.
@@ -199,7 +236,7 @@ impl Group {
     /// whole stored duration afterwards.
     pub(super) fn apply(&mut self, change: &Change, now: Tenths) {
         match change {
-            Change::Start(offset) => *self = Self::new(*offset),
+            Change::Start(offset) => *self = Self::new(*offset, std::mem::take(&mut self.account)),
             Change::Lock {
                 member,
                 duration,
@@ -232,7 +269,17 @@ impl Group {
                 cause,
                 ranges,
             } => {
-                for (run, counts) in self.take(ranges, *failed) {
+                let mut runs = self.take(ranges, *failed);
+                for range in ranges {
+                    runs.extend(
+                        self.parked
+                            .within(*range)
+                            .map(|it| (it.0, Counts::default())),
+                    );
+                    self.parked.remove(*range);
+                }
+                runs.sort_unstable_by_key(|it| it.0.first);
+                for (run, counts) in runs {
                     self.dead.insert(run, (counts, Arc::clone(cause)));
                 }
             }
@@ -253,12 +300,21 @@ impl Group {
                     self.put_waiting(*range, Counts::default());
                 }
             }
+            Change::Park(runs) => {
+                let mut ranges = Vec::new();
+                runs.iter().for_each(|it| push_range(&mut ranges, it.0));
+                self.finish(&ranges);
+                for (run, level) in runs {
+                    self.parked.insert(*run, *level);
+                }
+            }
             Change::ForgetIds(end) => self.ids.remove(OffsetRange::new(Offset::ZERO, *end)),
             Change::Forward(forwarding) => self.forwarding = Some(forwarding.clone()),
             Change::Snapshot(chunk) => self.restore(chunk, now),
             // The owner of the group removes it.
             Change::Delete => {}
         }
+        self.update_account();
     }
 
     /// Removes records from the states waiting, locked and delayed. Returns them with their counts.
@@ -324,6 +380,7 @@ impl Group {
         self.soon.remove(ranges);
         self.later.remove(ranges);
         for range in ranges {
+            self.parked.remove(*range);
             self.dead.remove(*range);
             self.former_holders.forget(*range);
             self.first_failures.remove(*range);

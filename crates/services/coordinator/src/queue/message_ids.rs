@@ -1,10 +1,13 @@
 //! The ids of recent records, for deduplication.
 
-use std::collections::{BTreeMap, HashMap};
+use std::{
+    collections::{BTreeMap, HashMap, VecDeque},
+    time::Duration,
+};
 
 use quipu_model::{Offset, TimestampMs};
 
-use super::range::OffsetRange;
+use super::range::{BLOCK_OFFSETS, OffsetRange};
 
 /// The hash of a message id, and the timestamp of its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,46 +16,96 @@ pub struct MessageId {
     pub timestamp: TimestampMs,
 }
 
+fn half(hash: &[u8; 16]) -> u64 {
+    u128::from_le_bytes(*hash) as u64
+}
+
 #[derive(Debug, Default)]
 pub(super) struct MessageIds {
-    by_offset: BTreeMap<Offset, MessageId>,
-    /// The newest record of each id.
-    by_hash: HashMap<[u8; 16], Offset>,
+    /// The ids of each block in ascending order. No block is empty.
+    blocks: BTreeMap<u64, Vec<(Offset, MessageId)>>,
+    /// The newest record for each half of a hash.
+    by_hash: HashMap<u64, Offset>,
+    count: usize,
+    /// Times as [`Now::elapsed`](crate::Now), each with the offset before which all ids were known
+    /// by then. This is not stored.
+    arrivals: VecDeque<(Duration, Offset)>,
 }
 
 impl MessageIds {
+    /// The approximate memory of an id.
+    pub(super) const BYTES: usize = 60;
+    const BLOCK_BYTES: usize = 160;
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
     pub(super) fn memory_bytes(&self) -> usize {
-        104 * self.by_offset.len()
+        Self::BYTES * self.count + Self::BLOCK_BYTES * self.blocks.len()
     }
 
     /// Returns the timestamp of the newest record with an id.
     pub(super) fn last_seen(&self, hash: &[u8; 16]) -> Option<TimestampMs> {
-        Some(self.by_offset.get(self.by_hash.get(hash)?)?.timestamp)
+        let (_, id) = self
+            .within((*self.by_hash.get(&half(hash))?).into())
+            .next()?;
+        (id.hash == *hash).then_some(id.timestamp)
     }
 
     pub(super) fn within(
         &self,
         range: OffsetRange,
     ) -> impl Iterator<Item = (Offset, MessageId)> + '_ {
-        self.by_offset
-            .range(range.bounds())
-            .map(|(offset, id)| (*offset, *id))
+        let blocks = self.blocks.range(range.blocks());
+        let ids = blocks.flat_map(move |(_, ids)| &ids[index(ids, range.first)..]);
+        ids.copied().take_while(move |it| it.0 < range.end)
     }
 
+    /// Adds the ids of records that have none.
     pub(super) fn insert(&mut self, ids: &[(Offset, MessageId)]) {
-        for (offset, id) in ids {
-            self.by_offset.insert(*offset, *id);
-            let newest = self.by_hash.entry(id.hash).or_insert(*offset);
-            *newest = (*newest).max(*offset);
+        for &(offset, id) in ids {
+            let block = self.blocks.entry(offset.get() / BLOCK_OFFSETS).or_default();
+            block.insert(index(block, offset), (offset, id));
+            let newest = self.by_hash.entry(half(&id.hash)).or_insert(offset);
+            *newest = offset.max(*newest);
         }
+        self.count += ids.len();
     }
 
     pub(super) fn remove(&mut self, range: OffsetRange) {
-        for (offset, id) in self.by_offset.extract_if(range.bounds(), |_, _| true) {
-            if self.by_hash.get(&id.hash) == Some(&offset) {
-                self.by_hash.remove(&id.hash);
+        let emptied = self.blocks.extract_if(range.blocks(), |_, ids| {
+            for (offset, id) in ids.drain(index(ids, range.first)..index(ids, range.end)) {
+                if self.by_hash.get(&half(&id.hash)) == Some(&offset) {
+                    self.by_hash.remove(&half(&id.hash));
+                }
+                self.count -= 1;
             }
-        }
-        self.by_hash.shrink_to(4 * self.by_hash.len());
+            ids.is_empty()
+        });
+        emptied.for_each(drop);
+        self.by_hash.shrink_to(2 * self.by_hash.len());
     }
+
+    /// Notes that the ids before `end` are known. The time is precise to a 16th of the window.
+    pub(super) fn note_arrival(&mut self, end: Offset, now: Duration, window: Duration) {
+        match self.arrivals.back_mut() {
+            Some((at, known)) if *at >= now => *known = end,
+            _ => self.arrivals.push_back((now + window / 16, end)),
+        }
+        while self.arrivals.get(1).is_some_and(|it| it.0 + window < now) {
+            self.arrivals.pop_front();
+        }
+    }
+
+    /// Returns the offset before which all ids have been known for a whole window.
+    pub(super) fn known_for(&self, window: Duration, now: Duration) -> Offset {
+        let old = self.arrivals.iter().take_while(|it| it.0 + window < now);
+        old.last().map_or(Offset::ZERO, |it| it.1)
+    }
+}
+
+/// Returns the place of the first id at or after an offset.
+fn index(ids: &[(Offset, MessageId)], offset: Offset) -> usize {
+    ids.partition_point(|it| it.0 < offset)
 }

@@ -17,12 +17,14 @@
 //! ```
 //!
 //! A group that needs no headers or keys does not scan. It acquires new records directly.
+//! A group that scans *parks* the waiting records that exceed its memory: see the module `window`.
 //!
 //! Only the number of locked records is limited, not their distance from the first unfinished one.
 //! A record that is never acknowledged therefore does not stop the others.
 
 mod acknowledge;
 mod acquire;
+mod admission;
 mod change;
 mod codec;
 mod coordinator;
@@ -35,8 +37,10 @@ mod forward;
 mod group;
 mod last_attempts;
 mod locks;
+mod memory;
 mod message_ids;
 mod order;
+mod parked;
 mod range;
 mod records;
 mod retries;
@@ -49,22 +53,25 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
+mod window;
 
 pub use self::{
     acknowledge::{
         AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement, Stamp,
     },
     acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
+    admission::{FullAt, Lack},
     change::Forwarding,
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
     forward::{Outbox, Outgoing},
     group::{DropReason, Outcomes},
+    memory::{KeptState, QueueMemory},
     message_ids::MessageId,
     order::{Attributes, KeyHash},
-    range::{OffsetRange, push_range},
+    range::{OffsetRange, push_range, sort_ranges},
     records::QueueRecord,
-    scan::{ScanPlan, ScannedRecord},
+    scan::{ScanKind, ScanPlan, ScannedRecord},
     settings::{GroupSettings, Overflow, QueueLimits, QueueSettings},
     settlement::{EXPIRED, TOO_LONG},
     view::{PendingRecords, PendingState, QueueView},

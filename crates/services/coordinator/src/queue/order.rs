@@ -11,9 +11,11 @@ use std::{
 use quipu_model::{Offset, TimestampMs};
 
 use super::{
+    parked::Level,
     range::{OffsetRange, sort_ranges},
     runs::Runs,
 };
+use crate::counts::resized;
 
 /// The hash of a record's key. If two keys have the same hash, they only lose parallelism.
 pub type KeyHash = NonZeroU64;
@@ -40,15 +42,40 @@ pub(super) struct Order {
     keyed: BTreeSet<(KeyHash, Offset)>,
     /// The number of locked or delayed records of each key that has any.
     busy: HashMap<KeyHash, u32>,
+    /// The number of waiting records that have attributes.
+    described: usize,
 }
 
 impl Order {
     /// One of this many deliveries ignores priorities, so that low priorities do not starve.
     const OLDEST_FIRST_INTERVAL: u64 = 8;
 
-    pub(super) fn memory_bytes(&self) -> usize {
+    /// Returns the approximate memory for waiting records.
+    pub(super) fn waiting_bytes(&self) -> usize {
         let runs: usize = self.eligible.values().map(Runs::len).sum();
-        80 * self.attributes.len() + 28 * (runs + self.keyed.len() + self.busy.len())
+        80 * self.described + 28 * (runs + self.keyed.len())
+    }
+
+    /// Returns the approximate memory for all other records.
+    pub(super) fn other_bytes(&self) -> usize {
+        80 * self.attributes.len().saturating_sub(self.described) + 28 * self.busy.len()
+    }
+
+    /// Returns the number of priorities that have eligible records.
+    pub(super) fn levels(&self) -> usize {
+        self.eligible.values().filter(|it| it.records() > 0).count()
+    }
+
+    /// Returns the number of eligible records with this priority or a higher one.
+    pub(super) fn eligible_from(&self, priority: u8) -> u64 {
+        let levels = self.eligible.range(priority..);
+        levels.map(|(_, it)| it.records()).sum()
+    }
+
+    /// Returns the approximate number of waiting records of a level.
+    pub(super) fn waiting_at(&self, level: Level) -> u64 {
+        let keyed = if level == 0 { self.keyed.len() } else { 0 };
+        self.eligible.get(&level).map_or(0, Runs::records) + keyed as u64
     }
 
     pub(super) fn attributes(
@@ -77,6 +104,7 @@ impl Order {
         for (offset, attributes) in self.attributes(range).collect::<Vec<_>>() {
             self.set_eligible(OffsetRange::new(position, offset), 0, is_waiting);
             position = offset.plus(1);
+            self.described = resized(self.described, is_waiting.into(), (!is_waiting).into());
             let Some(key) = attributes.key else {
                 self.set_eligible(offset.into(), attributes.priority, is_waiting);
                 continue;

@@ -4,6 +4,9 @@ use std::ops::Range;
 
 use quipu_model::Offset;
 
+/// The state of many records is packed into blocks of this many consecutive offsets.
+pub(super) const BLOCK_OFFSETS: u64 = 512;
+
 /// The offsets from `first` up to `end`, which is not included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OffsetRange {
@@ -41,6 +44,14 @@ impl OffsetRange {
         self.first..self.end.max(self.first)
     }
 
+    /// Returns the numbers of the blocks that have offsets of the range.
+    pub(super) fn blocks(self) -> Range<u64> {
+        match self.is_empty() {
+            true => 0..0,
+            false => self.first.get() / BLOCK_OFFSETS..self.end.get().div_ceil(BLOCK_OFFSETS),
+        }
+    }
+
     /// Returns the part of the range that begins at `offset` or later.
     pub(super) fn starting_at(self, offset: Offset) -> Self {
         Self::new(self.first.max(offset), self.end)
@@ -63,13 +74,14 @@ impl From<Offset> for OffsetRange {
     }
 }
 
-/// Sorts disjoint ranges and joins those that touch.
-pub(super) fn sort_ranges(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+/// Sorts ranges, and joins those that touch or overlap.
+pub fn sort_ranges(mut ranges: Vec<OffsetRange>) -> Vec<OffsetRange> {
+    ranges.retain(|range| !range.is_empty());
     ranges.sort_unstable_by_key(|range| range.first);
     ranges.dedup_by(|next, last| {
-        let touches = last.end == next.first;
+        let touches = next.first <= last.end;
         if touches {
-            last.end = next.end;
+            last.end = last.end.max(next.end);
         }
         touches
     });

@@ -29,6 +29,8 @@
 //! 12 scan     ranges | waiting ranges | details    the result of a scan of these records
 //! 13 forget   offset                               removes the message ids before this offset
 //! 14 forward  forwarding                           a batch for another topic begins or ends
+//! 15 park     count | (distance | length | level u8) …    these records wait outside the window.
+//!                                                  It needs feature level 12, and can follow 8 or 12
 //!
 //! a member:   length | UTF-8 bytes
 //! ranges:     count | (distance from the end of the range before | length) …
@@ -63,6 +65,7 @@ impl Change {
     const SCAN: u8 = 12;
     const FORGET_IDS: u8 = 13;
     const FORWARD: u8 = 14;
+    const PARK: u8 = 15;
 
     /// Returns the approximate size of the encoded change.
     fn approximate_bytes(&self) -> usize {
@@ -75,6 +78,7 @@ impl Change {
                 waiting,
                 details,
             } => 16 + 4 * (scanned.len() + waiting.len()) + details.approximate_bytes(),
+            Self::Park(runs) => 8 + 4 * runs.len(),
             Self::Forward(batch) => 16 + 4 * batch.ranges.len(),
             Self::Lock { ranges, .. } => 40 + 4 * ranges.len(),
             Self::Renew { ranges, .. } | Self::Finish(ranges) | Self::Return { ranges, .. } => {
@@ -157,6 +161,10 @@ impl Change {
                 writer.byte(Self::FORWARD);
                 batch.write(writer);
             }
+            Self::Park(runs) => {
+                writer.byte(Self::PARK);
+                runs.write(writer);
+            }
             Self::Delete => writer.byte(Self::DELETE),
             Self::Snapshot(chunk) => {
                 writer.byte(Self::SNAPSHOT);
@@ -211,6 +219,7 @@ impl Change {
             },
             Self::FORGET_IDS => Self::ForgetIds(Offset::new(reader.number()?)),
             Self::FORWARD => Self::Forward(Field::read(reader)?),
+            Self::PARK => Self::Park(Field::read(reader)?),
             _ => return Err(DecodeError::UnknownFormat),
         })
     }

@@ -15,13 +15,15 @@ use super::{
     message_ids::MessageId,
     order::Attributes,
     range::{OffsetRange, covers, push_range},
+    window::{MAX_SCAN_RECORDS, Sorted, Window},
 };
 use crate::{Now, group::GroupId};
 
-/// The number of waiting records at which a group stops scanning.
-pub(super) const MAX_WAITING_RECORDS: u64 = 100_000;
-/// The maximum number of records in one scan.
-const MAX_SCAN_RECORDS: usize = 4096;
+/// The number of waiting records from which no delivery waits for a long scan.
+pub(super) const LARGE_BACKLOG: u64 = 100_000;
+/// The time after which a group without room looks again at its next new records. Their timestamps
+/// can show that ids are outdated.
+const SCAN_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum delay of a record that is due soon. Its wake-up time is precise to 4 ms.
 const SOON: Duration = Duration::from_secs(128);
 /// The maximum time until a wake-up. It keeps the rounding of wake-up times below [`SOON`].
@@ -30,11 +32,24 @@ const MAX_WAKE_UP_DELAY: Duration = Duration::from_secs(45 * 86_400);
 /// The records to scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScanPlan {
-    /// The scheduled records that may be due, and then new records.
+    /// In ascending order.
     pub ranges: Vec<OffsetRange>,
+    pub kind: ScanKind,
     /// The time that decides which records are due. If the scan used a later time, a new record
     /// could overtake a scheduled record with the same key.
     pub time: TimestampMs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScanKind {
+    /// Parked records that the window needs.
+    Refill,
+    /// All scheduled records that may be due, and all new records.
+    Rest,
+    /// The first of these records.
+    Part,
+    /// The first of these records, behind a large backlog. Deliveries need not wait for them.
+    Ahead,
 }
 
 /// A record that the group must deliver, unless it is a duplicate.
@@ -59,36 +74,104 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<Option<ScanPlan>, QueueError> {
         self.forget_ids(now, group, high_watermark, effects)?;
-        let known = self.find(group)?;
-        let has_memory = self.has_memory_to_scan();
-        // With little memory, a group scans only as much as it needs to keep its members busy.
-        let is_stalled = || known.order.select(1, None, Some).is_empty();
-        if known.waiting.records() >= MAX_WAITING_RECORDS || !has_memory && !is_stalled() {
-            return Ok(None);
+        if let Some(plan) = self.plan_refill(now, group)? {
+            return Ok(Some(plan));
         }
-        let due = [&known.soon, &known.later].map(|it| it.due(now.wall).take(MAX_SCAN_RECORDS));
+        let known = self.find(group)?;
+        let max = self.room_to_scan(known);
+        let due = [&known.soon, &known.later].map(|it| it.due(now.wall).take(max as usize));
         let mut due: Vec<_> = due.into_iter().flatten().collect();
         due.sort_unstable();
-        due.truncate(MAX_SCAN_RECORDS);
+        due.truncate(max as usize);
         let mut ranges = Vec::new();
         for offset in &due {
             push_range(&mut ranges, (*offset).into());
         }
-        if self.settings.of(group).scans && self.has_memory() {
+        let mut count = due.len() as u64;
+        if self.settings.of(group).scans {
             let new = OffsetRange::new(known.next, high_watermark);
-            push_range(&mut ranges, new.take((MAX_SCAN_RECORDS - due.len()) as u64));
+            let new = new.take(self.room_for_new(now, known).saturating_sub(count));
+            push_range(&mut ranges, new);
+            count += new.len();
         }
-        if due.is_empty() {
+        let kind = match (count < max, known.backlog() < LARGE_BACKLOG) {
+            (true, _) => ScanKind::Rest,
+            (false, true) => ScanKind::Part,
+            (false, false) => ScanKind::Ahead,
+        };
+        if due.is_empty() && max > 0 {
             self.find_mut(group)?.is_scan_requested = false;
         }
-        Ok((!ranges.is_empty()).then_some(ScanPlan {
-            ranges,
-            time: now.wall,
-        }))
+        let time = now.wall;
+        Ok((count > 0).then_some(ScanPlan { ranges, kind, time }))
     }
 
-    /// Removes the ids that no later record can duplicate. If memory is short, removes the oldest
-    /// ids early, because the group could not continue otherwise.
+    /// Returns whether a group scans no further, only because it may not park records.
+    pub fn needs_parking(&self, group: &GroupId, high_watermark: Offset) -> bool {
+        self.find(group).is_ok_and(|known| {
+            let has_new = self.settings.of(group).scans && known.next < high_watermark;
+            has_new && self.room_to_scan(known) == 0
+        })
+    }
+
+    /// Like [`Self::plan_scan`], but only for parked records.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn plan_refill(&self, now: Now, group: &GroupId) -> Result<Option<ScanPlan>, QueueError> {
+        let ranges = self.window(self.find(group)?).refill();
+        let (kind, time) = (ScanKind::Refill, now.wall);
+        Ok((!ranges.is_empty()).then_some(ScanPlan { ranges, kind, time }))
+    }
+
+    /// Lets all groups give back the memory that they can spare. `end` returns the offset at which
+    /// a group stops. Returns whether a later call could free more.
+    pub fn free_memory(
+        &mut self,
+        now: Now,
+        end: impl Fn(&GroupId) -> Offset,
+        effects: &mut Effects,
+    ) -> bool {
+        let large = self
+            .groups
+            .iter()
+            .filter(|it| it.1.account.exceeds_reserve());
+        let large: Vec<_> = large.map(|(id, _)| id.clone()).collect();
+        for id in &large {
+            // This cannot fail, because the group exists.
+            let _ = self.forget_ids(now, id, end(id), effects);
+            // The batch that a group publishes consists of waiting records, and must not change.
+            let may_park = self.may_park && !self.settings.of(id).publishes;
+            let known = self.find(id).ok().filter(|_| may_park);
+            let parking = known.and_then(|it| self.window(it).shrink());
+            self.store(now, id, parking.into_iter().collect(), effects);
+        }
+        self.report_full_at(effects);
+        !large.is_empty()
+    }
+
+    fn window<'a>(&self, group: &'a Group) -> Window<'a> {
+        let max_bytes = self.limits.memory.window_bytes(&group.account);
+        Window { group, max_bytes }
+    }
+
+    /// Returns the number of due or new records that the next scan may have.
+    fn room_to_scan(&self, group: &Group) -> u64 {
+        match group.backlog() {
+            _ if self.may_park => MAX_SCAN_RECORDS,
+            LARGE_BACKLOG.. => 0,
+            _ => self.window(group).room_without_parking(),
+        }
+    }
+
+    pub(super) fn room_for_new(&self, now: Now, group: &Group) -> u64 {
+        match now.elapsed < group.scans_paused_until {
+            true => 0,
+            false => self.room_to_scan(group),
+        }
+    }
+
+    /// Removes the ids that no later record can duplicate.
     fn forget_ids(
         &mut self,
         now: Now,
@@ -96,20 +179,20 @@ impl QueueCoordinator {
         high_watermark: Offset,
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
-        let known = self.find(group)?;
-        let window = self.settings.of(group).dedup_window;
+        let (window, loaded_at) = (self.settings.of(group).dedup_window, self.loaded_at);
+        let may_park = self.may_park;
+        let known = self.find_mut(group)?;
+        if known.next < high_watermark {
+            return Ok(());
+        }
+        known.has_caught_up = may_park;
         // A producer can send a record with an old timestamp and repeat it a moment later.
-        let is_idle = now.elapsed > known.last_id_at.max(self.loaded_at) + window;
-        let last = if !self.has_memory() {
-            let oldest = known
-                .ids
-                .within(OffsetRange::ALL)
-                .take(2 * MAX_SCAN_RECORDS)
-                .last();
-            oldest.map(|(offset, _)| offset).inspect(|_| {
-                tracing::warn!(%group, "the queue forgot message ids early and may deliver duplicates: raise --memory, or shorten the deduplication window");
-            })
-        } else if known.next >= high_watermark && is_idle && now.confirmed {
+        let is_idle = now.elapsed > known.last_id_at.max(loaded_at) + window;
+        let last = if !known.account.takes_records() {
+            // No new record arrives whose timestamp would end the windows of ids.
+            let old = OffsetRange::new(Offset::ZERO, known.ids.known_for(window, now.elapsed));
+            known.ids.within(old).last().map(|(offset, _)| offset)
+        } else if is_idle && now.confirmed {
             known.last_id_outside(window, now.wall)
         } else {
             None
@@ -121,7 +204,8 @@ impl QueueCoordinator {
 
     /// Stores the result of a scan. `read` is the plan, or the first part of it; its last range may
     /// be extended over a gap. All its offsets that are not in `records` are finished. Offsets
-    /// that the group has passed since the plan are ignored.
+    /// that the group has passed since the plan are ignored. Returns whether records have entered
+    /// the window.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -132,22 +216,36 @@ impl QueueCoordinator {
         read: &ScanPlan,
         records: &[ScannedRecord],
         effects: &mut Effects,
-    ) -> Result<(), QueueError> {
+    ) -> Result<bool, QueueError> {
         let window = self.settings.of(group).dedup_window;
         let known = self.find_mut(group)?;
         known.is_scan_requested = false;
-        let mut changes = vec![known.classify(read, records, window)];
-        let oldest = records
-            .iter()
-            .filter_map(|record| Some(record.id?.timestamp))
-            .min();
-        if oldest.is_some() {
-            known.last_id_at = now.elapsed;
-        }
+        let new = records.iter().filter(|it| it.offset >= known.next);
+        let oldest = new.filter_map(|it| Some(it.id?.timestamp)).min();
         let outdated = oldest.and_then(|oldest| known.last_id_outside(window, oldest));
+        let mut scanned = known.unscanned(&read.ranges);
+        let old = OffsetRange::new(Offset::ZERO, known.next);
+        let has_new = scanned.last().is_some_and(|it| it.end > old.end);
+        if has_new && known.account.room_to_scan() == 0 {
+            let parts = scanned.iter().map(|it| it.intersection(old));
+            scanned = parts.filter(|it| !it.is_empty()).collect();
+            if outdated.is_none() {
+                known.scans_paused_until = now.elapsed + SCAN_PAUSE;
+            }
+        } else if let Some(last) = scanned.last().filter(|_| oldest.is_some()) {
+            known.last_id_at = now.elapsed;
+            known.ids.note_arrival(last.end, now.elapsed, window);
+        }
+        let mut sorting = self.window(self.find(group)?);
+        if !self.may_park {
+            sorting.max_bytes = usize::MAX;
+        }
+        let mut changes = Vec::from(classify(sorting, scanned, read.time, records, window));
+        let has_waiting =
+            matches!(&changes[0], Change::Scan { waiting, .. } if !waiting.is_empty());
         changes.extend(outdated.map(|last| Change::ForgetIds(last.plus(1))));
         self.store(now, group, changes, effects);
-        Ok(())
+        Ok(has_waiting)
     }
 }
 
@@ -165,9 +263,9 @@ impl Group {
         for range in ranges {
             let old = range.intersection(OffsetRange::new(Offset::ZERO, self.next));
             for offset in old
-                .take(MAX_SCAN_RECORDS as u64)
+                .take(MAX_SCAN_RECORDS)
                 .offsets()
-                .filter(|it| self.is_scheduled(*it))
+                .filter(|it| self.awaits_scan(*it))
             {
                 push_range(&mut unscanned, offset.into());
             }
@@ -178,47 +276,53 @@ impl Group {
         }
         unscanned
     }
+}
 
-    fn classify(&self, read: &ScanPlan, records: &[ScannedRecord], window: Duration) -> Change {
-        let scanned = self.unscanned(&read.ranges);
-        let (mut waiting, mut details) = (Vec::new(), Box::<Details>::default());
-        let mut new_ids = HashMap::new();
-        for record in records
-            .iter()
-            .filter(|record| covers(&scanned, record.offset))
+/// Returns the changes that store the scan of some offsets at a time.
+fn classify(
+    window: Window<'_>,
+    scanned: Vec<OffsetRange>,
+    time: TimestampMs,
+    records: &[ScannedRecord],
+    dedup_window: Duration,
+) -> [Change; 2] {
+    let (group, mut intake) = (window.group, window.intake(&scanned));
+    let (mut details, mut new_ids) = (Box::<Details>::default(), HashMap::new());
+    for record in records.iter().filter(|it| covers(&scanned, it.offset)) {
+        let offset = record.offset;
+        if let Some(id) = record.id
+            && offset >= group.next
+            && !dedup_window.is_zero()
         {
-            let offset = record.offset;
-            if let Some(id) = record
-                .id
-                .filter(|_| offset >= self.next && !window.is_zero())
-            {
-                let seen = new_ids
-                    .get(&id.hash)
-                    .copied()
-                    .or_else(|| self.ids.last_seen(&id.hash));
-                if seen.is_some_and(|seen| id.timestamp <= seen.plus(window)) {
-                    continue;
-                }
-                new_ids.insert(id.hash, id.timestamp);
-                details.ids.push((offset, id));
+            let seen = new_ids.get(&id.hash).copied();
+            let seen = seen.or_else(|| group.ids.last_seen(&id.hash));
+            if seen.is_some_and(|seen| id.timestamp <= seen.plus(dedup_window)) {
+                continue;
             }
-            match record.deliver_at.filter(|at| *at > read.time) {
-                Some(at) if at <= read.time.plus(SOON) => details.soon.push((offset, at)),
-                Some(at) => details
-                    .later
-                    .push((offset, at.min(read.time.plus(MAX_WAKE_UP_DELAY)))),
-                None => {
-                    push_range(&mut waiting, offset.into());
-                    if record.attributes != Attributes::default() {
-                        details.attributes.push((offset, record.attributes));
-                    }
-                }
-            }
+            new_ids.insert(id.hash, id.timestamp);
+            details.ids.push((offset, id));
         }
-        Change::Scan {
-            scanned,
-            waiting,
-            details,
+        match record.deliver_at.filter(|at| *at > time) {
+            Some(at) if at <= time.plus(SOON) => details.soon.push((offset, at)),
+            Some(at) => {
+                let wake_up = at.min(time.plus(MAX_WAKE_UP_DELAY));
+                details.later.push((offset, wake_up));
+            }
+            None => {
+                let is_kept = intake.add(offset, record.attributes);
+                if is_kept && record.attributes != Attributes::default() {
+                    details.attributes.push((offset, record.attributes));
+                }
+            }
         }
     }
+    let Sorted {
+        waiting, parked, ..
+    } = intake.sorted;
+    let scan = Change::Scan {
+        scanned,
+        waiting,
+        details,
+    };
+    [scan, Change::Park(parked)]
 }

@@ -8,12 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quipu_model::{Offset, TimestampMs};
 
-use super::range::{OffsetRange, covers, sort_ranges};
+use super::range::{BLOCK_OFFSETS, OffsetRange, covers, sort_ranges};
 
 /// A record and its wake-up time.
 pub(super) type WakeUp = (Offset, TimestampMs);
-
-const BLOCK_OFFSETS: u64 = 512;
 
 /// The scheduled records among [`BLOCK_OFFSETS`] consecutive offsets.
 #[derive(Debug)]
@@ -93,9 +91,7 @@ impl Schedule {
     }
 
     fn blocks_of(&self, range: OffsetRange) -> impl Iterator<Item = (&u64, &Block)> {
-        let std::ops::Range { start, end } = range.bounds();
-        self.blocks
-            .range(start.get() / BLOCK_OFFSETS..end.get().div_ceil(BLOCK_OFFSETS))
+        self.blocks.range(range.blocks())
     }
 
     pub(super) fn contains(&self, offset: Offset) -> bool {

@@ -1,12 +1,10 @@
 //! The settings and limits of queue groups.
 
-use std::{
-    sync::{Arc, atomic::AtomicUsize},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use rpds::HashTrieMapSync;
 
+use super::memory::QueueMemory;
 use crate::group::GroupId;
 
 /// The settings of a group.
@@ -98,19 +96,20 @@ impl QueueSettings {
 pub struct QueueLimits {
     /// The maximum number of groups in one partition.
     pub groups: usize,
-    /// The approximate maximum memory of the groups of all partitions, in bytes. When it is
-    /// reached, groups deliver no new records.
-    pub bytes: usize,
-    /// The memory that the groups of all partitions use, in bytes.
-    pub used_bytes: Arc<AtomicUsize>,
+    pub memory: QueueMemory,
+}
+
+impl QueueLimits {
+    pub fn new(memory_bytes: usize) -> Self {
+        Self {
+            groups: 1_000,
+            memory: QueueMemory::new(memory_bytes),
+        }
+    }
 }
 
 impl Default for QueueLimits {
     fn default() -> Self {
-        Self {
-            groups: 1_000,
-            bytes: 128 << 20,
-            used_bytes: Arc::default(),
-        }
+        Self::new(128 << 20)
     }
 }

@@ -148,12 +148,8 @@ fn describe(group: &Group, from: Offset, max: usize, now: Tenths) -> Chunk {
             .overlapping(rest)
             .nth(max)
             .map(|it| it.0.first),
-        group
-            .delays
-            .runs()
-            .overlapping(rest)
-            .nth(max)
-            .map(|it| it.0.first),
+        group.delays.overlapping(rest).nth(max).map(|it| it.0.first),
+        group.parked.within(rest).nth(max).map(|it| it.0.first),
         // A dead letter is large, because it has a cause.
         group
             .dead
@@ -180,7 +176,7 @@ fn describe(group: &Group, from: Offset, max: usize, now: Tenths) -> Chunk {
         soon: group.soon.within(range).collect(),
         later: group.later.within(range).collect(),
         ids: group.ids.within(range).collect(),
-        delayed: group.delays.runs().overlapping(range).collect(),
+        delayed: group.delays.overlapping(range).collect(),
         dead: group.dead.overlapping(range).collect(),
         first_failures: group.first_failures.overlapping(range).collect(),
     });

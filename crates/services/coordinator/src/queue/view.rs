@@ -48,13 +48,17 @@ impl From<&Group> for QueueView {
             start: group.start(),
             next: group.next,
             locked: group.locks.records(),
-            waiting: group.waiting.records(),
+            waiting: group.backlog(),
             delayed: group.delayed_records(),
             dead: group.dead.records(),
-            oldest: [group.locks.first_offset(), group.waiting.first_offset()]
-                .into_iter()
-                .flatten()
-                .fold(group.next, Offset::min),
+            oldest: [
+                group.locks.first_offset(),
+                group.waiting.first_offset(),
+                group.parked.first_offset(),
+            ]
+            .into_iter()
+            .flatten()
+            .fold(group.next, Offset::min),
             first_dead: group.dead.first_offset(),
         }
     }
@@ -119,8 +123,8 @@ impl QueueCoordinator {
             let scheduled = schedule.within(within).take(count);
             runs.extend(scheduled.map(|it| OffsetRange::from(it.0)));
         }
-        runs.extend(known.waiting.overlapping(within).take(count).map(|it| it.0));
-        let delayed = known.delays.runs().overlapping(within);
+        runs.extend(known.backlog_in(within).take(count));
+        let delayed = known.delays.overlapping(within);
         runs.extend(delayed.take(count).map(|it| it.0));
         Ok(first_offsets(runs, count))
     }
@@ -128,8 +132,9 @@ impl QueueCoordinator {
     /// Returns whether a record is waiting, or has reached the end of its delay.
     pub fn is_due(&self, now: Now, group: &GroupId, offset: Offset) -> bool {
         self.find(group).is_ok_and(|known| {
-            let delay = known.delays.runs().get(offset);
-            known.waiting.get(offset).is_some() || delay.is_some_and(|it| it.1 <= now.wall)
+            let delay = known.delays.get(offset);
+            known.backlog_in(offset.into()).next().is_some()
+                || delay.is_some_and(|it| it.1 <= now.wall)
         })
     }
 
@@ -146,8 +151,39 @@ impl QueueCoordinator {
         let (known, all) = (self.find(group)?, OffsetRange::ALL);
         let mut runs = vec![OffsetRange::new(known.next, end.max(known.next))];
         runs.extend(known.locks.overlapping(all).take(count).map(|it| it.0));
-        runs.extend(known.waiting.overlapping(all).take(count).map(|it| it.0));
+        runs.extend(known.backlog_in(all).take(count));
         Ok(first_offsets(runs, count))
+    }
+
+    /// Returns the offsets of a range that a group reads soon, in ascending order. Of the records
+    /// that are due within `horizon`, they include this range's part of the first `max_timed`.
+    pub fn upcoming(
+        &self,
+        now: Now,
+        group: &GroupId,
+        within: OffsetRange,
+        (horizon, max_timed): (Duration, u64),
+    ) -> Vec<OffsetRange> {
+        let Ok(known) = self.find(group) else {
+            return Vec::new();
+        };
+        let scheduled = known.soon.within(within).chain(known.later.within(within));
+        let scheduled = scheduled.map(|(offset, at)| (at, OffsetRange::from(offset)));
+        let delayed = known.delays.overlapping(within);
+        let mut timed: Vec<_> = scheduled
+            .chain(delayed.map(|(run, it)| (it.1, run)))
+            .collect();
+        let count = (max_timed * timed.len() as u64).div_ceil(known.delayed_records().max(1));
+        timed.retain(|(at, _)| *at <= now.wall.plus(horizon));
+        timed.sort_by_key(|(at, _)| *at);
+        let mut runs: Vec<_> = timed.iter().take(count as usize).map(|it| it.1).collect();
+        runs.push(within.starting_at(known.next));
+        runs.extend(known.waiting.overlapping(within).map(|it| it.0));
+        runs.extend(known.dead.overlapping(within).map(|it| it.0));
+        if let Some(level) = known.parked.levels().next() {
+            runs.extend(known.parked.of_level(level, within));
+        }
+        sort_ranges(runs)
     }
 
     /// Returns the offsets that are finished or dead, in ascending order.
@@ -158,8 +194,10 @@ impl QueueCoordinator {
         let (known, all) = (self.find(group)?, OffsetRange::ALL);
         let mut open = vec![all.starting_at(known.next)];
         open.extend(known.locks.overlapping(all).map(|it| it.0));
-        open.extend(known.waiting.overlapping(all).map(|it| it.0));
-        open.extend(known.delays.runs().overlapping(all).map(|it| it.0));
+        known
+            .backlog_in(all)
+            .for_each(|it| push_range(&mut open, it));
+        open.extend(known.delays.overlapping(all).map(|it| it.0));
         for (offset, _) in known.soon.within(all).chain(known.later.within(all)) {
             push_range(&mut open, offset.into());
         }
@@ -210,7 +248,7 @@ impl QueueCoordinator {
                 .take(max_entries)
                 .map(|(run, counts)| (run, counts, PendingState::Waiting)),
         );
-        let delayed = known.delays.runs().overlapping(rest).take(max_entries);
+        let delayed = known.delays.overlapping(rest).take(max_entries);
         runs.extend(
             delayed.map(|(run, (counts, until))| (run, counts, PendingState::Delayed(until))),
         );

@@ -10,7 +10,7 @@ use std::{
 use quipu_coordinator::queue::{Outcomes, QueueCoordinator};
 use quipu_model::TimestampMs;
 use quipu_proto::peer::v1::{VolatileConsumer, VolatileMessage, VolatileReply, VolatileSettle};
-use quipu_queues::{QueueFigures, QueueLength};
+use quipu_queues::{Completeness, QueueFigures, QueueLength};
 use tokio::time::Instant;
 
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
 pub(crate) const LEASE: Duration = Duration::from_secs(30);
 /// A queue may have this multiple of the memory that it leaves free. Full queues therefore leave
 /// room for shorter ones.
-const MAX_SHARE: usize = 3;
+pub(super) const MAX_SHARE: usize = 3;
 const TIME_TO_TAKE: Duration = QueueCoordinator::TIME_TO_TAKE;
 const OVERHEAD_BYTES: usize = 2048;
 const MAX_TAKE_BYTES: usize = 1 << 20;
@@ -159,9 +159,11 @@ impl State {
                 dead: 0,
                 oldest: age.map(|it| TimestampMs::new(time.get() - it.as_millis() as i64)),
                 first_written: None,
+                is_age_unknown: false,
                 loaded_for: None,
             },
             retention_ratio: 0.0,
+            completeness: Completeness::Whole,
             outcomes,
         })
     }

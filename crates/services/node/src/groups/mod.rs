@@ -14,7 +14,7 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use quipu_auth::{Policy, PrincipalRules};
 use quipu_coordinator::{
-    Subscriber, TopicAcls, TopicView, TopicsView,
+    BudgetUse, Subscriber, TopicAcls, TopicView, TopicsView,
     group::{CommittedPosition, GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
 };
 use quipu_metadata::{BrokerError, Metadata, MetadataImage, Reason};
@@ -171,6 +171,11 @@ impl Groups {
         }
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         Ok((groups, loading))
+    }
+
+    /// Returns the use of the memory for members.
+    pub fn member_memory(&self) -> BudgetUse<GroupId> {
+        self.limits.member_memory.usage()
     }
 
     /// Returns the positions of all coordinators that respond. Those of a group are consecutive and

@@ -166,7 +166,7 @@ mod tests {
     use quipu_proto::peer::v1::KeyExpiry;
 
     use super::*;
-    use crate::{ledger::LedgerMemory, rewrite::Rewritten};
+    use crate::{ledger::LedgerShare, rewrite::Rewritten};
 
     fn at(ms: u64) -> Now {
         Now {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     fn new_ledger() -> (Ledger, Effects) {
-        let memory = LedgerMemory::new(usize::MAX);
+        let memory = LedgerShare::alone(usize::MAX);
         (Ledger::new(memory), Effects::default())
     }
 

@@ -1,11 +1,8 @@
 //! The memory that the ledgers of a node share.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
-};
-
+use quipu_coordinator::{Budget, BudgetUse, Share};
 use quipu_metadata::BrokerError;
+use quipu_model::TopicId;
 
 use super::full;
 
@@ -13,52 +10,44 @@ use super::full;
 /// pending entries does not stop the others.
 const MAX_SHARE: usize = 15;
 
-#[derive(Debug)]
-pub(crate) struct LedgerMemory {
-    used: AtomicUsize,
-    limit: usize,
-}
+#[derive(Clone, Debug)]
+pub(crate) struct LedgerMemory(Budget<TopicId>);
 
 impl LedgerMemory {
-    pub(crate) fn new(limit: usize) -> Arc<Self> {
-        let used = AtomicUsize::new(0);
-        Arc::new(Self { used, limit })
+    pub(crate) fn new(limit: usize) -> Self {
+        Self(Budget::new(limit))
+    }
+
+    pub(crate) fn share(&self, stream: TopicId) -> LedgerShare {
+        LedgerShare(self.0.share(stream))
+    }
+
+    pub(crate) fn usage(&self) -> BudgetUse<TopicId> {
+        self.0.usage(MAX_SHARE)
     }
 }
 
-/// The part of one ledger. A new leader loads its ledger even if that exceeds the limit.
+/// The part of one ledger.
 #[derive(Debug)]
-pub(super) struct Share {
-    node: Arc<LedgerMemory>,
-    bytes: usize,
-}
+pub(crate) struct LedgerShare(Share);
 
-impl Share {
-    pub(super) fn new(node: Arc<LedgerMemory>) -> Self {
-        Self { node, bytes: 0 }
+impl LedgerShare {
+    #[cfg(test)]
+    pub(crate) fn alone(limit: usize) -> Self {
+        LedgerMemory::new(limit).share(TopicId::default())
     }
 
     pub(super) fn set(&mut self, bytes: usize) {
-        self.node
-            .used
-            .fetch_add(bytes.wrapping_sub(self.bytes), Relaxed);
-        self.bytes = bytes;
+        self.0.set(bytes);
     }
 
     pub(super) fn check_room(&self) -> Result<(), BrokerError> {
-        let free = self.node.limit.saturating_sub(self.node.used.load(Relaxed));
-        match self.bytes < free.saturating_mul(MAX_SHARE) {
-            true => Ok(()),
-            false => Err(full(
+        match self.0.room(MAX_SHARE) {
+            0 => Err(full(
                 "the groups of streams use an eighth of the node's memory: acknowledge pending entries with XACK, remove unused groups, or raise --memory",
             )),
+            _ => Ok(()),
         }
-    }
-}
-
-impl Drop for Share {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
 
@@ -69,11 +58,12 @@ mod tests {
     #[test]
     fn a_full_ledger_leaves_room_for_another() {
         let memory = LedgerMemory::new(1600);
-        let mut full = Share::new(Arc::clone(&memory));
+        let mut full = memory.share(TopicId::default());
         while full.check_room().is_ok() {
-            full.set(full.bytes + 10);
+            full.set(full.0.bytes() + 10);
         }
-        assert_eq!(full.bytes, 1500);
-        assert!(Share::new(memory).check_room().is_ok());
+        assert_eq!(full.0.bytes(), 1500);
+        let other = memory.share(TopicId::from_bytes([1; 16]));
+        assert!(other.check_room().is_ok());
     }
 }

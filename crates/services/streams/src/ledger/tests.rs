@@ -9,7 +9,7 @@ use super::*;
 use crate::{id::id_at, page::Room};
 
 fn new_ledger() -> Ledger {
-    Ledger::new(LedgerMemory::new(usize::MAX))
+    Ledger::new(LedgerShare::alone(usize::MAX))
 }
 
 fn reader(group: u8, consumer: u32, token: u64) -> Reader {
@@ -21,7 +21,7 @@ fn reader(group: u8, consumer: u32, token: u64) -> Reader {
     }
 }
 
-fn with_group(memory: Arc<LedgerMemory>) -> (Ledger, Effects) {
+fn with_group(memory: LedgerShare) -> (Ledger, Effects) {
     let (mut ledger, mut effects) = (Ledger::new(memory), Effects::default());
     let name = reader(0, 0, 0).group;
     assert!(
@@ -66,7 +66,7 @@ fn replayed(records: &[Stored]) -> Ledger {
 
 #[test]
 fn a_consumer_stays_while_it_has_entries_that_its_removal_does_not_name() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     let (retired, other) = (reader(0, 0, 1), reader(0, 1, 2));
     let own = read(&mut ledger, &retired, 3, &mut effects).unwrap();
     let foreign = read(&mut ledger, &other, 1, &mut effects).unwrap();
@@ -85,7 +85,7 @@ fn a_consumer_stays_while_it_has_entries_that_its_removal_does_not_name() {
 
 #[test]
 fn a_group_loses_the_entries_that_a_trim_removes_before_their_delivery() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     let ids = read(&mut ledger, &reader(0, 0, 1), 4, &mut effects).unwrap();
     let name = reader(0, 0, 0).group;
     ledger
@@ -197,7 +197,7 @@ fn records_since_the_start_of_a_rewrite_restore_the_state() {
 
 #[test]
 fn repeated_request_gets_its_entries_from_a_new_leader() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     read(&mut ledger, &reader(0, 0, 1), 2, &mut effects).unwrap();
     read(&mut ledger, &reader(0, 0, 2), 3, &mut effects).unwrap();
     let loaded = replayed(&effects.records);
@@ -214,7 +214,7 @@ fn repeated_request_gets_its_entries_from_a_new_leader() {
 
 #[test]
 fn assumed_plan_delivers_no_deleted_entry_and_nothing_new_to_a_repeated_request() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     let first = reader(0, 1, 7);
     read(&mut ledger, &first, 2, &mut effects).unwrap();
     let from = ledger.plan(&first, false).unwrap().position;
@@ -243,8 +243,8 @@ fn assumed_plan_delivers_no_deleted_entry_and_nothing_new_to_a_repeated_request(
 #[test]
 fn memory_of_the_node_limits_pending_entries_until_a_ledger_frees_it() {
     let memory = LedgerMemory::new(100_000);
-    let (mut first, mut effects) = with_group(Arc::clone(&memory));
-    let (mut second, _) = with_group(memory);
+    let (mut first, mut effects) = with_group(memory.share(Default::default()));
+    let (mut second, _) = with_group(memory.share(Default::default()));
     read(&mut first, &reader(0, 0, 1), 1000, &mut effects).unwrap();
     let refused = read(&mut second, &reader(0, 0, 1), 1, &mut effects).unwrap_err();
     assert!(refused.message.contains("XACK"), "{refused}");
@@ -262,7 +262,7 @@ fn memory_of_the_node_limits_pending_entries_until_a_ledger_frees_it() {
 
 #[test]
 fn new_consumer_replaces_the_oldest_one_without_pending_entries() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     read(&mut ledger, &reader(0, 0, 1), 1, &mut effects).unwrap();
     for number in 1..=10_000 {
         ledger
@@ -279,7 +279,7 @@ fn new_consumer_replaces_the_oldest_one_without_pending_entries() {
 
 #[test]
 fn offsets_that_a_recovery_has_lost_are_delivered_again() {
-    let (mut ledger, mut effects) = with_group(LedgerMemory::new(usize::MAX));
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     read(&mut ledger, &reader(0, 0, 1), 10, &mut effects).unwrap();
     ledger.delete(vec![id_at(1, 5)], &mut effects).unwrap();
     let (offset, at) = (Offset::new(4), TimestampMs::new(9));

@@ -431,6 +431,10 @@ impl ConsumerGroup {
         self.rebalance(context, changes);
     }
 
+    pub(super) fn specs(&self) -> impl Iterator<Item = &MemberSpec> {
+        self.members.values().map(|it| &it.spec)
+    }
+
     /// Checks that a member may commit an offset of a partition.
     ///
     /// # Errors

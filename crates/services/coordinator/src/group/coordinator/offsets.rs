@@ -27,7 +27,7 @@ impl GroupCoordinator {
         self.check_limits(group)?;
         let mut refused = Vec::new();
         for (partition, mut value) in commit.offsets {
-            let checked = value.check();
+            let checked = value.check(group);
             let checked = checked.and_then(|()| self.check_owned(group, &committer, partition));
             match checked {
                 Ok(()) => {

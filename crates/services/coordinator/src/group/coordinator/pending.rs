@@ -62,7 +62,7 @@ impl GroupCoordinator {
         self.check_limits(group)?;
         let mut refused = Vec::new();
         for (partition, mut offset) in commit.offsets {
-            let checked = offset.check();
+            let checked = offset.check(group);
             let checked = checked.and_then(|()| self.check_owned(group, &committer, partition));
             match checked.and_then(|()| self.check_pending_limit(producer)) {
                 Ok(()) => {

@@ -168,6 +168,10 @@ impl ShareGroup {
         }
     }
 
+    pub(super) fn specs(&self) -> impl Iterator<Item = &MemberSpec> {
+        self.members.values().map(|it| &it.spec)
+    }
+
     /// Processes a change of the topics.
     pub(super) fn topics_changed(&mut self, context: &mut EventContext<'_>) {
         self.resolve(context.topics);

@@ -76,8 +76,7 @@ fn new_records_wait_while_too_many_were_returned() {
 fn no_records_are_locked_without_memory() {
     let limits = QueueLimits {
         groups: 1,
-        bytes: 700,
-        ..QueueLimits::default()
+        ..QueueLimits::new(700)
     };
     let mut harness = Harness::new(GroupSettings::default());
     harness.queues = QueueCoordinator::new(limits, Arc::default());

@@ -3,6 +3,7 @@
 mod acknowledge;
 mod acquire;
 mod amqp;
+mod backlogs;
 mod harness;
 mod limits;
 mod locks;

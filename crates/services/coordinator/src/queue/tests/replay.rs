@@ -14,7 +14,10 @@ use super::{
 };
 use crate::{
     StoredRecord,
-    queue::{AcquireMode, MessageId, OffsetRange, QueueRecord, SettleAction},
+    queue::{
+        AcquireMode, MessageId, OffsetRange, QueueCoordinator, QueueLimits, QueueRecord,
+        SettleAction,
+    },
 };
 
 struct Driver {
@@ -38,6 +41,7 @@ impl Driver {
             9 => {
                 let time = self.time(10);
                 self.queue.harness.advance(time);
+                self.queue.free_memory();
             }
             10 => self.forward(),
             _ => {
@@ -57,9 +61,10 @@ impl Driver {
             .map(|it| {
                 (
                     known.counts(it),
-                    known.delays.runs().get(it),
+                    known.delays.get(it),
                     known.first_failures.get(it),
                     known.is_scheduled(it),
+                    known.parked.within(it.into()).next(),
                 )
             })
             .collect();
@@ -114,7 +119,10 @@ impl Driver {
                 .filter(|it| it.attributes.key == record.attributes.key);
             assert!(
                 record.attributes.key.is_none()
-                    || earlier.all(|it| known.counts(it.offset).is_none())
+                    || earlier.all(|it| {
+                        let is_parked = known.parked.contains(it.offset) && it.deliver_at.is_none();
+                        known.counts(it.offset).is_none() && !is_parked
+                    })
             );
         }
     }
@@ -151,14 +159,21 @@ impl Driver {
     }
 }
 
+fn snapshot_often(queues: &mut QueueCoordinator) {
+    queues.snapshots.min_changed_bytes = 300;
+    queues.snapshots.max_chunk_runs = 4;
+}
+
 #[test]
 fn each_record_ends_once_despite_crashes() {
     for seed in 0..40 {
         println!("seed {seed}");
-        let mut harness = Harness::adjusted(settings(), |queues| {
-            queues.snapshots.min_changed_bytes = 300;
-            queues.snapshots.max_chunk_runs = 4;
-        });
+        let adjust: [fn(&mut QueueCoordinator); 2] = [snapshot_often, |queues| {
+            snapshot_often(queues);
+            queues.limits = QueueLimits::new(8 << 10);
+            queues.allow_parking();
+        }];
+        let mut harness = Harness::adjusted(settings(), adjust[seed as usize % 2]);
         harness.create(&group(), 0);
         let mut driver = Driver {
             queue: Queue {

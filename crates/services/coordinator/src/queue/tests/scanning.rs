@@ -7,7 +7,7 @@ use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
 use super::harness::{Harness, group, member};
 use crate::queue::{
     Acquire, AcquireMode, Attributes, Forwarding, GroupSettings, KeyHash, MessageId, QueueError,
-    ReadRange, ScannedRecord, SettleAction, Settlement,
+    QueueLimits, ReadRange, ScannedRecord, SettleAction, Settlement,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -70,28 +70,33 @@ impl Queue {
             .collect()
     }
 
-    /// Scans and acquires as a broker does. Returns the offsets with their deliveries.
-    pub(super) fn take_in(&mut self, max_records: u32, mode: AcquireMode) -> Vec<(u64, u16)> {
-        let (group, member, log) = (&group(), &member("a"), &self.log);
+    pub(super) fn free_memory(&mut self) {
+        let end = Offset::new(self.log.len() as u64);
+        self.harness
+            .event(|it, now, fx| it.free_memory(now, |_| end, fx));
+    }
+
+    pub(super) fn scan(&mut self, max_scans: usize) {
+        let (group, log) = (&group(), &self.log);
         let end = Offset::new(log.len() as u64);
-        for _ in 0..32 {
-            let Some(plan) = self
+        for _ in 0..max_scans {
+            let planned = self
                 .harness
-                .event(|it, now, fx| it.plan_scan(now, group, end, fx))
-                .unwrap()
-            else {
-                break;
-            };
-            let records: Vec<_> = plan
-                .ranges
-                .iter()
-                .flat_map(|it| it.offsets())
-                .map(|it| log[it.get() as usize])
-                .collect();
+                .event(|it, now, fx| it.plan_scan(now, group, end, fx));
+            let Some(plan) = planned.unwrap() else { break };
+            let offsets = plan.ranges.iter().flat_map(|it| it.offsets());
+            let records: Vec<_> = offsets.map(|it| log[it.get() as usize]).collect();
             self.harness
                 .event(|it, now, fx| it.scan(now, group, &plan, &records, fx))
                 .unwrap();
         }
+    }
+
+    /// Scans and acquires as a broker does. Returns the offsets with their deliveries.
+    pub(super) fn take_in(&mut self, max_records: u32, mode: AcquireMode) -> Vec<(u64, u16)> {
+        self.scan(32);
+        let (group, member) = (&group(), &member("a"));
+        let end = Offset::new(self.log.len() as u64);
         let request = Acquire {
             retries: crate::queue::Retries::Separated,
             member,
@@ -314,7 +319,9 @@ fn a_receipt_is_valid_until_the_next_delivery() {
 
 #[test]
 fn many_distinct_keys_stay_within_the_memory_limit() {
-    let harness = Harness::adjusted(settings(), |queues| queues.limits.bytes = 2 << 20);
+    let harness = Harness::adjusted(settings(), |queues| {
+        queues.limits = QueueLimits::new(2 << 20)
+    });
     let mut queue = Queue {
         harness,
         log: Vec::new(),
