@@ -1,6 +1,9 @@
 //! `quipu dlq`.
 
-use std::io::{Write, stdout};
+use std::{
+    io::{Write, stdout},
+    time::Duration,
+};
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -9,8 +12,11 @@ use quipu_client::{
     QueueName, StoredRecord, TimestampMs, dead_letter_topic,
 };
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, json, table};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, json, progress, table};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Args)]
 pub(crate) struct DlqArgs {
@@ -250,9 +256,26 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         } => {
             let question = format!("Discard the selected dead letters in topic {topic}?");
             confirm.ask_about(&client, &topic, &question).await?;
-            let count = letters.discard(&filter.letters(queue, false)?).await?;
+            let filter = filter.letters(queue, false)?;
+            let count = with_progress(&letters, letters.discard(&filter)).await?;
             Ok(writeln!(stdout(), "discarded: {count}")?)
         }
+    }
+}
+
+async fn with_progress<T>(
+    letters: &DeadLetterQueue,
+    work: impl Future<Output = Result<T, Error>>,
+) -> Result<T> {
+    let mut work = Box::pin(work);
+    loop {
+        if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut work).await {
+            progress::show("")?;
+            return Ok(result?);
+        }
+        let now = letters.progress();
+        let bar = progress::bar(now.read, now.total);
+        progress::show(&format!("{bar} {} dead letters", now.handled))?;
     }
 }
 
@@ -432,7 +455,7 @@ fn letter_json(letter: &DeadLetter) -> Result<Value> {
 }
 
 async fn redrive(letters: &DeadLetterQueue, filter: &DeadLetterFilter) -> Result<()> {
-    let redriven = letters.redrive(filter).await?;
+    let redriven = with_progress(letters, letters.redrive(filter)).await?;
     let mut out = stdout().lock();
     write!(out, "sent back: {}", redriven.sent)?;
     if redriven.skipped > 0 {

@@ -180,8 +180,8 @@ pub use consumer::{
 };
 pub use credentials::Credentials;
 pub use dead_letters::{
-    DeadLetter, DeadLetterFilter, DeadLetterQueue, FailureMetadata, RedriveSummary,
-    dead_letter_topic,
+    DeadLetter, DeadLetterFilter, DeadLetterProgress, DeadLetterQueue, FailureMetadata,
+    RedriveSummary, dead_letter_topic,
 };
 pub use decode_error::DecodeError;
 pub use dedup::DedupHandler;

@@ -2,22 +2,30 @@
 
 mod discard;
 mod failure_metadata;
+mod handled;
+mod intent;
+mod progress;
 mod redrive;
 mod sqs;
 mod topic_name;
 
-use std::{collections::HashMap, ops::Range};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_model::{
-    Offset, RedrivenOffsets, TimestampMs,
+    LetterClass, Offset, RedrivenOffsets, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
     headers,
 };
 
-pub use self::{failure_metadata::FailureMetadata, topic_name::dead_letter_topic};
-use self::{redrive::PartitionRedrive, sqs::SqsPartition};
+pub use self::{
+    failure_metadata::FailureMetadata, progress::DeadLetterProgress, topic_name::dead_letter_topic,
+};
+use self::{
+    handled::Place, intent::Intent, progress::SharedProgress, redrive::PartitionRedrive,
+    sqs::SqsPartition,
+};
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, GroupOffset, OffsetSpec,
     ProducerConfig, QueueName, Result, StartOffset, error::Error,
@@ -124,6 +132,7 @@ pub struct RedriveSummary {
 pub struct DeadLetterQueue {
     client: Client,
     topic: String,
+    progress: SharedProgress,
 }
 
 impl DeadLetterQueue {
@@ -132,7 +141,14 @@ impl DeadLetterQueue {
         Self {
             client: client.clone(),
             topic: topic.into(),
+            progress: SharedProgress::default(),
         }
+    }
+
+    /// Returns the progress of the redrive or the discard that this value or one of its clones has
+    /// begun last.
+    pub fn progress(&self) -> DeadLetterProgress {
+        self.progress.with(|it| *it)
     }
 
     /// Reads the selected dead letters up to the current end of the topic, partition by partition
@@ -177,15 +193,17 @@ impl DeadLetterQueue {
     ///
     /// # Errors
     /// Returns an error if the dead-letter topic cannot be read or an original topic cannot be
-    /// written. Also returns an error if so many separate offsets were redriven that they cannot be
-    /// stored. Dead letters whose records were acknowledged before the error stay redriven.
+    /// written. Also returns an error if about a thousand keys or single letters of a partition
+    /// were handled while older letters remain. Dead letters whose records were acknowledged before
+    /// the error stay redriven.
     pub async fn redrive(&self, filter: &DeadLetterFilter) -> Result<RedriveSummary> {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();
-        for (partition, redriven_offsets) in self.partitions(filter).await? {
+        for (partition, stored) in self.begin(filter).await? {
             let sqs = self.writable_sqs(partition).await?;
-            PartitionRedrive::new(self, &producer, partition, redriven_offsets, sqs)
-                .run(filter, &mut summary)
+            let mut letters = self.open(filter, partition, &stored, sqs.as_ref()).await?;
+            PartitionRedrive::new(Intent::new(self, &mut letters, stored), &producer, sqs)
+                .run(letters, &mut summary)
                 .await?;
         }
         producer.close().await?;
@@ -196,11 +214,11 @@ impl DeadLetterQueue {
     /// redriven ones: they are not counted, listed or sent back.
     ///
     /// # Errors
-    /// Returns an error if the dead-letter topic cannot be read, or if so many separate offsets
-    /// were handled that they cannot be stored. Each partition changes completely or not at all.
+    /// Returns an error if the dead-letter topic cannot be read, or at the limit of
+    /// [`Self::redrive`]. Each partition changes completely or not at all.
     pub async fn discard(&self, filter: &DeadLetterFilter) -> Result<u64> {
         let mut count = 0;
-        for (partition, handled) in self.partitions(filter).await? {
+        for (partition, handled) in self.begin(filter).await? {
             count += discard::discard(self, filter, partition, handled).await?;
         }
         Ok(count)
@@ -231,13 +249,30 @@ impl DeadLetterQueue {
         }
     }
 
-    async fn commit(&self, partition: u32, handled: &RedrivenOffsets) -> Result<()> {
+    async fn commit(&self, partition: u32, (next, metadata): (u64, String)) -> Result<()> {
         let offset = GroupOffset {
-            metadata: handled.encode_fitting(),
-            ..GroupOffset::new(&self.topic, partition, Offset::new(handled.next()))
+            metadata,
+            ..GroupOffset::new(&self.topic, partition, Offset::new(next))
         };
         let admin = self.client.admin();
         admin.alter_group_offsets(&self.group(), &[offset]).await
+    }
+
+    /// Like [`Self::partitions`], and resets the progress.
+    async fn begin(&self, filter: &DeadLetterFilter) -> Result<Vec<(u32, RedrivenOffsets)>> {
+        let (admin, partitions) = (self.client.admin(), self.partitions(filter).await?);
+        let mut progress = DeadLetterProgress::default();
+        for (partition, handled) in &partitions {
+            let latest = admin.list_offset(&self.topic, *partition, OffsetSpec::Latest);
+            let latest = Box::pin(latest).await?.offset;
+            let first = filter
+                .from
+                .unwrap_or_default()
+                .max(Offset::new(handled.next()));
+            progress.total += filter.to.unwrap_or(latest).min(latest).since(first);
+        }
+        self.progress.with(|it| *it = progress);
+        Ok(partitions)
     }
 
     /// Returns the selected partitions, each with its redriven offsets.
@@ -324,6 +359,7 @@ impl DeadLetterQueue {
                 redriven_offsets,
                 records: Vec::new().into_iter(),
                 span_start: start.get(),
+                progress: None,
             })
         })
     }
@@ -339,30 +375,34 @@ struct DeadLetterReader<'a> {
     records: std::vec::IntoIter<StoredRecord>,
     /// The offset after the last record that was read and is not redriven.
     span_start: u64,
+    progress: Option<SharedProgress>,
 }
 
 impl DeadLetterReader<'_> {
-    /// Returns a dead letter and the offsets that its redrive completes. They include the markers
-    /// and aborted records before it, which would otherwise remain as gaps.
-    async fn next(&mut self) -> Result<Option<(DeadLetter, Range<u64>)>> {
+    /// Returns a dead letter with its place.
+    async fn next(&mut self) -> Result<Option<(DeadLetter, Place)>> {
         loop {
             for record in self.records.by_ref() {
                 if self.filter.to.is_some_and(|to| record.offset >= to) {
                     return Ok(None);
                 }
-                let redriven = self.redriven_offsets.contains(record.offset.get());
+                let redriven = self.redriven_offsets.has(&record);
+                let class = LetterClass::of(&record, self.filter.key.is_some());
                 let span = self.span_start..record.offset.get() + 1;
                 if !redriven {
                     self.span_start = span.end;
                 }
                 let letter = letter(self.partition, record, redriven);
                 if self.filter.matches(&letter) {
-                    return Ok(Some((letter, span)));
+                    return Ok(Some((letter, Place { span, class })));
                 }
             }
             match self.consumer.next_batch().await {
                 Some(chunk) => self.records = chunk?.records.into_iter(),
                 None => return Ok(None),
+            }
+            if let Some(progress) = &self.progress {
+                progress.with(|it| it.read += self.records.len() as u64);
             }
         }
     }

@@ -1,17 +1,19 @@
 //! Sends the dead letters of one partition back to their original topics.
 
-use std::{collections::HashSet, ops::Range, sync::Arc};
+use std::{collections::HashSet, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use quipu_model::headers;
 
 use super::{
-    DeadLetter, DeadLetterFilter, DeadLetterQueue, RedriveSummary, RedrivenOffsets,
+    DeadLetter, DeadLetterQueue, DeadLetterReader, RedriveSummary,
+    handled::{Handled, Place},
+    intent::Intent,
     sqs::{SqsPartition, push_span},
 };
 use crate::{
     DeliveryFuture, FailureMetadata, Payload, Producer, Queue, Record, Result, borrow_headers,
-    dead_letter_topic, error::Error,
+    dead_letter_topic,
 };
 
 /// The number of dead letters after which the progress of a redrive is committed.
@@ -20,32 +22,25 @@ const LETTERS_PER_COMMIT: usize = 1000;
 pub(super) struct PartitionRedrive<'a> {
     queue: &'a DeadLetterQueue,
     producer: &'a Producer,
-    partition: u32,
     sqs: Option<SqsPartition>,
     /// The dead letters whose records are acknowledged.
-    redriven: RedrivenOffsets,
+    redriven: Handled,
     /// The dead letters in `redriven` and in `unacknowledged`.
-    sent: RedrivenOffsets,
-    unacknowledged: Vec<(Range<u64>, DeliveryFuture)>,
+    sent: Intent<'a>,
+    /// A letter that was skipped has no delivery.
+    unacknowledged: Vec<(Place, Option<DeliveryFuture>)>,
     /// The topics and groups that are known to have this dead-letter topic.
     origins: HashSet<(Arc<str>, String)>,
 }
 
 impl<'a> PartitionRedrive<'a> {
-    pub(super) fn new(
-        queue: &'a DeadLetterQueue,
-        producer: &'a Producer,
-        partition: u32,
-        redriven: RedrivenOffsets,
-        sqs: Option<SqsPartition>,
-    ) -> Self {
+    pub(super) fn new(sent: Intent<'a>, producer: &'a Producer, sqs: Option<SqsPartition>) -> Self {
         Self {
-            queue,
+            queue: sent.queue,
             producer,
-            partition,
             sqs,
-            sent: redriven.clone(),
-            redriven,
+            redriven: sent.handled.clone(),
+            sent,
             unacknowledged: Vec::new(),
             origins: HashSet::new(),
         }
@@ -55,11 +50,11 @@ impl<'a> PartitionRedrive<'a> {
     /// so that the next redrive does not send the same records again.
     pub(super) fn run(
         mut self,
-        filter: &'a DeadLetterFilter,
+        letters: DeadLetterReader<'a>,
         summary: &'a mut RedriveSummary,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let sent = self.send_all(filter, summary).await;
+            let sent = self.send_all(letters, summary).await;
             let committed = self.commit_progress().await;
             sent?;
             summary.sent += committed?;
@@ -69,35 +64,24 @@ impl<'a> PartitionRedrive<'a> {
 
     async fn send_all(
         &mut self,
-        filter: &DeadLetterFilter,
+        mut letters: DeadLetterReader<'_>,
         summary: &mut RedriveSummary,
     ) -> Result<()> {
-        let opened = self
-            .queue
-            .open(filter, self.partition, &self.redriven, self.sqs.as_ref());
-        let mut letters = opened.await?;
-        while let Some((letter, span)) = letters.next().await? {
-            let failure = match &letter.failure {
-                Some(failure) if !letter.value_omitted => failure,
+        // A filter's queue comes from the caller, and the reader returns only its dead letters.
+        let is_trusted = letters.filter.queue.is_some();
+        while let Some((letter, place)) = letters.next().await? {
+            let delivery = match letter.failure.as_ref().filter(|_| !letter.value_omitted) {
+                Some(failure) if is_trusted || self.is_origin(failure).await? => {
+                    self.sent.add(&place, &self.redriven).await?;
+                    Some(self.resend(&letter, failure).await?)
+                }
                 _ => {
                     summary.skipped += 1;
-                    continue;
+                    self.sent.handled.leave(&place);
+                    None
                 }
             };
-            // A filter's queue comes from the caller, and the reader returns only its dead letters.
-            if filter.queue.is_none() && !self.is_origin(failure).await? {
-                summary.skipped += 1;
-                continue;
-            }
-            self.sent.insert(span.clone());
-            if self.sent.encode().is_none() {
-                return Err(Error::invalid(format_args!(
-                    "the list of redriven dead letters of partition {} is full: redrive all dead letters before offset {} first",
-                    self.partition, letter.offset
-                )));
-            }
-            let delivery = self.resend(&letter, failure).await?;
-            self.unacknowledged.push((span, delivery));
+            self.unacknowledged.push((place, delivery));
             if self.unacknowledged.len() == LETTERS_PER_COMMIT {
                 summary.sent += self.commit_progress().await?;
             }
@@ -161,18 +145,21 @@ impl<'a> PartitionRedrive<'a> {
     async fn commit_progress(&mut self) -> Result<u64> {
         let (mut acknowledged, mut spans) = (0, Vec::new());
         let mut first_failure = Ok(());
-        for (span, delivery) in self.unacknowledged.drain(..) {
-            match delivery.await {
-                Ok(_) => {
-                    push_span(&mut spans, span.clone());
-                    self.redriven.insert(span);
+        for (place, delivery) in self.unacknowledged.drain(..) {
+            match OptionFuture::from(delivery).await {
+                Some(Ok(_)) => {
+                    self.redriven.add(&place);
+                    push_span(&mut spans, place.span);
                     acknowledged += 1;
                 }
-                Err(error) => first_failure = first_failure.and(Err(error)),
+                failed => {
+                    self.redriven.leave(&place);
+                    first_failure = first_failure.and(failed.transpose().map(drop));
+                }
             }
         }
-        if acknowledged > 0 {
-            self.queue.commit(self.partition, &self.redriven).await?;
+        if let Some(encoded) = self.redriven.encode().filter(|_| acknowledged > 0) {
+            self.queue.commit(self.sent.partition, encoded).await?;
             if let Some(sqs) = &self.sqs {
                 sqs.remove(&spans).await?;
             }

@@ -79,3 +79,36 @@ async fn redriven_record_keeps_own_headers_and_names_its_queue() {
     ];
     assert_eq!(broker.records(TOPIC, 0)[0].headers, expected);
 }
+
+#[tokio::test(start_paused = true)]
+async fn letters_of_each_key_are_sent_once_although_others_lie_between_them() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let letters = fill_queue(&broker).await;
+    let first = broker.records("t.g.dead", 0).remove(0);
+    let failure = quipu_client::borrow_headers(&first.headers);
+    let producer = broker
+        .client()
+        .producer(ProducerConfig::default())
+        .await
+        .unwrap();
+    for key in [b"a", b"b", b"c"].repeat(1500) {
+        let record = Record::new("t.g.dead").key(&key[..]).headers(&failure);
+        drop(producer.enqueue(record).await.unwrap());
+    }
+    producer.close().await.unwrap();
+    let of_key = |key: &'static str| DeadLetterFilter {
+        key: Some(key.into()),
+        ..DeadLetterFilter::default()
+    };
+    assert_eq!(letters.redrive(&of_key("a")).await.unwrap().sent, 1500);
+    let progress = letters.progress();
+    assert_eq!(
+        (progress.handled, progress.read, progress.total),
+        (1500, 4505, 4505)
+    );
+    assert_eq!(letters.redrive(&of_key("a")).await.unwrap().sent, 0);
+    assert_eq!(letters.discard(&of_key("b")).await.unwrap(), 1500);
+    let rest = letters.redrive(&DeadLetterFilter::default()).await.unwrap();
+    assert_eq!(rest.sent, 1500 + LETTERS as u64);
+    assert_eq!(broker.records(TOPIC, 0).len(), 3000 + LETTERS);
+}

@@ -35,7 +35,7 @@ pub use numbers::{
     TimestampMs, TransactionNumber, Vote,
 };
 pub use partitioner::{murmur2, partition_for_key};
-pub use redriven_offsets::RedrivenOffsets;
+pub use redriven_offsets::{LetterClass, RedrivenOffsets};
 pub use remote_config::RemoteConfig;
 pub use schema_rules::{RecordPart, SchemaRules, SchemaTag, SchemaUses, SubjectStrategy};
 pub use shell::shell_word;

@@ -1,30 +1,79 @@
-//! The redriven offsets of a partition, in a form that fits into the metadata of a committed
+//! The handled dead letters of a partition, in a form that fits into the metadata of a committed
 //! offset.
+//!
+//! The text is a list with commas. An entry is an offset `7`, a range `7-9`, or a *selection*
+//! `~CLASS.FIRST.LENGTH` in hexadecimal: all letters of one [`LetterClass`] in a range. A selection
+//! has the same size however many other letters lie between its own.
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
-/// The maximum size of the metadata of a committed offset, in bytes.
-const MAX_METADATA_BYTES: usize = 4096;
+use crate::{batch::Record, headers};
 
-/// The set of redriven offsets: all offsets before `next`, and some later ones.
+/// A hash of all that a redrive or a discard selects a dead letter by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LetterClass(u64);
+
+impl LetterClass {
+    /// The letters of one class are from one queue, and all have a value or none. With `by_key`,
+    /// they also have one key.
+    pub fn of(letter: &Record, by_key: bool) -> Self {
+        let header = |name| headers::value(&letter.headers, name);
+        let of_queue = [
+            headers::ORIGIN_TOPIC,
+            headers::GROUP,
+            headers::VALUE_OMITTED,
+        ]
+        .map(header);
+        let parts = of_queue
+            .into_iter()
+            .chain(by_key.then_some(letter.key.as_deref()));
+        // FNV-1a. The hash is stored, so it must never change.
+        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
+        for part in parts {
+            let length = part.map_or(u64::MAX, |it| it.len() as u64).to_le_bytes();
+            for byte in length.iter().chain(part.unwrap_or_default()) {
+                hash = (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+            }
+        }
+        Self(hash)
+    }
+}
+
+/// The set of redriven dead letters: all before the offset `next`, and some later ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RedrivenOffsets {
     next: u64,
     /// Sorted ranges after `next`, with gaps between them.
     later_ranges: Vec<Range<u64>>,
+    /// The end of each selection, by its class and its first offset. Those of a class are disjoint.
+    selections: BTreeMap<(LetterClass, u64), u64>,
 }
 
 impl RedrivenOffsets {
     /// The name of a dead-letter topic and this suffix form the group that stores the offsets.
     pub const GROUP_SUFFIX: &str = ".redrive";
+    /// The maximum size of the text. Kafka's protocol has strings of at most 32,767 bytes.
+    pub const MAX_BYTES: usize = 32_000;
+    /// The maximum size that brokers up to 0.5.0 store.
+    pub const SMALL_BYTES: usize = 4096;
 
     /// Decodes a committed offset and its metadata. Invalid ranges are ignored, so their dead
     /// letters are redriven again.
     pub fn decode(next: u64, text: &str) -> Self {
         let mut offsets = Self {
             next,
-            later_ranges: Vec::new(),
+            ..Self::default()
         };
+        let selections = text.split(',').filter_map(|entry| {
+            let numbers = entry.strip_prefix('~')?.split('.');
+            let mut numbers = numbers.map(|it| u64::from_str_radix(it, 16).ok());
+            let (class, first) = (numbers.next()??, numbers.next()??);
+            Some((
+                LetterClass(class),
+                first..first.checked_add(numbers.next()??)?,
+            ))
+        });
+        selections.for_each(|(class, range)| offsets.select(class, range));
         let ranges = text.split(',').filter_map(|range| {
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let (first, last) = (first.parse::<u64>().ok()?, last.parse::<u64>().ok()?);
@@ -47,8 +96,13 @@ impl RedrivenOffsets {
         self.next
     }
 
-    /// Encodes the ranges after `next`, or returns `None` if the result is too large to be stored.
-    pub fn encode(&self) -> Option<String> {
+    /// The number of ranges and selections.
+    pub fn entries(&self) -> usize {
+        self.later_ranges.len() + self.selections.len()
+    }
+
+    /// Encodes all that is after `next`. The text can exceed [`Self::MAX_BYTES`].
+    pub fn encode(&self) -> String {
         let ranges = self
             .later_ranges
             .iter()
@@ -56,28 +110,47 @@ impl RedrivenOffsets {
                 1 => range.start.to_string(),
                 _ => format!("{}-{}", range.start, range.end - 1),
             });
-        let text = ranges.collect::<Vec<_>>().join(",");
-        (text.len() <= MAX_METADATA_BYTES).then_some(text)
+        let selections = self
+            .selections
+            .iter()
+            .filter_map(|(&(class, first), &end)| {
+                let first = first.max(self.next);
+                let is_needed = first < end && self.end_of_range_with(first) < end;
+                is_needed.then(|| format!("~{:x}.{first:x}.{:x}", class.0, end - first))
+            });
+        selections.chain(ranges).collect::<Vec<_>>().join(",")
     }
 
-    /// Encodes as many ranges as can be stored. The dead letters of the others are redriven again.
-    pub fn encode_fitting(&self) -> String {
-        let mut fitting = self.clone();
-        loop {
-            match fitting.encode() {
-                Some(text) => return text,
-                None => fitting.later_ranges.pop(),
-            };
+    /// Returns the offset itself if no range contains it.
+    fn end_of_range_with(&self, offset: u64) -> u64 {
+        let index = self.later_ranges.partition_point(|it| it.end <= offset);
+        let range = self.later_ranges.get(index).filter(|it| it.start <= offset);
+        range.map_or(offset.max(self.next), |it| it.end)
+    }
+
+    fn contains(&self, offset: u64) -> bool {
+        self.end_of_range_with(offset) > offset
+    }
+
+    /// Returns whether a dead letter was redriven.
+    pub fn has(&self, letter: &Record) -> bool {
+        let offset = letter.offset.get();
+        let is_selected = |by_key| {
+            let class = LetterClass::of(letter, by_key);
+            let mut earlier = self.selections.range((class, 0)..=(class, offset));
+            earlier.next_back().is_some_and(|(_, end)| offset < *end)
+        };
+        self.contains(offset)
+            || !self.selections.is_empty() && (is_selected(false) || is_selected(true))
+    }
+
+    /// Adds the letters of a class in a range of offsets.
+    pub fn select(&mut self, class: LetterClass, mut new: Range<u64>) {
+        let (start, places) = (new.start, (class, 0)..=(class, new.end));
+        for ((_, first), end) in self.selections.extract_if(places, |_, end| *end >= start) {
+            new = new.start.min(first)..new.end.max(end);
         }
-    }
-
-    /// Returns whether the dead letter at this offset was redriven.
-    pub fn contains(&self, offset: u64) -> bool {
-        offset < self.next
-            || self
-                .later_ranges
-                .iter()
-                .any(|range| range.contains(&offset))
+        self.selections.insert((class, new.start), new.end);
     }
 
     /// Adds all offsets before `earliest`, the first one that the partition retains.
@@ -98,12 +171,13 @@ impl RedrivenOffsets {
     }
 
     fn merge_ranges(&mut self) {
-        while let Some(first) = self.later_ranges.first()
+        let mut merged = 0;
+        while let Some(first) = self.later_ranges.get(merged)
             && first.start <= self.next
         {
-            self.next = self.next.max(first.end);
-            self.later_ranges.remove(0);
+            (self.next, merged) = (self.next.max(first.end), merged + 1);
         }
+        self.later_ranges.drain(..merged);
     }
 }
 
@@ -113,7 +187,8 @@ mod tests {
 
     use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
-    use super::RedrivenOffsets;
+    use super::*;
+    use crate::{Offset, TimestampMs};
 
     #[test]
     fn redriven_offsets_merge_into_ranges() {
@@ -121,19 +196,13 @@ mod tests {
         for offset in [3, 5, 4, 9, 1] {
             offsets.insert(offset..offset + 1);
         }
-        assert_eq!(offsets.encode().as_deref(), Some("1,3-5,9"));
+        assert_eq!(offsets.encode(), "1,3-5,9");
         assert_eq!(offsets.next(), 0);
         offsets.insert(0..1);
         offsets.insert(2..3);
-        assert_eq!(
-            (offsets.next(), offsets.encode().as_deref()),
-            (6, Some("9"))
-        );
+        assert_eq!((offsets.next(), offsets.encode().as_str()), (6, "9"));
         offsets.advance_to(9);
-        assert_eq!(
-            (offsets.next(), offsets.encode().as_deref()),
-            (10, Some(""))
-        );
+        assert_eq!((offsets.next(), offsets.encode().as_str()), (10, ""));
     }
 
     #[test]
@@ -146,7 +215,7 @@ mod tests {
                 let range = offset..offset + random.random_range(1..4);
                 offsets.insert(range.clone());
                 all.extend(range);
-                offsets = RedrivenOffsets::decode(offsets.next(), &offsets.encode().unwrap());
+                offsets = RedrivenOffsets::decode(offsets.next(), &offsets.encode());
                 for offset in 0..152 {
                     assert_eq!(
                         offsets.contains(offset),
@@ -159,15 +228,33 @@ mod tests {
     }
 
     #[test]
-    fn invalid_ranges_are_ignored_and_too_many_rejected() {
-        let offsets = RedrivenOffsets::decode(5, "x,3,7-6,8,8-9,18446744073709551615,20-");
-        assert_eq!(offsets.encode().as_deref(), Some("8"));
-        let mut offsets = RedrivenOffsets::default();
-        for offset in 0..2000 {
-            offsets.insert(offset * 2 + 1..offset * 2 + 2);
+    fn invalid_entries_are_ignored() {
+        let text = "x,3,7-6,8,8-9,18446744073709551615,20-,~1.2,~1.9.ffffffffffffffff,~z.9.1";
+        assert_eq!(RedrivenOffsets::decode(5, text).encode(), "8");
+    }
+
+    #[test]
+    fn a_selection_has_only_the_letters_of_its_class() {
+        let letter = |offset, key: &'static str| Record {
+            offset: Offset::new(offset),
+            timestamp: TimestampMs::NONE,
+            key: Some(key.into()),
+            value: None,
+            headers: Vec::new(),
+        };
+        let (mut offsets, class) = (
+            RedrivenOffsets::default(),
+            LetterClass::of(&letter(0, "a"), true),
+        );
+        for range in [16..20, 30..40, 18..32] {
+            offsets.select(class, range);
         }
-        assert_eq!(offsets.encode(), None);
-        let stored = RedrivenOffsets::decode(0, &offsets.encode_fitting());
-        assert!(stored.contains(1) && !stored.contains(3999));
+        assert_eq!(offsets.encode(), "~361382f422745197.10.18");
+        let mut offsets = RedrivenOffsets::decode(0, &offsets.encode());
+        let letters = [(15, "a"), (16, "a"), (17, "b"), (39, "a"), (40, "a")];
+        let found = letters.map(|(offset, key)| offsets.has(&letter(offset, key)));
+        assert_eq!(found, [false, true, false, true, false]);
+        offsets.insert(10..45);
+        assert_eq!(offsets.encode(), "10-44");
     }
 }

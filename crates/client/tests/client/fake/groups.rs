@@ -170,7 +170,8 @@ impl Groups for Services {
                 state
                     .commits
                     .push((Instant::now(), partition.partition, partition.offset));
-                state.offsets.insert(key, partition.offset);
+                state.offsets.insert(key.clone(), partition.offset);
+                state.offset_metadata.insert(key, partition.metadata);
             }
         }
         Ok(Response::new(CommitOffsetsResponse { refused }))
@@ -197,7 +198,7 @@ impl Groups for Services {
             return Err(status(ErrorReason::UnstableOffsets, true));
         }
         let mut topics: HashMap<String, Vec<PartitionOffset>> = HashMap::new();
-        for ((of, topic, partition), offset) in &state.offsets {
+        for (key @ (of, topic, partition), offset) in &state.offsets {
             if *of == group && is_asked(topic, *partition) {
                 topics
                     .entry(topic.clone())
@@ -205,6 +206,7 @@ impl Groups for Services {
                     .push(PartitionOffset {
                         partition: *partition,
                         offset: *offset,
+                        metadata: state.offset_metadata.get(key).cloned().unwrap_or_default(),
                         ..PartitionOffset::default()
                     });
             }

@@ -112,6 +112,8 @@ struct State {
     open_transactions: VecDeque<Vec<OpenTransaction>>,
     /// The committed offsets by group, topic and partition.
     offsets: BTreeMap<(String, String, u32), u64>,
+    /// The metadata that was committed with them outside of transactions.
+    offset_metadata: BTreeMap<(String, String, u32), String>,
     /// The time, the partition and the offset of each commit.
     commits: Vec<(tokio::time::Instant, u32, u64)>,
     groups: HashMap<String, members::Group>,

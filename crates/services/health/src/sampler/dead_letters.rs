@@ -36,11 +36,20 @@ struct PartitionCounts {
     /// The first offset that was not read yet.
     next: Offset,
     by_queue: BTreeMap<QueueName, u64>,
+    /// The counts from before the last redrive, until the new ones are complete.
+    earlier: Option<BTreeMap<QueueName, u64>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Count {
+    pub(super) letters: u64,
+    /// Whether the number is an earlier one, or lacks letters that are not read yet.
+    pub(super) is_partial: bool,
 }
 
 impl DeadLetterCounts {
     /// Returns the number of dead letters of each queue in each partition.
-    pub(super) async fn update(&mut self, sampler: &Sampler) -> Vec<(QueueName, u64)> {
+    pub(super) async fn update(&mut self, sampler: &Sampler) -> Vec<(QueueName, Count)> {
         let image = sampler.node.metadata.image();
         let led = led_partitions(sampler, &image);
         let mut topics: Vec<_> = led.iter().map(|(topic, _)| topic.clone()).collect();
@@ -51,6 +60,7 @@ impl DeadLetterCounts {
         for (topic, partition) in led {
             let key = partition.key();
             let mut counts = known.remove(&key).unwrap_or_default();
+            let (end, mut is_partial) = (partition.last_stable_offset(), true);
             // Without a response of the coordinator, the previous count remains.
             if let Some(redrive) = redrives.get(topic.as_str())
                 && let Some(deleted) = deleted_by_sqs(sampler, &image, key).await
@@ -67,10 +77,20 @@ impl DeadLetterCounts {
                 {
                     tokio::task::yield_now().await;
                 }
+                is_partial = counts.next < end;
             }
-            let current = counts.by_queue.iter();
+            counts.earlier.take_if(|_| !is_partial);
+            let current = counts.earlier.as_ref().unwrap_or(&counts.by_queue).iter();
             let current = current.filter(|(queue, _)| writes_to(&image, queue, &topic));
-            all.extend(current.map(|(queue, count)| (queue.clone(), *count)));
+            all.extend(current.map(|(queue, &letters)| {
+                (
+                    queue.clone(),
+                    Count {
+                        letters,
+                        is_partial,
+                    },
+                )
+            }));
             self.0.insert(key, counts);
         }
         all
@@ -127,7 +147,12 @@ impl PartitionCounts {
     fn skip(&mut self, mut redriven: RedrivenOffsets, log_start: Offset) {
         redriven.advance_to(log_start.get());
         if redriven != self.skipped {
+            let counts = std::mem::take(&mut self.by_queue);
             *self = Self {
+                earlier: self
+                    .earlier
+                    .take()
+                    .or(Some(counts).filter(|it| !it.is_empty())),
                 next: Offset::new(redriven.next()),
                 skipped: redriven,
                 by_queue: BTreeMap::new(),
@@ -143,7 +168,7 @@ impl PartitionCounts {
         let batches = split_batches(visible.bytes).map_while(Result::ok);
         let records = batches.filter_map(|batch| batch.records().ok());
         for letter in records.flat_map(|records| records.map_while(Result::ok)) {
-            if letter.offset >= from && !self.skipped.contains(letter.offset.get()) {
+            if letter.offset >= from && !self.skipped.has(&letter) {
                 self.count(&letter);
             }
         }
