@@ -50,6 +50,12 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} waits for its {{ $labels.cause }}: acknowledgements and failovers take longer"
+      - alert: QuipuMemoryBudget
+        expr: max by (instance, budget, holder) (quipu_memory_budget_ratio) > 0.8
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the memory budget {{ $labels.budget }} of {{ $labels.instance }} will soon refuse {{ $labels.holder }}: see `quipu cluster status`"
       - alert: QuipuClockDiffers
         expr: abs(quipu_clock_difference_seconds) > 10
         for: 1m
@@ -253,17 +259,23 @@ groups:
   - name: quipu-groups
     rules:
       - alert: QuipuBacklog
-        expr: sum by (topic, group) (quipu_queue_length) > 10000
+        expr: sum by (topic, group, kind) (quipu_queue_length) > 10000
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} records of {{ $labels.topic }} wait for {{ $labels.group }}: add consumers"
       - alert: QuipuRecordsTooOld
-        expr: max by (topic, group) (quipu_queue_age_seconds) > 300
+        expr: max by (topic, group, kind) (quipu_queue_age_seconds) > 300
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.group }} is more than five minutes behind in {{ $labels.topic }}: check its consumers"
+      - alert: QuipuLagUnknown
+        expr: sum by (topic, group, kind) (quipu_queue_unmeasured_partitions) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the lag of {{ $labels.group }} in {{ $labels.topic }} is not measured completely: other alerts can miss it"
       - alert: QuipuDeliveriesFail
         expr: sum by (topic, group) (increase(quipu_messages_failed_total[1m])) > 10
         labels: {severity: ticket}
@@ -280,12 +292,12 @@ groups:
         annotations:
           summary: "{{ $labels.group }} has dropped messages of {{ $labels.topic }}: give it a dead-letter topic, or raise its length limit"
       - alert: QuipuRecordsNearDeletion
-        expr: max by (topic, group) (quipu_queue_retention_ratio) > 0.8
+        expr: max by (topic, group, kind) (quipu_queue_retention_ratio) > 0.8
         labels: {severity: page}
         annotations:
           summary: "retention will delete records of {{ $labels.topic }} that {{ $labels.group }} has not processed"
       - alert: QuipuRecordsLost
-        expr: sum by (topic, group) (increase(quipu_messages_lost_total[10m])) > 0
+        expr: sum by (topic, group, kind) (increase(quipu_messages_lost_total[10m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "retention, a trim or the memory limit of a volatile queue has deleted records of {{ $labels.topic }} that {{ $labels.group }} had not processed"

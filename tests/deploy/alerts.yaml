@@ -233,3 +233,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, node_id: "3", kind: catch-up}
             exp_annotations: {summary: "the catch-up of node 3 gains no ground, and its limit is: rate"}
+  - interval: 1m
+    input_series:
+      - {series: 'quipu_memory_budget_ratio{instance="a",budget="queues",holder="jobs"}', values: 0.9x10}
+      - {series: 'quipu_memory_budget_ratio{instance="b",budget="queues",holder="mail"}', values: 0.6x10}
+      - {series: 'quipu_queue_unmeasured_partitions{instance="a",topic="t",group="g"}', values: 2x10}
+    alert_rule_test:
+      - alertname: QuipuMemoryBudget
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: page, instance: a, budget: queues, holder: jobs}
+            exp_annotations: {summary: "the memory budget queues of a will soon refuse jobs: see `quipu cluster status`"}
+      - {alertname: QuipuLagUnknown, eval_time: 3m, exp_alerts: []}
+      - alertname: QuipuLagUnknown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: t, group: g}
+            exp_annotations: {summary: "the lag of g in t is not measured completely: other alerts can miss it"}

@@ -89,9 +89,9 @@ pub use quipu_coordinator::transaction::{
 pub use quipu_health::{
     checks::{ClusterHealth, HealthProblem, ProblemKind},
     statistics::{
-        ClientStatistics, GroupStatistics, HistoryColumns, HistoryQuery, HistoryRange,
-        NodeStatistics, NodeUsage, PartitionLag, PartitionStatistics, Selection, Series,
-        Throughput, TopicStatistics,
+        ClientStatistics, GroupKind as ProgressKind, GroupStatistics, HistoryColumns, HistoryQuery,
+        HistoryRange, NodeStatistics, NodeUsage, PartitionLag, PartitionStatistics, Selection,
+        Series, Throughput, TopicStatistics,
     },
 };
 pub use quipu_metadata::{

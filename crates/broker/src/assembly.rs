@@ -13,7 +13,7 @@ use quipu_coordinator::group::{Limits, MemberMemory};
 use quipu_exchanges::{Exchanges, ExchangesService};
 use quipu_health::{
     Observer,
-    checks::{HealthChecker, HealthMetrics, HealthService},
+    checks::{Budgets, HealthChecker, HealthMetrics, HealthService},
     sampler::{LagService, Sampler, TopicSampler},
     statistics::Statistics,
 };
@@ -431,6 +431,12 @@ fn services(
             transactions: Arc::clone(&transactions),
             produce_memory,
             fetch_memory,
+            budgets: Budgets {
+                groups: Arc::clone(&groups),
+                queues: Arc::clone(&queues),
+                streams: Arc::clone(&streams),
+                exchanges: Arc::clone(&exchanges),
+            },
             transport_security: environment.security.clone(),
             tiering: Arc::new(Tiering::new(
                 node(),

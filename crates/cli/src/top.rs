@@ -8,8 +8,8 @@ use std::{
 use anyhow::Result;
 use clap::Args;
 use quipu_client::monitor::{
-    GroupDetails, GroupStatistics, NodeUsage, Report, Statistics, StatisticsQuery, Throughput,
-    TopicStatistics,
+    GroupDetails, GroupReport, GroupStatistics, NodeUsage, Report, Statistics, StatisticsQuery,
+    Throughput, TopicStatistics,
 };
 use quipu_console::Owners;
 
@@ -136,25 +136,23 @@ fn write_tables(
     )?;
     writeln!(out)?;
 
-    let mut groups: Vec<_> = current.groups.iter().collect();
-    let backlog = |it: &GroupStatistics| {
-        let details = report.details(it);
+    let mut groups: Vec<_> = report.groups.iter().collect();
+    let backlog = |it: &GroupReport| {
         (
-            it.lag,
-            details.unsent_dead_letters,
-            details.lost,
-            it.dead_letters,
+            it.figures.lag,
+            it.details.unsent_dead_letters,
+            it.details.lost,
+            it.figures.dead_letters,
         )
     };
     groups.sort_by(|a, b| {
-        b.lag_seconds
-            .total_cmp(&a.lag_seconds)
-            .then(backlog(b).cmp(&backlog(a)))
+        let by_age = b.figures.lag_seconds.total_cmp(&a.figures.lag_seconds);
+        by_age.then(backlog(b).cmp(&backlog(a)))
     });
     let rows: Vec<_> = groups
         .iter()
         .take(max_rows)
-        .map(|it| group_row(it, report.details(it), previous, &owner))
+        .map(|it| group_row(&it.figures, it.details, previous, &owner))
         .collect();
     table::write(
         out,
@@ -220,7 +218,8 @@ fn group_row(
     owner: &OwnerColumn<'_>,
 ) -> [String; 10] {
     let mut known = previous.groups.iter();
-    let before = known.find(|it| it.group == group.group && it.topic == group.topic);
+    let before = known
+        .find(|it| (&it.group, &it.topic, it.queue) == (&group.group, &group.topic, group.queue));
     let is_complete = details.unmeasured_partitions == 0;
     let bound = if is_complete { "" } else { ">=" };
     let trend = match before.filter(|_| is_complete) {
@@ -237,7 +236,7 @@ fn group_row(
         group.group.escape_debug().to_string(),
         group.topic.clone(),
         format!("{bound}{}{trend}", group.lag),
-        format_seconds(group.lag_seconds),
+        format!("{bound}{}", format_seconds(group.lag_seconds)),
         format!("{:.0}", group.consumed_per_second),
         of_queue(group.delayed),
         of_queue(group.dead_letters),
@@ -272,6 +271,11 @@ mod tests {
         let previous = statistics(&[("a", 100, 1.0), ("b", 1, 88.0)]);
         let mut current = Report::default();
         current.statistics = statistics(&[("a", 50, 0.25), ("b", 2, 90.0), ("c", 0, 0.0)]);
+        for figures in &current.statistics.groups {
+            let mut group = GroupReport::default();
+            group.figures = figures.clone();
+            current.groups.push(group);
+        }
         let mut out = Vec::new();
         write_tables(&mut out, &current, &previous, &Owners::default(), 2).unwrap();
         let expected = "\

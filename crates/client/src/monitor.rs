@@ -2,10 +2,11 @@
 //!
 //! Each node knows only its own figures. A [`Monitor`] asks all nodes and combines their responses.
 
+mod groups;
 mod keyspace;
 mod merge;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::join_all;
 pub use quipu_proto::v1::QueueConsumer;
@@ -17,7 +18,10 @@ pub use quipu_proto::v1::{
 use quipu_proto::v1::{Node, ReadEventsRequest, ReadQueueConsumersRequest};
 use tokio::time::Instant;
 
-pub use self::keyspace::{KeyspaceStatistics, ListStatistics};
+pub use self::{
+    groups::{GroupKind, GroupReport},
+    keyspace::{KeyspaceStatistics, ListStatistics},
+};
 use crate::{
     Result,
     cluster::Cluster,
@@ -66,7 +70,8 @@ pub struct Statistics {
     pub missing_nodes: Vec<u64>,
     /// Sorted by name.
     pub topics: Vec<TopicStatistics>,
-    /// Sorted by group and topic.
+    /// Sorted by group and topic. A queue and a consumer group with the same names have an entry
+    /// each.
     pub groups: Vec<GroupStatistics>,
     /// Sorted by client id and user.
     pub clients: Vec<ClientStatistics>,
@@ -81,8 +86,13 @@ pub struct Report {
     /// The keys of Redis clients. `None` if the cluster has never had any, if their leader did not
     /// respond, or if the query names a topic or a group.
     pub keyspace: Option<KeyspaceStatistics>,
-    /// By group and topic.
-    details: BTreeMap<(String, String), GroupDetails>,
+    /// Each group with its kind, sorted by group, topic and kind.
+    pub groups: Vec<GroupReport>,
+    /// The groups that also read a topic which the client may not describe. A sum over their
+    /// entries is incomplete.
+    pub partial_groups: BTreeSet<String>,
+    /// The topics that also have a group which the client may not describe.
+    pub partial_topics: BTreeSet<String>,
 }
 
 /// Further figures of a group in one topic. A node of an older release reports none.
@@ -97,15 +107,26 @@ pub struct GroupDetails {
     pub unsent_dead_letters: u64,
     /// Whether the group is an AMQP queue in the memory of a node. Its topic does not exist.
     pub is_volatile: bool,
-    /// The partitions of a consumer group whose leaders have not answered. The lag lacks them.
+    /// The partitions that the figures lack, wholly or in part, because they could not be measured
+    /// in time. The figures are then lower bounds or earlier values.
     pub unmeasured_partitions: u32,
 }
 
 impl Report {
     /// Returns the further figures for an entry of [`Statistics::groups`].
     pub fn details(&self, group: &GroupStatistics) -> GroupDetails {
-        let key = (group.group.clone(), group.topic.clone());
-        self.details.get(&key).copied().unwrap_or_default()
+        let place = |it: &GroupReport| {
+            (&it.figures.group, &it.figures.topic).cmp(&(&group.group, &group.topic))
+        };
+        let first = self.groups.partition_point(|it| place(it).is_lt());
+        let namesakes = self.groups[first..]
+            .iter()
+            .take_while(|it| place(it).is_eq());
+        let mut sum = GroupDetails::default();
+        for it in namesakes.filter(|it| it.figures.queue == group.queue) {
+            groups::add_details(&mut sum, it.details);
+        }
+        sum
     }
 }
 
@@ -155,13 +176,16 @@ impl Monitor {
             mut received,
             missing,
         } = self.ask(None, &read).await?;
-        received.iter_mut().for_each(merge::add_unmeasured_groups);
+        received.iter_mut().for_each(groups::add_unmeasured);
+        let nodes = || received.iter();
         Ok(Report {
+            groups: groups::merge(&received),
+            partial_groups: nodes().flat_map(|it| it.partial_groups.clone()).collect(),
+            partial_topics: nodes().flat_map(|it| it.partial_topics.clone()).collect(),
             keyspace: received
                 .iter_mut()
                 .find_map(|it| it.keyspace.take())
                 .map(keyspace::convert),
-            details: merge::details(&received),
             statistics: merge::statistics(received, missing),
         })
     }

@@ -7,7 +7,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::{
     Client, GroupConfig, GroupOffset, NewTopic, Offset, ProducerConfig, Record, StartOffset,
     TransactionalProducerConfig,
-    monitor::{GroupStatistics, HistoryQuery, Series, Statistics, StatisticsQuery},
+    monitor::{GroupKind, GroupStatistics, HistoryQuery, Series, Statistics, StatisticsQuery},
 };
 use quipu_model::TimestampMs;
 use quipu_tests::{Broker, Cluster, Launch, scratch};
@@ -243,6 +243,34 @@ async fn coordinator_asks_the_leader_without_waking_partitions() -> Result<()> {
     });
     assert!(events.await?.iter().all(|it| it.node_id != coordinators[0]));
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_and_a_consumer_group_with_one_name_have_their_own_figures() -> Result<()> {
+    let (broker, client, _directory) = start().await?;
+    run(&broker, "queue create jobs", "")?;
+    run(&broker, "produce jobs", &"job\n".repeat(30))?;
+    commit(&client, "jobs", "jobs", 20).await?;
+    eventually("both lags", async || {
+        let report = client
+            .monitor()
+            .report(&StatisticsQuery::default())
+            .await
+            .ok()?;
+        let lags = report.groups.iter().map(|it| (it.kind, it.figures.lag));
+        lags.eq([(GroupKind::Consumers, 10), (GroupKind::Queue, 30)])
+            .then_some(())
+    })
+    .await?;
+    eventually("both series", async || {
+        let metrics = broker.get("/metrics", None).ok()?;
+        let lines = [
+            r#"quipu_queue_length{topic="jobs",group="jobs"} 30"#,
+            r#"quipu_queue_length{topic="jobs",group="jobs",kind="consumers"} 10"#,
+        ];
+        lines.iter().all(|it| metrics.contains(it)).then_some(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -74,8 +74,14 @@ impl<'a> MonitorCalls<'a> {
                 .topics
                 .retain(|it| is_visible(ResourceType::Topic, it.topic.as_str()));
             report.groups.retain(|it| {
-                is_visible(ResourceType::Topic, it.topic.as_str())
-                    && is_visible(ResourceType::Group, it.group.as_str())
+                let sees_topic = is_visible(ResourceType::Topic, it.topic.as_str());
+                let sees_group = is_visible(ResourceType::Group, it.group.as_str());
+                match (sees_topic, sees_group) {
+                    (true, false) => _ = report.partial_topics.insert(it.topic.clone()),
+                    (false, true) => _ = report.partial_groups.insert(it.group.clone()),
+                    _ => {}
+                }
+                sees_topic && sees_group
             });
             report
         })

@@ -8,7 +8,7 @@ use std::{
 use anyhow::Result;
 use quipu_client::{
     Client, Error, ErrorReason, GroupListing,
-    monitor::{GroupDetails, GroupStatistics, StatisticsQuery},
+    monitor::{GroupDetails, GroupKind, GroupStatistics, StatisticsQuery},
 };
 use quipu_console::Owners;
 use serde_json::{Value, json};
@@ -17,20 +17,14 @@ use super::{kind, listing_json};
 use crate::{owner_column::OwnerColumn, table, units::format_seconds};
 
 /// Groups of different kinds can have one name, and each gets a row.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Family {
-    Consumers,
-    /// Queues and share groups.
-    Queues,
-    Stream,
-}
-
 #[derive(Default)]
 struct Row<'a> {
     /// `None` for a queue and for the group of a stream, which have no coordinator of groups.
     listing: Option<&'a GroupListing>,
     /// One entry for each topic.
     figures: Vec<(GroupStatistics, GroupDetails)>,
+    /// Whether the group also reads a topic that the user may not describe.
+    has_hidden_topics: bool,
 }
 
 impl Row<'_> {
@@ -83,6 +77,9 @@ impl Row<'_> {
         if self.unmeasured() > 0 {
             object["unmeasured_partitions"] = json!(self.unmeasured());
         }
+        if self.has_hidden_topics {
+            object["has_hidden_topics"] = json!(true);
+        }
         let of_topic = owners.get(self.own_topic()).map(|it| it.name.as_str());
         object["owner"] = json!(owners.of_group(name).or(of_topic));
         object["lost"] = json!(self.troubles().map(|it| it.1));
@@ -90,14 +87,16 @@ impl Row<'_> {
     }
 
     fn cells(&self, name: &str, owner: &OwnerColumn<'_>) -> [String; 9] {
-        let bound = if self.unmeasured() > 0 { ">=" } else { "" };
+        let is_partial = self.unmeasured() > 0 || self.has_hidden_topics;
+        let bound = if is_partial { ">=" } else { "" };
         [
             Some(name.to_owned()),
             Some(self.kind().to_owned()),
             self.listing.map(|it| it.state.clone()),
             self.listing.map(|it| it.members.to_string()),
             self.lag().map(|it| format!("{bound}{}", it.0)),
-            self.lag().map(|it| format_seconds(it.1)),
+            self.lag()
+                .map(|it| format!("{bound}{}", format_seconds(it.1))),
             self.troubles().map(|it| it.0.to_string()),
             self.troubles().map(|it| it.1.to_string()),
             Some(owner.group_cell((self.own_topic(), name))),
@@ -128,7 +127,11 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
         ..StatisticsQuery::default()
     };
     let report = client.monitor().report(&query).await.unwrap_or_default();
-    let advice = match report.statistics.groups.first() {
+    let first = report
+        .groups
+        .iter()
+        .find(|it| it.kind != GroupKind::Consumers);
+    let advice = match first.map(|it| &it.figures) {
         Some(it) if report.details(it).is_volatile => {
             "a volatile AMQP queue: run `quipu amqp queues`".to_owned()
         }
@@ -139,45 +142,10 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
             "a queue: run `quipu queue describe {} --group` with its name",
             it.topic
         ),
-        Some(it) if it.partitions.is_empty() => {
-            "the group of a Redis stream: use XINFO CONSUMERS and XPENDING".to_owned()
-        }
-        _ => return error.into(),
+        Some(_) => "the group of a Redis stream: use XINFO CONSUMERS and XPENDING".to_owned(),
+        None => return error.into(),
     };
     anyhow::Error::from(error).context(format!("group {name:?} is no consumer group, but {advice}"))
-}
-
-/// The statistics have one sum for a queue and a consumer group with the same name and topic. Only
-/// the consumer group has partitions in them. Returns the figures of the queue, and then its own.
-async fn split(client: &Client, sum: &GroupStatistics) -> Option<[GroupStatistics; 2]> {
-    let query = StatisticsQuery {
-        group: sum.group.clone(),
-        ..StatisticsQuery::default()
-    };
-    let all = client
-        .monitor()
-        .report(&query)
-        .await
-        .ok()?
-        .statistics
-        .groups;
-    let mut queue = all
-        .into_iter()
-        .find(|it| it.topic == sum.topic && !it.partitions.is_empty())?;
-    let consumers = GroupStatistics {
-        lag: queue.partitions.iter().map(|it| it.lag).sum(),
-        lag_seconds: queue
-            .partitions
-            .iter()
-            .map(|it| it.lag_seconds)
-            .fold(0.0, f64::max),
-        ..GroupStatistics::default()
-    };
-    queue.lag = queue.lag.saturating_sub(consumers.lag);
-    if queue.lag + queue.in_flight == 0 {
-        queue.lag_seconds = 0.0;
-    }
-    Some([queue, consumers])
 }
 
 pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
@@ -187,37 +155,26 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
     let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<_, Row>::new());
     for listing in &listed {
         let family = match kind(listing) {
-            "share" => Family::Queues,
-            _ => Family::Consumers,
+            "share" => GroupKind::Queue,
+            _ => GroupKind::Consumers,
         };
         rows.entry((&*listing.group, family)).or_default().listing = Some(listing);
     }
-    for figures in &report.statistics.groups {
-        // The name of a stream's group starts with its topic. The figures of another group can be a
-        // second older than its deletion.
-        let rest = figures.group.strip_prefix(&figures.topic);
-        let is_of_stream = rest.is_some_and(|it| it.starts_with('.'));
-        let family = if figures.queue {
-            Family::Queues
-        } else if rows.contains_key(&(&*figures.group, Family::Consumers)) {
-            Family::Consumers
-        } else if is_of_stream {
-            Family::Stream
-        } else {
-            continue;
-        };
-        let (mut own, mut details) = (figures.clone(), report.details(figures));
-        if figures.queue
-            && let Some(row) = rows.get_mut(&(&*figures.group, Family::Consumers))
-            && let Some([queue, consumers]) = split(client, figures).await
-        {
-            let mut of_consumers = GroupDetails::default();
-            of_consumers.unmeasured_partitions = std::mem::take(&mut details.unmeasured_partitions);
-            row.figures.push((consumers, of_consumers));
-            own = queue;
+    for it in &report.groups {
+        let key = (&*it.figures.group, it.kind);
+        // The figures of a consumer group can be a second older than its deletion.
+        if it.kind != GroupKind::Consumers || rows.contains_key(&key) {
+            let row = rows.entry(key).or_default();
+            row.figures.push((it.figures.clone(), it.details));
         }
-        let row = rows.entry((&*figures.group, family)).or_default();
-        row.figures.push((own, details));
+    }
+    for ((name, _), row) in &mut rows {
+        row.has_hidden_topics = report.partial_groups.contains(*name);
+    }
+    if rows.values().any(|it| it.has_hidden_topics) {
+        eprintln!(
+            "warning: the lag of some groups lacks topics: the user needs Describe on all their topics"
+        );
     }
     for node in &report.statistics.missing_nodes {
         eprintln!(

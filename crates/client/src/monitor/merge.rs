@@ -1,10 +1,8 @@
 //! Combines the responses of several nodes into the figures of a cluster.
 
-use std::collections::BTreeMap;
-
 use quipu_proto::v1::{NodeStatistics, QueueConsumer, ReadHistoryResponse};
 
-use super::{GroupDetails, GroupStatistics, History, Series, Statistics, Throughput};
+use super::{History, Series, Statistics, Throughput, groups};
 
 pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) -> Statistics {
     let mut all = Statistics {
@@ -21,7 +19,7 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
     all.nodes.sort_by_key(|(id, _)| *id);
     combine(
         &mut all.topics,
-        |topic| (&topic.topic, ""),
+        |topic| (&topic.topic, "", false),
         |sum, part| {
             add(&mut sum.throughput, part.throughput);
             sum.size_bytes += part.size_bytes;
@@ -31,51 +29,16 @@ pub(super) fn statistics(nodes: Vec<NodeStatistics>, missing_nodes: Vec<u64>) ->
     );
     combine(
         &mut all.groups,
-        |group| (&group.group, &group.topic),
-        |sum, part| {
-            sum.queue |= part.queue;
-            sum.lag += part.lag;
-            sum.lag_seconds = sum.lag_seconds.max(part.lag_seconds);
-            sum.retention_ratio = sum.retention_ratio.max(part.retention_ratio);
-            sum.consumed_per_second += part.consumed_per_second;
-            sum.in_flight += part.in_flight;
-            sum.delayed += part.delayed;
-            sum.dead_letters += part.dead_letters;
-            sum.partitions.append(&mut part.partitions);
-        },
+        |group| (&group.group, &group.topic, group.queue),
+        groups::add,
     );
     combine(
         &mut all.clients,
-        |client| (&client.client_id, &client.user),
+        |client| (&client.client_id, &client.user, false),
         |sum, part| add(&mut sum.throughput, part.throughput),
     );
     for topic in &mut all.topics {
         topic.partitions.sort_by_key(|found| found.partition);
-    }
-    all
-}
-
-/// Adds empty figures for each incomplete lag. A wholly unknown one has no others.
-pub(super) fn add_unmeasured_groups(node: &mut NodeStatistics) {
-    let details = node.group_details.iter();
-    let incomplete = details.filter(|it| it.unmeasured_partitions > 0);
-    node.groups.extend(incomplete.map(|it| GroupStatistics {
-        group: it.group.clone(),
-        topic: it.topic.clone(),
-        ..GroupStatistics::default()
-    }));
-}
-
-pub(super) fn details(nodes: &[NodeStatistics]) -> BTreeMap<(String, String), GroupDetails> {
-    let mut all = BTreeMap::<_, GroupDetails>::new();
-    for part in nodes.iter().flat_map(|it| &it.group_details) {
-        let sum = all
-            .entry((part.group.clone(), part.topic.clone()))
-            .or_default();
-        sum.lost += part.lost;
-        sum.unmeasured_partitions += part.unmeasured_partitions;
-        sum.unsent_dead_letters += part.unsent_dead_letters;
-        sum.is_volatile |= part.volatile;
     }
     all
 }
@@ -94,7 +57,11 @@ pub(super) fn consumers(mut all: Vec<QueueConsumer>) -> Vec<QueueConsumer> {
 }
 
 /// Sorts the entries by their key, and adds each entry to the first one with the same key.
-fn combine<T>(entries: &mut Vec<T>, key: fn(&T) -> (&str, &str), add: impl Fn(&mut T, &mut T)) {
+fn combine<T>(
+    entries: &mut Vec<T>,
+    key: fn(&T) -> (&str, &str, bool),
+    add: impl Fn(&mut T, &mut T),
+) {
     entries.sort_by(|a, b| key(a).cmp(&key(b)));
     entries.dedup_by(|part, sum| {
         let is_same = key(part) == key(sum);

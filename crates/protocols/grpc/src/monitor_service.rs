@@ -1,8 +1,8 @@
 //! The gRPC service `quipu.v1.Monitor`.
 
 use quipu_broker::api::{
-    ClientStatistics, GroupStatistics, HistoryQuery, HistoryRange, NodeUsage, Selection, Series,
-    Throughput, TopicStatistics,
+    ClientStatistics, GroupStatistics, HistoryQuery, HistoryRange, NodeUsage, ProgressKind,
+    Selection, Series, Throughput, TopicStatistics,
 };
 use quipu_proto::v1::{self, monitor_server::Monitor};
 use tonic::{Request, Response, Status};
@@ -27,17 +27,26 @@ impl Monitor for MonitorService {
         let selection = selection(&request.topic, &request.group);
         let statistics = session.monitor().statistics(selection).await;
         let is_whole = request.topic.is_empty() && request.group.is_empty();
+        let group_details = statistics.groups.iter().filter_map(details).collect();
+        // A client that ignores the details must not see an unknown lag as 0.
+        let mut known = statistics.groups;
+        known.retain(|it| !it.is_unknown);
         let response = v1::NodeStatistics {
             node_id: session.node().get(),
             usage: statistics.usage.map(usage),
             topics: statistics.topics.into_iter().map(topic).collect(),
-            group_details: statistics.groups.iter().filter_map(details).collect(),
-            // A client that ignores the details must not see an unknown lag as 0.
-            groups: statistics
-                .groups
-                .into_iter()
-                .filter(|it| !it.is_unknown)
-                .map(group)
+            group_details,
+            group_kinds: known.iter().map(|it| kind(it.kind).into()).collect(),
+            groups: known.into_iter().map(group).collect(),
+            partial_groups: statistics
+                .partial_groups
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+            partial_topics: statistics
+                .partial_topics
+                .iter()
+                .map(ToString::to_string)
                 .collect(),
             clients: statistics.clients.into_iter().map(client).collect(),
             keyspace: session.monitor().keyspace().filter(|_| is_whole),
@@ -196,7 +205,7 @@ fn group(group: GroupStatistics) -> v1::GroupStatistics {
     v1::GroupStatistics {
         group: group.group.to_string(),
         topic: group.topic.to_string(),
-        queue: group.is_queue,
+        queue: group.kind == ProgressKind::Queue,
         lag: group.lag,
         lag_seconds: group.lag_seconds,
         retention_ratio: group.retention_ratio,
@@ -220,7 +229,16 @@ fn details(group: &GroupStatistics) -> Option<v1::GroupDetails> {
         unsent_dead_letters: group.unsent_dead_letters,
         volatile: group.is_volatile,
         unmeasured_partitions: group.unmeasured_partitions,
+        kind: kind(group.kind).into(),
     })
+}
+
+fn kind(kind: ProgressKind) -> v1::ProgressKind {
+    match kind {
+        ProgressKind::Consumers => v1::ProgressKind::Consumers,
+        ProgressKind::Queue => v1::ProgressKind::Queue,
+        ProgressKind::Stream => v1::ProgressKind::Stream,
+    }
 }
 
 fn client(client: ClientStatistics) -> v1::ClientStatistics {

@@ -47,7 +47,8 @@ pub(crate) async fn list(visit: &Visit) -> Result<Listing<SubscriptionRow>> {
     let rows = all.into_iter().map(|subscription| {
         let queue = subscription.queue.unwrap_or_default();
         let mut figures = statistics.groups.iter();
-        let figures = figures.find(|it| it.group == queue.group && it.topic == queue.topic);
+        let figures =
+            figures.find(|it| it.queue && it.group == queue.group && it.topic == queue.topic);
         let figures = figures.cloned().unwrap_or_default();
         let parts = subscription.url.split(['/', '?', '#']).take(3);
         SubscriptionRow {

@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use quipu_client::{
     ErrorReason, Queue, Topic, TransactionState,
-    monitor::{GroupStatistics, NodeUsage, Report, Statistics},
+    monitor::{GroupKind, GroupReport, NodeUsage, Report, Statistics},
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 use tokio::try_join;
 
 use crate::{
@@ -32,6 +32,8 @@ pub(crate) struct TopicRow {
     pub(crate) lag_seconds: f64,
     /// The most partitions that the lag of one group lacks.
     pub(crate) unmeasured_partitions: u32,
+    /// Whether the figures lack groups that the user may not describe.
+    pub(crate) has_hidden_groups: bool,
 }
 
 impl Row for TopicRow {
@@ -56,6 +58,7 @@ pub(crate) async fn topics(visit: &Visit, owners: &Owners) -> Result<Listing<Top
     let (groups, statistics) = (group_rows(&report), report.statistics);
     let mut rows = topic_rows(&topics, &statistics, &groups);
     for row in &mut rows {
+        row.has_hidden_groups = report.partial_topics.contains(&row.name);
         row.role = owners.role(&row.name).map(str::to_owned);
         row.owner = owners.name(&row.name).map(str::to_owned);
     }
@@ -148,8 +151,8 @@ pub(crate) struct GroupRow {
     pub(crate) group: String,
     /// Empty if the group has not committed an offset.
     pub(crate) topic: String,
-    #[serde(skip)]
-    pub(crate) is_queue: bool,
+    #[serde(serialize_with = "kind_name")]
+    pub(crate) kind: GroupKind,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) members: Option<u32>,
     pub(crate) lag: u64,
@@ -189,14 +192,14 @@ impl Row for GroupRow {
 }
 
 pub(crate) fn group_rows(report: &Report) -> Vec<GroupRow> {
-    let row = |group: &GroupStatistics| {
-        let (topics, details) = (&report.statistics.topics, report.details(group));
+    let row = |it: &GroupReport| {
+        let (topics, group, details) = (&report.statistics.topics, &it.figures, it.details);
         let topic = topics.binary_search_by_key(&&group.topic, |topic| &topic.topic);
         let throughput = topic.ok().and_then(|index| topics[index].throughput);
         GroupRow {
             group: group.group.clone(),
             topic: group.topic.clone(),
-            is_queue: group.queue,
+            kind: it.kind,
             members: None,
             lag: group.lag,
             lag_seconds: group.lag_seconds,
@@ -212,13 +215,15 @@ pub(crate) fn group_rows(report: &Report) -> Vec<GroupRow> {
             volatile: details.is_volatile,
         }
     };
-    report.statistics.groups.iter().map(row).collect()
+    report.groups.iter().map(row).collect()
 }
 
-/// Returns whether figures are those of a Redis group. `error` is that of its description, because
-/// no coordinator of consumer groups knows it.
-pub(crate) fn is_of_stream(error: &quipu_client::Error, group: &GroupStatistics) -> bool {
-    error.is(ErrorReason::UnknownGroup) && !group.queue && group.partitions.is_empty()
+fn kind_name<S: Serializer>(kind: &GroupKind, out: S) -> std::result::Result<S::Ok, S::Error> {
+    out.serialize_str(match kind {
+        GroupKind::Queue => "queue",
+        GroupKind::Stream => "stream",
+        _ => "consumers",
+    })
 }
 
 pub(crate) async fn groups(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {
@@ -226,13 +231,16 @@ pub(crate) async fn groups(visit: &Visit, owners: &Owners) -> Result<Listing<Gro
     let (mut listed, report) = try_join!(listed, visit.report("", ""))?;
     let (mut rows, statistics) = (group_rows(&report), report.statistics);
     for row in &mut rows {
-        let index = listed.binary_search_by_key(&&row.group, |it| &it.group);
+        let index = listed
+            .binary_search_by_key(&&row.group, |it| &it.group)
+            .ok();
+        let index = index.filter(|_| row.kind != GroupKind::Stream);
         row.members = Some(index.map_or(0, |index| listed[index].members));
     }
     // Without figures, a group has either not committed yet or only records a redrive.
     let has_figures = |name: &String| rows.binary_search_by_key(&name, |it| &it.group).is_ok();
     listed.retain(|group| group.members > 0 && !has_figures(&group.group));
-    rows.retain(|row| !row.is_queue);
+    rows.retain(|row| row.kind != GroupKind::Queue);
     rows.extend(listed.into_iter().map(|group| GroupRow {
         group: group.group,
         members: Some(group.members),
@@ -245,7 +253,7 @@ pub(crate) async fn groups(visit: &Visit, owners: &Owners) -> Result<Listing<Gro
 pub(crate) async fn queues(visit: &Visit, owners: &Owners) -> Result<Listing<GroupRow>> {
     let report = visit.report("", "").await?;
     let (mut rows, statistics) = (group_rows(&report), report.statistics);
-    rows.retain(|row| row.is_queue);
+    rows.retain(|row| row.kind == GroupKind::Queue);
     let owner = |row: &GroupRow| owners.name(&row.topic);
     Listing::with_aliases(rows, &statistics.missing_nodes, &visit.params, owner)
 }
@@ -260,7 +268,8 @@ pub(crate) async fn queue(
     let described = async { Ok(queue.describe().await?) };
     let (described, report) = try_join!(described, visit.report(topic, ""))?;
     let mut rows = group_rows(&report).into_iter();
-    let row = rows.find(|row| row.group == group).unwrap_or_default();
+    let row = rows.find(|row| row.group == group && row.kind == GroupKind::Queue);
+    let row = row.unwrap_or_default();
     Ok((row, described.settings))
 }
 

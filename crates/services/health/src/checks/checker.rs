@@ -9,6 +9,8 @@ use quipu_storage::Stores;
 use quipu_transport::TransportSecurity;
 use tokio::sync::watch;
 
+use super::budgets::Budgets;
+
 #[derive(Debug)]
 pub struct HealthChecker {
     pub node: Arc<Node>,
@@ -18,6 +20,7 @@ pub struct HealthChecker {
     pub tiering: Arc<Tiering>,
     pub produce_memory: MemoryBudget,
     pub fetch_memory: MemoryBudget,
+    pub budgets: Budgets,
     /// `None` on an insecure node.
     pub transport_security: Option<Arc<TransportSecurity>>,
     /// What the node has yet to receive since its start. Once it is `None`, it stays so.

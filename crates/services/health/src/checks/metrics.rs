@@ -12,8 +12,9 @@ use quipu_model::NodeId;
 use quipu_node::entries_behind;
 
 use super::{
-    HealthChecker, catch_up_metrics::CatchUpMetrics, cluster::encode, node::check_node,
-    problems::Problems, report::ProblemKind, resilience::check_with, slowness::DelayMetrics,
+    HealthChecker, budgets::BudgetMetrics, catch_up_metrics::CatchUpMetrics, cluster::encode,
+    node::check_node, problems::Problems, report::ProblemKind, resilience::check_with,
+    slowness::DelayMetrics,
 };
 use crate::Observer;
 
@@ -39,6 +40,7 @@ pub struct HealthMetrics {
     zones: Gauge,
     clock_difference: Gauge<f64, AtomicU64>,
     delays: DelayMetrics,
+    budgets: BudgetMetrics,
     lag: Family<FollowerLabels, Gauge>,
     catch_ups: CatchUpMetrics,
     /// The number of times that a replica on this node became leader.
@@ -125,6 +127,7 @@ impl HealthMetrics {
             metrics.clock_difference.clone(),
         );
         metrics.delays.register(registry);
+        metrics.budgets.register(registry);
         registry.register(
             "follower_lag_entries",
             "Largest number of log entries (mostly record batches) that a follower lacks of any partition led by this node, by the follower's node id. If it keeps growing, the follower is too slow",
@@ -143,6 +146,7 @@ impl HealthMetrics {
     pub async fn update(&self, checker: &HealthChecker, observer: &Observer) {
         let followers = self.update_lag(checker);
         self.delays.update(checker.replicator.timing().delays());
+        self.budgets.update(&checker.budgets);
         checker.tiering.update_metrics();
         checker.transactions.update_metrics().await;
         let difference_ms = checker.node.clock.difference_ms();

@@ -6,6 +6,7 @@
 //! single member can detect ([`check_cluster`]): members that do not respond, and partitions
 //! without a leader. The same reports show what the cluster survives ([`check_resilience`]).
 
+mod budgets;
 mod catch_up_metrics;
 mod checker;
 mod cluster;
@@ -19,6 +20,7 @@ mod resilience;
 mod service;
 mod slowness;
 
+pub use budgets::Budgets;
 pub use checker::HealthChecker;
 pub use cluster::check_cluster;
 pub use cut_off::{cut_off_reason, dismissal, stays_cut_off};

@@ -1,9 +1,12 @@
 //! Finds the first unread record of a group, on the leader of the partition.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    time::Duration,
+};
 
 use quipu_model::{
-    Isolation, NodeId, Offset, PartitionId, TimestampMs, TopicId, batch::BatchHeader,
+    Isolation, NodeId, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, batch::BatchHeader,
 };
 use quipu_node::{HiddenBatches, LogEnds, ReadStart, batch_places, read_stored, retention_ratio};
 use quipu_proto::peer::v1::{
@@ -41,8 +44,12 @@ pub(super) async fn measure_here(
     request: MeasureBacklogsRequest,
 ) -> MeasureBacklogsResponse {
     let (topics, now) = (sampler.node.table.snapshot(), sampler.node.now());
-    let deadline = Instant::now() + READ_TIMEOUT;
-    let mut backlogs = HashMap::with_capacity(request.positions.len());
+    let mut headers = Headers {
+        deadline: Instant::now() + READ_TIMEOUT,
+        known: BTreeMap::new(),
+    };
+    let (mut backlogs, mut advanced) =
+        (HashMap::with_capacity(request.positions.len()), Vec::new());
     for (index, position) in (0..).zip(&request.positions) {
         tokio::task::coop::consume_budget().await;
         let id = <[u8; 16]>::try_from(&position.topic_id[..]).map(TopicId::from_bytes);
@@ -65,7 +72,10 @@ pub(super) async fn measure_here(
             Some(ReadStart::Ambiguous) => continue,
             None => Offset::new(position.offset),
         };
-        let mut backlog = measure(&running.partition, offset, position, deadline).await;
+        let mut backlog = measure(&running.partition, offset, position, &mut headers).await;
+        if position.has_advanced && offset.get() > backlog.log_start_offset {
+            advanced.push((index, running.partition.clone(), offset));
+        }
         backlog.reader_start = matches!(start, Some(ReadStart::Known(_))).then_some(offset.get());
         backlog.retention_ratio = retention_ratio(
             &entry.topic.config,
@@ -78,6 +88,17 @@ pub(super) async fn measure_here(
         backlog.provisional |= entry.topic.config.cleanup.compact;
         backlogs.insert(index, backlog);
     }
+    // Only a histogram needs these timestamps, so they get the time that is left.
+    for (index, partition, offset) in advanced {
+        tokio::task::coop::consume_budget().await;
+        let mut previous = Offset::new(offset.get() - 1);
+        let ends = LogEnds::of(&partition);
+        let header = headers.next(&partition, &mut previous, ends).await;
+        if let (Some(header), Some(backlog)) = (header, backlogs.get_mut(&index)) {
+            backlog.previous_timestamp_ms =
+                known(header.max_timestamp).filter(|_| previous < offset);
+        }
+    }
     MeasureBacklogsResponse { backlogs }
 }
 
@@ -85,32 +106,27 @@ async fn measure(
     partition: &Partition,
     offset: Offset,
     position: &GroupPosition,
-    deadline: Instant,
+    headers: &mut Headers,
 ) -> Backlog {
     let (log_start, ends) = (partition.start_offset(), LogEnds::of(partition));
     let mut unread = offset.max(log_start).min(ends.high_watermark);
     let mut timestamp_ms = position.timestamp_ms.filter(|_| unread == offset);
-    if timestamp_ms.is_none()
-        && let Some(header) = next_batch(partition, &mut unread, ends, deadline).await
-    {
-        timestamp_ms = known(match header.timestamp_is_log_append() {
-            true => header.max_timestamp,
-            false => header.base_timestamp.min(header.max_timestamp),
+    let mut timestamp_unread = false;
+    if timestamp_ms.is_none() {
+        let header = headers.next(partition, &mut unread, ends).await;
+        timestamp_unread = header.is_none() && unread < ends.high_watermark;
+        timestamp_ms = header.and_then(|it| match it.timestamp_is_log_append() {
+            true => known(it.max_timestamp),
+            false => known(it.base_timestamp.min(it.max_timestamp)),
         });
-    }
-    let mut previous_timestamp_ms = None;
-    if position.has_advanced && offset > log_start {
-        let mut previous = Offset::new(position.offset - 1);
-        let header = next_batch(partition, &mut previous, ends, deadline).await;
-        let header = header.filter(|_| previous < offset);
-        previous_timestamp_ms = header.and_then(|header| known(header.max_timestamp));
     }
     Backlog {
         log_start_offset: log_start.get(),
         high_watermark: ends.high_watermark.get(),
         offset: unread.get(),
         timestamp_ms,
-        previous_timestamp_ms,
+        timestamp_unread,
+        previous_timestamp_ms: None,
         retention_ratio: 0.0,
         reader_start: None,
         size_bytes: Some(partition.size_bytes()),
@@ -122,32 +138,49 @@ fn known(timestamp: TimestampMs) -> Option<i64> {
     (timestamp != TimestampMs::NONE).then(|| timestamp.get())
 }
 
-/// Advances `from` to the next record, and returns the header of its batch. Markers and aborted
-/// records do not count, because a consumer may never commit them. Returns `None` at the end of the
-/// partition, at the deadline, and if the log cannot be read.
-async fn next_batch(
-    partition: &Partition,
-    from: &mut Offset,
-    ends: LogEnds,
+/// Reads the headers of batches for one request.
+struct Headers {
     deadline: Instant,
-) -> Option<BatchHeader> {
-    while *from < ends.high_watermark && Instant::now() < deadline {
-        let isolation = match *from < ends.last_stable_offset {
-            true => Isolation::ReadCommitted,
-            false => Isolation::ReadUncommitted,
-        };
-        let reading = read_stored(partition, *from, READ_BYTES, isolation, ends);
-        let (read, aborted) = timeout_at(deadline, reading).await.ok()?.ok()?;
-        let hidden = HiddenBatches::new(aborted);
-        let mut headers = batch_places(&read.bytes).map(|(header, _)| header);
-        if let Some(header) = headers.find(|it| !hidden.contains(it)) {
-            *from = header.base_offset.max(*from);
-            return Some(header);
+    /// The visible batches so far, by their ends. Many groups are at the same places.
+    known: BTreeMap<(PartitionKey, Offset), BatchHeader>,
+}
+
+impl Headers {
+    /// Advances `from` to the next record, and returns the header of its batch. Markers and aborted
+    /// records do not count, because a consumer may never commit them. Returns `None` at the end of
+    /// the partition, at the deadline, and if the log cannot be read.
+    async fn next(
+        &mut self,
+        partition: &Partition,
+        from: &mut Offset,
+        ends: LogEnds,
+    ) -> Option<BatchHeader> {
+        let key = partition.key();
+        if let Some(((of, _), header)) = self.known.range((key, from.plus(1))..).next()
+            && *of == key
+            && header.base_offset <= *from
+        {
+            return Some(*header);
         }
-        if read.next_offset <= *from {
-            break;
+        while *from < ends.high_watermark && Instant::now() < self.deadline {
+            let isolation = match *from < ends.last_stable_offset {
+                true => Isolation::ReadCommitted,
+                false => Isolation::ReadUncommitted,
+            };
+            let reading = read_stored(partition, *from, READ_BYTES, isolation, ends);
+            let (read, aborted) = timeout_at(self.deadline, reading).await.ok()?.ok()?;
+            let hidden = HiddenBatches::new(aborted);
+            let mut headers = batch_places(&read.bytes).map(|(header, _)| header);
+            if let Some(header) = headers.find(|it| !hidden.contains(it)) {
+                *from = header.base_offset.max(*from);
+                self.known.insert((key, header.next_offset()), header);
+                return Some(header);
+            }
+            if read.next_offset <= *from {
+                break;
+            }
+            *from = read.next_offset;
         }
-        *from = read.next_offset;
+        None
     }
-    None
 }

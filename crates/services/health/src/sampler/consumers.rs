@@ -4,7 +4,7 @@
 //! commit, the leader looks up where the owner of the partition began to read. Without an
 //! owner, the last such position counts, or else the start of the log.
 
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap, time::Duration};
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -17,9 +17,11 @@ use quipu_queues::{QueueLength, QueueName};
 use tokio::time::Instant;
 
 use super::{Sampler, backlog};
-use crate::statistics::{GroupLag, Lags, PartitionProgress};
+use crate::statistics::{GroupKind, GroupLag, Lags, PartitionProgress};
 
 const MAX_CLIENT_ID_BYTES: usize = 255;
+/// The time for which a partition keeps its last age without a mark.
+const MAX_ASSUMED_AGE: Duration = Duration::from_secs(60);
 
 /// A position, with the previous measurement of its partition.
 struct Measured<'a> {
@@ -29,6 +31,8 @@ struct Measured<'a> {
     /// A time shortly before the group asked for its offset.
     looked_up_after: Option<Instant>,
     before: Option<&'a PartitionProgress>,
+    /// The leaders read the timestamps of rank 0 for all groups first.
+    rank: usize,
 }
 
 /// Returns the lags, with the outcomes since the previous measurement.
@@ -45,16 +49,20 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
         let Some(topic) = image.topic_by_id(commits[0].key.topic) else {
             continue;
         };
-        let (topic, group) = (topic.name.clone(), commits[0].group.clone());
+        let group = commits[0].group.clone();
+        let is_namesake = image.group_configs.is_queue(topic.id, &group)
+            || topic.enables_stream() && group.as_str().starts_with(&format!("{}.", topic.name));
+        let topic = topic.name.clone();
         if group.as_str().strip_suffix(RedrivenOffsets::GROUP_SUFFIX) == Some(topic.as_str()) {
             continue;
         }
-        let name = QueueName { topic, group };
+        let name = (QueueName { topic, group }, GroupKind::Consumers);
         let known = previous
             .groups
             .get(&name)
             .map_or(&[][..], |it| &it.partitions);
-        groups.push((name, all.len()..all.len() + commits.len()));
+        let first = all.len();
+        groups.push((name, first..first + commits.len(), is_namesake));
         all.extend(commits.iter().map(|commit| {
             let index = known.binary_search_by_key(&commit.key.partition, |it| it.partition);
             let before = index.ok().map(|index| &known[index]);
@@ -63,13 +71,26 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
                 previous_at,
                 looked_up_after: lookups.before(commit),
                 before,
+                rank: 0,
             }
         }));
+        let mut unread: Vec<_> = all[first..]
+            .iter_mut()
+            .filter(|it| it.needs_read())
+            .collect();
+        unread.sort_by_key(|it| it.urgency());
+        for (rank, measured) in unread.into_iter().enumerate() {
+            measured.rank = rank;
+        }
     }
     let backlogs = ask_leaders(sampler, &all).await;
     let mut lags = Lags::default();
-    for (name, range) in groups {
-        let mut lag = GroupLag::default();
+    for (key, range, is_namesake) in groups {
+        let name = &key.0;
+        let mut lag = GroupLag {
+            is_namesake,
+            ..GroupLag::default()
+        };
         let histogram = previous.end_to_end.get(&name.group).cloned();
         lags.end_to_end
             .extend(histogram.map(|it| (name.group.clone(), it)));
@@ -89,7 +110,7 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
                 histogram.or_insert_with(new).observe(latency.as_secs_f64());
             }
         }
-        lags.groups.insert(name, lag);
+        lags.groups.insert(key, lag);
     }
     lags
 }
@@ -105,8 +126,12 @@ async fn ask_leaders(sampler: &Sampler, all: &[Measured<'_>]) -> Vec<Option<Back
         }
     }
     let mut calls = Vec::new();
-    for (&leader, indexes) in &by_leader {
-        for indexes in indexes.chunks(backlog::MAX_POSITIONS) {
+    for (leader, mut indexes) in by_leader {
+        indexes.sort_by_key(|index| all[*index].rank);
+        // The calls run at the same time, so each begins with its part of the first rank.
+        let count = indexes.len().div_ceil(backlog::MAX_POSITIONS);
+        for call in 0..count {
+            let indexes: Vec<_> = indexes[call..].iter().copied().step_by(count).collect();
             let positions = indexes.iter().map(|index| all[*index].position()).collect();
             let request = MeasureBacklogsRequest { positions };
             calls.push(
@@ -129,6 +154,35 @@ impl Measured<'_> {
     /// Returns the previous measurement, unless its position was only assumed.
     fn known_before(&self) -> Option<&PartitionProgress> {
         self.before.filter(|it| it.assumed_since.is_none())
+    }
+
+    fn needs_read(&self) -> bool {
+        self.before.is_none_or(|it| {
+            it.oldest.is_none() || it.is_provisional || self.offset() != Some(it.committed)
+        })
+    }
+
+    /// Sorts the timestamp that is unread for the longest time first, and then the largest lag.
+    fn urgency(&self) -> (bool, Instant, Reverse<u64>) {
+        let Some(before) = self.before else {
+            return (false, self.previous_at, Reverse(0));
+        };
+        let is_known = before.oldest.is_some() || before.unread_since.is_none();
+        let lag = before.high_watermark.since(before.unread);
+        (
+            is_known,
+            before.unread_since.unwrap_or(self.previous_at),
+            Reverse(lag),
+        )
+    }
+
+    /// Returns the last known timestamp, moved so that the age stays while the group advances.
+    fn assumed_oldest(&self) -> Option<TimestampMs> {
+        let before = self.before?;
+        match self.offset() > Some(before.committed) {
+            true => Some(before.oldest?.plus(self.previous_at.elapsed())),
+            false => before.oldest,
+        }
     }
 
     /// Returns the offset from which the lag counts, if it is known.
@@ -187,16 +241,28 @@ impl Measured<'_> {
 
     fn add_to(&self, lag: &mut GroupLag, backlog: &Backlog) {
         let known = self.offset().or(backlog.reader_start.map(Offset::new));
-        let progress = PartitionProgress {
+        let mut progress = PartitionProgress {
             partition: self.commit.key.partition,
             committed: known.unwrap_or(Offset::new(backlog.offset)),
             has_commit: matches!(self.commit.position, Position::Committed(..)),
             assumed_since: known.is_none().then(|| self.assigned_after()),
             unread: Offset::new(backlog.offset),
             oldest: backlog.timestamp_ms.map(TimestampMs::new),
-            is_provisional: backlog.provisional,
+            unread_since: None,
+            retention_ratio: backlog.retention_ratio as f32,
+            is_provisional: backlog.provisional || backlog.timestamp_unread,
             high_watermark: Offset::new(backlog.high_watermark),
         };
+        let (mut retention_ratio, mut is_outdated) = (backlog.retention_ratio, false);
+        if backlog.timestamp_unread {
+            let since = self.before.and_then(|it| it.unread_since);
+            let since = since.unwrap_or(self.previous_at);
+            (progress.oldest, progress.unread_since) = (self.assumed_oldest(), Some(since));
+            let last_ratio = self.before.map_or(0.0, |it| it.retention_ratio);
+            progress.retention_ratio = progress.retention_ratio.max(last_ratio);
+            retention_ratio = progress.retention_ratio.into();
+            is_outdated = progress.oldest.is_none() || since.elapsed() > MAX_ASSUMED_AGE;
+        }
         let outcomes = self.known_before().map(|before| Outcomes {
             accepted: progress.committed.min(progress.unread).since(before.unread),
             lost: Offset::new(backlog.log_start_offset)
@@ -209,7 +275,9 @@ impl Measured<'_> {
                 oldest: progress.oldest,
                 ..QueueLength::default()
             },
-            retention_ratio: backlog.retention_ratio,
+            retention_ratio,
+            is_measured: true,
+            unmeasured_partitions: is_outdated.into(),
             outcomes: outcomes.unwrap_or_default(),
             ..GroupLag::default()
         });

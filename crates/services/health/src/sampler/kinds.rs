@@ -3,21 +3,24 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quipu_queues::{QueueFigures, QueueLength, QueueName};
+use quipu_queues::{Completeness, QueueFigures, QueueLength, QueueName};
 use tokio::time::Instant;
 
-use super::{Sampler, consumers, dead_letters::DeadLetterCounts};
-use crate::statistics::{GroupLag, Lags};
+use super::{
+    Sampler, consumers,
+    dead_letters::{Count, DeadLetterCounts},
+};
+use crate::statistics::{GroupKind, GroupLag, Lags};
 
 /// How long a measurement waits for a stream.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) trait GroupKind: Send {
+pub(super) trait LagSource: Send {
     /// Returns the groups that count on this node, with their outcomes since `previous`.
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, previous: &'a Lags) -> BoxFuture<'a, Lags>;
 }
 
-pub(super) fn all() -> [Box<dyn GroupKind>; 5] {
+pub(super) fn all() -> [Box<dyn LagSource>; 5] {
     [
         Box::new(ConsumerGroups),
         Box::new(Queues),
@@ -29,7 +32,7 @@ pub(super) fn all() -> [Box<dyn GroupKind>; 5] {
 
 struct ConsumerGroups;
 
-impl GroupKind for ConsumerGroups {
+impl LagSource for ConsumerGroups {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, previous: &'a Lags) -> BoxFuture<'a, Lags> {
         Box::pin(consumers::measure(sampler, previous))
     }
@@ -37,21 +40,23 @@ impl GroupKind for ConsumerGroups {
 
 fn of_queues(measured: Vec<(QueueName, QueueFigures)>, is_volatile: bool) -> Lags {
     let lag = |figures: QueueFigures| GroupLag {
-        is_queue: true,
         is_volatile,
+        is_measured: figures.completeness != Completeness::Unknown,
+        unmeasured_partitions: (figures.completeness != Completeness::Whole).into(),
         length: figures.length,
         retention_ratio: figures.retention_ratio,
         outcomes: figures.outcomes,
         ..GroupLag::default()
     };
     let lags = measured.into_iter();
-    lags.map(|(name, figures)| (name, lag(figures))).collect()
+    lags.map(|(name, figures)| ((name, GroupKind::Queue), lag(figures)))
+        .collect()
 }
 
 /// The queues of all protocols, and Kafka's share groups.
 struct Queues;
 
-impl GroupKind for Queues {
+impl LagSource for Queues {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
         Box::pin(async { of_queues(sampler.queues.measure_queues().await, false) })
     }
@@ -60,29 +65,32 @@ impl GroupKind for Queues {
 /// The AMQP queues in the memory of this node.
 struct VolatileQueues;
 
-impl GroupKind for VolatileQueues {
+impl LagSource for VolatileQueues {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
         Box::pin(async { of_queues(sampler.exchanges.measure_volatile(), true) })
     }
 }
 
-impl GroupKind for DeadLetterCounts {
+impl LagSource for DeadLetterCounts {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
-        let lag = |dead_letters| GroupLag {
-            is_queue: true,
-            dead_letters,
+        let lag = |count: Count| GroupLag {
+            is_measured: true,
+            dead_letters: count.letters,
+            unmeasured_partitions: count.is_partial.into(),
             ..GroupLag::default()
         };
         Box::pin(async move {
             let counts = self.update(sampler).await.into_iter();
-            counts.map(|(name, count)| (name, lag(count))).collect()
+            counts
+                .map(|(name, count)| ((name, GroupKind::Queue), lag(count)))
+                .collect()
         })
     }
 }
 
 struct StreamGroups;
 
-impl GroupKind for StreamGroups {
+impl LagSource for StreamGroups {
     fn measure<'a>(&'a mut self, sampler: &'a Sampler, _: &'a Lags) -> BoxFuture<'a, Lags> {
         Box::pin(async {
             let measuring = sampler
@@ -98,10 +106,12 @@ impl GroupKind for StreamGroups {
                     },
                     retention_ratio: it.retention_ratio,
                     outcomes: it.outcomes,
+                    is_measured: true,
+                    unmeasured_partitions: it.is_incomplete.into(),
                     ..GroupLag::default()
                 };
                 let (topic, group) = (it.topic, it.group);
-                (QueueName { topic, group }, lag)
+                ((QueueName { topic, group }, GroupKind::Stream), lag)
             });
             lags.collect()
         })

@@ -13,10 +13,7 @@ mod redrives;
 mod service;
 mod topics;
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_exchanges::Exchanges;
@@ -27,7 +24,7 @@ use quipu_storage::Store;
 use quipu_streams::Streams;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use self::kinds::GroupKind;
+use self::kinds::LagSource;
 use crate::statistics::{
     Lags, MachineUsage, NodeStatistics, SAMPLE_INTERVAL_MS, Sample, Selection, Statistics,
 };
@@ -98,7 +95,7 @@ fn next_sample(now: TimestampMs) -> (TimestampMs, Instant) {
     (time, Instant::now() + time.since(now))
 }
 
-async fn measure(sampler: &Sampler, kinds: &mut [Box<dyn GroupKind>]) -> Lags {
+async fn measure(sampler: &Sampler, kinds: &mut [Box<dyn LagSource>]) -> Lags {
     let (started, mut lags) = (Some(Instant::now()), Lags::default());
     let previous = Arc::clone(&sampler.statistics.lags.borrow());
     let mut measuring = Vec::new();
@@ -110,7 +107,7 @@ async fn measure(sampler: &Sampler, kinds: &mut [Box<dyn GroupKind>]) -> Lags {
         lags.end_to_end.extend(measured.end_to_end);
     }
     let mut losers = lags.groups.iter().filter(|it| it.1.outcomes.lost > 0);
-    if let Some((name, lag)) = losers.next() {
+    if let Some(((name, _), lag)) = losers.next() {
         tracing::warn!(topic = %name.topic, group = name.group.as_str(), records = lag.outcomes.lost, other_groups = losers.count(), "records were deleted before a group had finished them: raise the limits of the topic or the stream, or add consumers");
     }
     for (name, lag) in &mut lags.groups {
@@ -136,7 +133,7 @@ pub async fn current_sample(sampler: &Sampler, max_age: Duration, max_wait: Dura
 
 /// Returns the figures for a scrape of the metrics, with a new measurement of the lag.
 pub async fn scrape(sampler: &Sampler) -> Sample {
-    let queue_bytes = sampler.queues.limits.used_bytes.load(Ordering::Relaxed);
+    let queue_bytes = sampler.queues.limits.memory.used_bytes();
     sampler.metrics.queue_memory.set(queue_bytes as i64);
     current_sample(sampler, Duration::ZERO, SCRAPE_TIMEOUT).await
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, text},
+    encoding::{DescriptorEncoder, EncodeLabelSet, EncodeMetric, MetricEncoder, text},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
     registry::Registry,
 };
@@ -16,7 +16,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{
     deprecated::with_aliases,
-    lags::{GroupLag, age_seconds},
+    lags::{GroupKind, GroupLag, age_seconds},
     machine::open_files,
     report::VERSION,
     sample::{Sample, TopicSample},
@@ -107,7 +107,7 @@ const TOPIC_METRICS: [Definition<TopicValue>; 4] = [
     ),
 ];
 
-/// The metrics of each kind of group.
+/// The metrics of each kind of group. An unknown value is NaN, and has no series.
 const GROUP_METRICS: [Definition<GroupValue>; 5] = [
     (
         "quipu_queue_length",
@@ -117,7 +117,10 @@ const GROUP_METRICS: [Definition<GroupValue>; 5] = [
     (
         "quipu_queue_age_seconds",
         "Age of the oldest uncommitted record, or of the oldest waiting or locked message",
-        |it, now| age_seconds(it.length.oldest, now),
+        |it, now| match it.is_age_unknown() {
+            true => f64::NAN,
+            false => age_seconds(it.length.oldest, now),
+        },
     ),
     (
         "quipu_queue_retention_ratio",
@@ -226,29 +229,43 @@ impl Sample {
     }
 
     fn encode_groups(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let labels = |topic, group| [("topic", topic), ("group", group)];
-        let groups = self.lags.groups.iter();
-        let groups =
-            groups.map(|(name, it)| (labels(name.topic.as_str(), name.group.as_str()), it));
+        let labels = |topic, group| vec![("topic", topic), ("group", group)];
+        let groups = self.lags.groups.iter().map(|((name, kind), it)| {
+            let mut labels = labels(name.topic.as_str(), name.group.as_str());
+            let has_queue = || {
+                self.lags
+                    .groups
+                    .contains_key(&(name.clone(), GroupKind::Queue))
+            };
+            // Only namesakes get the label, so that the series of other groups keep their identity.
+            labels.extend(match kind {
+                GroupKind::Consumers if it.is_namesake || has_queue() => {
+                    Some(("kind", "consumers"))
+                }
+                GroupKind::Stream if has_queue() => Some(("kind", "stream")),
+                _ => None,
+            });
+            (labels, (*kind == GroupKind::Queue, it))
+        });
         let mut other = GroupLag::default();
         let (mut all, merged) = split_at_limit(groups, |it| *it == labels(OTHER, OTHER));
-        merged.iter().for_each(|lag| other.add(lag));
+        merged.iter().for_each(|(_, lag)| other.add(lag));
         if !merged.is_empty() {
-            all.push((labels(OTHER, OTHER), &other));
+            all.push((labels(OTHER, OTHER), (merged.iter().any(|it| it.0), &other)));
         }
-        let incomplete = all.iter().filter(|(_, it)| it.unmeasured_partitions > 0);
+        let incomplete = all.iter().filter(|(_, it)| it.1.unmeasured_partitions > 0);
         encode_family(
             encoder,
             "quipu_queue_unmeasured_partitions",
-            "Partitions that the lag of a consumer group lacks, because their leaders have not answered",
-            incomplete.map(|(labels, it)| (*labels, f64::from(it.unmeasured_partitions))),
+            "Partitions that the figures of a group lack, because they could not be measured in time",
+            incomplete.map(|(labels, it)| (&labels[..], f64::from(it.1.unmeasured_partitions))),
         )?;
-        all.retain(|(_, it)| !it.is_unknown());
+        all.retain(|(_, it)| !it.1.is_unknown());
         for (metrics, only_queues) in [(&GROUP_METRICS[..], false), (&QUEUE_METRICS[..], true)] {
             for (name, help, value) in metrics {
-                let groups = all.iter().filter(|(_, it)| it.is_queue || !only_queues);
-                let series = groups.map(|(labels, it)| (*labels, value(it, self.now)));
-                encode_family(encoder, name, help, series)?;
+                let groups = all.iter().filter(|(_, it)| it.0 || !only_queues);
+                let series = groups.map(|(labels, it)| (&labels[..], value(it.1, self.now)));
+                encode_family(encoder, name, help, series.filter(|it| !it.1.is_nan()))?;
             }
         }
         Ok(())
@@ -289,11 +306,11 @@ fn split_name(name: &str) -> (&str, MetricType) {
     }
 }
 
-fn encode_family<'a, const LABELS: usize>(
+fn encode_family(
     encoder: &mut DescriptorEncoder,
     name: &str,
     help: &str,
-    series: impl IntoIterator<Item = ([(&'a str, &'a str); LABELS], f64)>,
+    series: impl IntoIterator<Item = (impl EncodeLabelSet, f64)>,
 ) -> fmt::Result {
     let (name, kind) = split_name(name);
     let mut family = encoder.encode_descriptor(name, help, None, kind)?;
@@ -357,7 +374,10 @@ mod tests {
             topics: names.iter().map(|it| (it.topic.clone(), topic())).collect(),
             clients: HashMap::new(),
             lags: Arc::new(Lags {
-                groups: names.into_iter().map(|it| (it, lag.clone())).collect(),
+                groups: names
+                    .into_iter()
+                    .map(|it| ((it, GroupKind::Consumers), lag.clone()))
+                    .collect(),
                 ..Lags::default()
             }),
         };

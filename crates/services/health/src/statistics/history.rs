@@ -142,12 +142,20 @@ fn values(report: &NodeStatistics) -> BTreeMap<Subject, Vec<f64>> {
         let values = with_rates(it.throughput, &[it.size_bytes as f64]);
         (Subject::Topic(it.topic.clone()), values)
     });
-    let groups = report.groups.iter().filter(|it| !it.is_unknown).map(|it| {
+    let mut all: BTreeMap<_, _> = node.into_iter().chain(topics).collect();
+    for it in report.groups.iter().filter(|it| !it.is_unknown) {
         let (topic, group) = (it.topic.clone(), it.group.clone());
-        let values = vec![it.lag as f64, it.lag_seconds];
-        (Subject::Group(QueueName { topic, group }), values)
-    });
-    node.into_iter().chain(topics).chain(groups).collect()
+        let age = if it.is_age_unknown {
+            f64::NAN
+        } else {
+            it.lag_seconds
+        };
+        // A query names no kind, so it covers all groups with its names.
+        all.entry(Subject::Group(QueueName { topic, group }))
+            .and_modify(|sum| *sum = vec![sum[0] + it.lag as f64, sum[1].max(age)])
+            .or_insert_with(|| vec![it.lag as f64, age]);
+    }
+    all
 }
 
 /// The history of a node.

@@ -8,20 +8,32 @@ use quipu_model::{Offset, PartitionId, TimestampMs};
 use quipu_queues::{QueueLength, QueueName};
 use tokio::time::Instant;
 
+/// Groups of different kinds can have the same name and topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum GroupKind {
+    Consumers,
+    /// The queues of all protocols, and Kafka's share groups.
+    Queue,
+    /// The group of a Redis stream.
+    Stream,
+}
+
+pub type LagKey = (QueueName, GroupKind);
+
 /// The groups of a node at one moment.
 #[derive(Debug, Default)]
 pub struct Lags {
     /// The start of the measurement. `None` before the first one.
     pub started: Option<Instant>,
     /// One entry for each topic of a consumer group, each queue, and each group of a stream.
-    pub groups: BTreeMap<QueueName, GroupLag>,
+    pub groups: BTreeMap<LagKey, GroupLag>,
     /// The seconds from the timestamp of a record to its commit, for each consumer group.
     pub end_to_end: BTreeMap<GroupId, Histogram>,
 }
 
-/// Adds up the entries with the same name. The first one keeps its partitions.
-impl Extend<(QueueName, GroupLag)> for Lags {
-    fn extend<I: IntoIterator<Item = (QueueName, GroupLag)>>(&mut self, lags: I) {
+/// Adds up the entries with the same key. The first one keeps its partitions.
+impl Extend<(LagKey, GroupLag)> for Lags {
+    fn extend<I: IntoIterator<Item = (LagKey, GroupLag)>>(&mut self, lags: I) {
         for (name, lag) in lags {
             match self.groups.entry(name) {
                 Entry::Vacant(place) => _ = place.insert(lag),
@@ -31,8 +43,8 @@ impl Extend<(QueueName, GroupLag)> for Lags {
     }
 }
 
-impl FromIterator<(QueueName, GroupLag)> for Lags {
-    fn from_iter<I: IntoIterator<Item = (QueueName, GroupLag)>>(lags: I) -> Self {
+impl FromIterator<(LagKey, GroupLag)> for Lags {
+    fn from_iter<I: IntoIterator<Item = (LagKey, GroupLag)>>(lags: I) -> Self {
         let mut all = Self::default();
         all.extend(lags);
         all
@@ -42,7 +54,8 @@ impl FromIterator<(QueueName, GroupLag)> for Lags {
 /// The progress of a group in one topic.
 #[derive(Clone, Debug, Default)]
 pub struct GroupLag {
-    pub is_queue: bool,
+    /// Whether it is a consumer group whose name a queue or a Redis group of its topic can have.
+    pub is_namesake: bool,
     /// Whether it is a queue without a topic.
     pub is_volatile: bool,
     /// A consumer group has only waiting records.
@@ -52,8 +65,10 @@ pub struct GroupLag {
     pub dead_letters: u64,
     /// The totals since the node first measured the group.
     pub outcomes: Outcomes,
-    /// The partitions of a consumer group whose leaders have not answered.
+    /// The partitions that the figures lack, wholly or in part.
     pub unmeasured_partitions: u32,
+    /// Whether any partition has figures.
+    pub is_measured: bool,
     /// Sorted by partition. Empty for a queue.
     pub partitions: Vec<PartitionProgress>,
 }
@@ -71,6 +86,9 @@ pub struct PartitionProgress {
     pub unread: Offset,
     /// The timestamp of that record, if it is known.
     pub oldest: Option<TimestampMs>,
+    /// Set if the timestamp could not be read. `oldest` then keeps the age that it had at this time.
+    pub unread_since: Option<Instant>,
+    pub retention_ratio: f32,
     /// Whether that record may still be aborted or compacted.
     pub is_provisional: bool,
     pub high_watermark: Offset,
@@ -79,15 +97,17 @@ pub struct PartitionProgress {
 impl GroupLag {
     /// Returns whether no leader has answered, so that the zeros mean nothing.
     pub fn is_unknown(&self) -> bool {
-        self.unmeasured_partitions > 0
-            && self.partitions.is_empty()
-            && self.length.waiting == 0
-            && !self.is_queue
+        self.unmeasured_partitions > 0 && !self.is_measured
+    }
+
+    /// Returns whether an age of 0 would mean nothing.
+    pub fn is_age_unknown(&self) -> bool {
+        self.unmeasured_partitions > 0 && self.length.oldest.is_none()
     }
 
     /// Adds the figures of other partitions or groups, without their lists of partitions.
     pub fn add(&mut self, other: &Self) {
-        self.is_queue |= other.is_queue;
+        self.is_measured |= other.is_measured;
         self.is_volatile &= other.is_volatile;
         self.length.add(other.length);
         self.retention_ratio = self.retention_ratio.max(other.retention_ratio);

@@ -25,7 +25,7 @@ use crate::events::EventLog;
 pub use self::{
     exposition::encode_metrics,
     history::{History, SAMPLE_INTERVAL_MS},
-    lags::{GroupLag, Lags, PartitionProgress},
+    lags::{GroupKind, GroupLag, LagKey, Lags, PartitionProgress},
     machine::MachineUsage,
     report::VERSION,
     sample::{PartitionSample, Sample, TopicSample},

@@ -1,6 +1,6 @@
 //! Computes the statistics of a node from two samples.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use quipu_coordinator::group::GroupId;
 use quipu_model::{Offset, PartitionId, TimestampMs, TopicName, acl::Principal};
@@ -8,7 +8,7 @@ use quipu_node::Transferred;
 use quipu_queues::QueueName;
 
 use super::{
-    lags::{GroupLag, age_seconds},
+    lags::{GroupKind, GroupLag, LagKey, age_seconds},
     sample::{Sample, TopicSample},
 };
 
@@ -39,6 +39,10 @@ pub struct NodeStatistics {
     pub topics: Vec<TopicStatistics>,
     pub groups: Vec<GroupStatistics>,
     pub clients: Vec<ClientStatistics>,
+    /// The groups that read a topic which the client may not describe.
+    pub partial_groups: BTreeSet<GroupId>,
+    /// The topics with a group that the client may not describe.
+    pub partial_topics: BTreeSet<TopicName>,
 }
 
 /// Rates per second.
@@ -88,7 +92,7 @@ pub struct PartitionStatistics {
 pub struct GroupStatistics {
     pub group: GroupId,
     pub topic: TopicName,
-    pub is_queue: bool,
+    pub kind: GroupKind,
     pub lag: u64,
     pub lag_seconds: f64,
     pub retention_ratio: f64,
@@ -102,6 +106,8 @@ pub struct GroupStatistics {
     /// Whether no partition is measured.
     pub is_unknown: bool,
     pub is_volatile: bool,
+    /// Whether `lag_seconds` is 0 only because no timestamp could be read.
+    pub is_age_unknown: bool,
     pub partitions: Vec<PartitionLag>,
 }
 
@@ -138,12 +144,13 @@ impl NodeStatistics {
         });
         let topics = topics.filter_map(|(name, topic)| window.topic(name, topic));
         let groups = later.lags.groups.iter();
-        let groups = groups.filter(|(name, _)| selection.contains(name));
+        let groups = groups.filter(|((name, _), _)| selection.contains(name));
         Self {
             usage: Some(window.usage()),
             topics: topics.collect(),
             groups: groups.map(|(name, lag)| window.group(name, lag)).collect(),
             clients: window.clients(),
+            ..Self::default()
         }
     }
 }
@@ -216,8 +223,8 @@ impl Window<'_> {
         })
     }
 
-    fn group(&self, name: &QueueName, lag: &GroupLag) -> GroupStatistics {
-        let earlier = self.earlier.lags.groups.get(name);
+    fn group(&self, key: &LagKey, lag: &GroupLag) -> GroupStatistics {
+        let ((name, kind), earlier) = (key, self.earlier.lags.groups.get(key));
         let consumed_earlier = earlier.map_or(0, |it| it.outcomes.accepted);
         let partitions = lag.partitions.iter().take_while(|_| self.has_partitions);
         let partitions = partitions.map(|it| PartitionLag {
@@ -230,7 +237,7 @@ impl Window<'_> {
         GroupStatistics {
             group: name.group.clone(),
             topic: name.topic.clone(),
-            is_queue: lag.is_queue,
+            kind: *kind,
             lag: lag.length.waiting,
             lag_seconds: age_seconds(lag.length.oldest, self.later.now),
             retention_ratio: lag.retention_ratio,
@@ -243,6 +250,7 @@ impl Window<'_> {
             unmeasured_partitions: lag.unmeasured_partitions,
             is_unknown: lag.is_unknown(),
             is_volatile: lag.is_volatile,
+            is_age_unknown: lag.is_age_unknown(),
             partitions: partitions.collect(),
         }
     }

@@ -37,7 +37,9 @@ pub(super) async fn queues(visit: Visit) -> Result<Response> {
 
 pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<Response> {
     let described = visit.admin().describe_group(&group).await?;
-    let statistics = visit.statistics("", &group).await?;
+    let report = visit.report("", &group).await?;
+    let statistics = &report.statistics;
+    let details = report.groups.iter().map(|it| it.details);
     let blockers = blockers::find(&visit, &statistics.groups).await;
     let offsets = statistics.groups.iter().flat_map(|progress| {
         progress.partitions.iter().map(|partition| {
@@ -59,6 +61,8 @@ pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<
         "offsets": offsets.collect::<Value>(),
         "blocking_transactions": blockers,
         "missing_nodes": statistics.missing_nodes,
+        "unmeasured_partitions": details.map(|it| it.unmeasured_partitions).sum::<u32>(),
+        "has_hidden_topics": report.partial_groups.contains(&group),
     }))
 }
 

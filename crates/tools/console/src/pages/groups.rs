@@ -3,8 +3,8 @@
 use axum::extract::Path;
 use maud::{Markup, html};
 use quipu_client::{
-    MemberDescription,
-    monitor::{GroupStatistics, PartitionLag, Series},
+    ErrorReason, MemberDescription,
+    monitor::{GroupKind, GroupStatistics, PartitionLag, Series},
 };
 use tokio::join;
 
@@ -67,7 +67,7 @@ pub(super) fn short_table(label: &str, groups: &[GroupRow]) -> Markup {
 fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
     html! {
         td {
-            @if row.is_queue {
+            @if row.kind == GroupKind::Queue {
                 (queue_link(row)) " " span.badge { "queue" }
             } @else {
                 a href=(links::group(&row.group)) { (row.group) }
@@ -77,8 +77,8 @@ fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
             @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (format::name(&row.topic)) } }
             @if let Some(owner) = owner { " " span.muted { (owner) } }
         }
-        td.number { (format::seconds(row.lag_seconds)) }
-        td.number { (lag(row.lag, row.unmeasured_partitions)) }
+        td.number { (age(row.lag_seconds, row.unmeasured_partitions > 0)) }
+        td.number { (lag(row.lag, row.unmeasured_partitions > 0)) }
         td.nowrap {
             @match row.produced_per_second - row.consumed_per_second {
                 _ if row.unmeasured_partitions > 0 || row.topic.is_empty() => "unknown",
@@ -98,11 +98,19 @@ fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
     }
 }
 
-pub(super) fn lag(records: u64, unmeasured_partitions: u32) -> String {
-    match unmeasured_partitions {
-        0 => format::count(records),
-        _ if records == 0 => "unknown".to_owned(),
-        _ => format!("at least {}", format::count(records)),
+pub(super) fn lag(records: u64, is_partial: bool) -> String {
+    at_least(format::count(records), records == 0, is_partial)
+}
+
+pub(super) fn age(seconds: f64, is_partial: bool) -> String {
+    at_least(format::seconds(seconds), seconds == 0.0, is_partial)
+}
+
+fn at_least(figure: String, is_zero: bool, is_partial: bool) -> String {
+    match (is_partial, is_zero) {
+        (false, _) => figure,
+        (true, true) => "unknown".to_owned(),
+        (true, false) => format!("at least {figure}"),
     }
 }
 
@@ -154,22 +162,22 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     );
     let report = report?;
     let statistics = &report.statistics;
-    let lost = statistics
-        .groups
-        .iter()
-        .map(|it| report.details(it).lost)
-        .sum();
-    let described = match (described, &statistics.groups[..]) {
-        (Err(error), [stream]) if views::is_of_stream(&error, stream) => {
-            return stream_page(&visit, stream, lost, charts).await;
+    let of_kind = |kind| report.groups.iter().filter(move |it| it.kind == kind);
+    let described = match (described, of_kind(GroupKind::Stream).next()) {
+        (Err(error), Some(stream)) if error.is(ErrorReason::UnknownGroup) => {
+            return stream_page(&visit, &stream.figures, stream.details.lost, charts).await;
         }
         (described, _) => described?,
     };
-    let blockers = blocker_notices(&visit, &statistics.groups).await;
-    let topics = || statistics.groups.iter();
-    let unmeasured = topics()
-        .map(|it| report.details(it).unmeasured_partitions)
-        .sum();
+    // A share group has the figures of a queue.
+    let first = report.groups.iter().map(|it| it.kind).min();
+    let own = || of_kind(first.unwrap_or_default());
+    let lost = own().map(|it| it.details.lost).sum();
+    let is_partial = own().any(|it| it.details.unmeasured_partitions > 0)
+        || report.partial_groups.contains(&group);
+    let figures: Vec<_> = own().map(|it| it.figures.clone()).collect();
+    let blockers = blocker_notices(&visit, &figures).await;
+    let topics = || figures.iter();
     let maximum = |part: fn(&GroupStatistics) -> f64| topics().map(part).fold(0.0, f64::max);
     let state = match described.group.unwrap_or_default().state.as_str() {
         "EMPTY" => "no members".to_owned(),
@@ -177,10 +185,13 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     };
     let progress = html! {
         (layout::missing_nodes(&statistics.missing_nodes))
+        @if report.partial_groups.contains(&group) {
+            p.notice { "The figures lack topics of this group. They need the right Describe on each." }
+        }
         (blockers)
         (layout::figures(&[
-            ("Lag in time", format::seconds(maximum(|it| it.lag_seconds))),
-            ("Lag in records", lag(topics().map(|it| it.lag).sum(), unmeasured)),
+            ("Lag in time", age(maximum(|it| it.lag_seconds), is_partial)),
+            ("Lag in records", lag(topics().map(|it| it.lag).sum(), is_partial)),
             ("Consumed", format::rate(topics().map(|it| it.consumed_per_second).sum())),
             ("Retention used", format::percent(maximum(|it| it.retention_ratio))),
             ("Lost", format::count(lost)),
@@ -188,7 +199,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         ]))
         (charts)
         h2 { "Offsets" }
-        (offsets(&visit, &statistics.groups))
+        (offsets(&visit, &figures))
         h2 { "Members" }
         (members(&visit, &described.members))
     };

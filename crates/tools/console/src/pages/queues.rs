@@ -41,8 +41,8 @@ pub(super) async fn list(visit: Visit) -> Page {
                 @else { a href=(links::topic(&queue.topic)) { (format::name(&queue.topic)) } }
                 @if let Some(label) = owners.label(&queue.topic) { " " span.muted { (label) } }
             }
-            td.number { (format::seconds(queue.lag_seconds)) }
-            td.number { (format::count(queue.lag)) }
+            td.number { (groups::age(queue.lag_seconds, queue.unmeasured_partitions > 0)) }
+            td.number { (groups::lag(queue.lag, queue.unmeasured_partitions > 0)) }
             td.number { (format::count(queue.in_flight)) }
             td.number { (format::count(queue.delayed)) }
             td.number { (format::rate(queue.consumed_per_second)) }
@@ -83,8 +83,8 @@ pub(super) async fn page(
         }
         (layout::live("progress", html! {
             (layout::figures(&[
-                ("Oldest", format::seconds(queue.lag_seconds)),
-                ("Waiting", format::count(queue.lag)),
+                ("Oldest", groups::age(queue.lag_seconds, queue.unmeasured_partitions > 0)),
+                ("Waiting", groups::lag(queue.lag, queue.unmeasured_partitions > 0)),
                 ("In flight", format::count(queue.in_flight)),
                 ("Delayed", format::count(queue.delayed)),
                 ("Sent", format::rate(queue.produced_per_second)),

@@ -53,8 +53,9 @@ pub(super) async fn list(visit: Visit) -> Page {
             td.number { (format::size(topic.size_bytes)) }
             td.number { (format::rate(topic.records_per_second)) }
             td.number { (topic.groups) }
-            td.number { (groups::lag(topic.lag, topic.unmeasured_partitions)) }
-            td.number { (format::seconds(topic.lag_seconds)) }
+            @let is_partial = topic.unmeasured_partitions > 0 || topic.has_hidden_groups;
+            td.number { (groups::lag(topic.lag, is_partial)) }
+            td.number { (groups::age(topic.lag_seconds, is_partial)) }
         }
     };
     let empty = html! { p { "There are no topics yet." } (layout::commands("quipu topic create orders --partitions 6")) };

@@ -1,0 +1,148 @@
+//! The figures of groups, by their kind.
+
+use std::collections::BTreeMap;
+
+use quipu_proto::v1::{self, NodeStatistics};
+
+use super::{GroupDetails, GroupStatistics};
+
+/// Groups of different kinds can have the same name and topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum GroupKind {
+    /// A consumer group, which commits offsets.
+    #[default]
+    Consumers,
+    /// A queue of any protocol, or a share group of Kafka.
+    Queue,
+    /// The group of a Redis stream.
+    Stream,
+}
+
+/// The figures of a group in one topic.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct GroupReport {
+    /// The kind of the group.
+    pub kind: GroupKind,
+    /// Its names and its progress.
+    pub figures: GroupStatistics,
+    /// Its losses, and whether the figures are complete.
+    pub details: GroupDetails,
+}
+
+fn kind_of(given: i32, figures: &GroupStatistics) -> GroupKind {
+    let rest = figures.group.strip_prefix(&figures.topic);
+    match v1::ProgressKind::try_from(given) {
+        Ok(v1::ProgressKind::Consumers) => GroupKind::Consumers,
+        Ok(v1::ProgressKind::Stream) => GroupKind::Stream,
+        _ if figures.queue => GroupKind::Queue,
+        // A node of 0.5.0 names no kinds.
+        _ if rest.is_some_and(|it| it.starts_with('.')) && figures.partitions.is_empty() => {
+            GroupKind::Stream
+        }
+        _ => GroupKind::Consumers,
+    }
+}
+
+/// Adds empty figures for each incomplete lag. A wholly unknown one has no others.
+pub(super) fn add_unmeasured(node: &mut NodeStatistics) {
+    node.group_kinds.resize(node.groups.len(), 0);
+    let details = node.group_details.iter();
+    for it in details.filter(|it| it.unmeasured_partitions > 0) {
+        node.group_kinds.push(it.kind);
+        node.groups.push(GroupStatistics {
+            group: it.group.clone(),
+            topic: it.topic.clone(),
+            queue: it.kind() == v1::ProgressKind::Queue,
+            ..GroupStatistics::default()
+        });
+    }
+}
+
+/// Combines the responses of the nodes, after [`add_unmeasured`].
+pub(super) fn merge(nodes: &[NodeStatistics]) -> Vec<GroupReport> {
+    let mut all = BTreeMap::new();
+    for node in nodes {
+        let details = node.group_details.iter();
+        let details = details.map(|it| ((&it.group, &it.topic, it.kind), it));
+        let mut details: BTreeMap<_, _> = details.collect();
+        for (part, &given) in node.groups.iter().zip(&node.group_kinds) {
+            let kind = kind_of(given, part);
+            let sum = all
+                .entry((&part.group, &part.topic, kind))
+                .and_modify(|sum: &mut GroupReport| add(&mut sum.figures, &mut part.clone()))
+                .or_insert_with(|| GroupReport {
+                    kind,
+                    figures: part.clone(),
+                    details: GroupDetails::default(),
+                });
+            if let Some(part) = details.remove(&(&part.group, &part.topic, given)) {
+                let part = GroupDetails {
+                    lost: part.lost,
+                    unsent_dead_letters: part.unsent_dead_letters,
+                    is_volatile: part.volatile,
+                    unmeasured_partitions: part.unmeasured_partitions,
+                };
+                add_details(&mut sum.details, part);
+            }
+        }
+    }
+    all.into_values().collect()
+}
+
+pub(super) fn add(sum: &mut GroupStatistics, part: &mut GroupStatistics) {
+    sum.lag += part.lag;
+    sum.lag_seconds = sum.lag_seconds.max(part.lag_seconds);
+    sum.retention_ratio = sum.retention_ratio.max(part.retention_ratio);
+    sum.consumed_per_second += part.consumed_per_second;
+    sum.in_flight += part.in_flight;
+    sum.delayed += part.delayed;
+    sum.dead_letters += part.dead_letters;
+    sum.partitions.append(&mut part.partitions);
+}
+
+pub(super) fn add_details(sum: &mut GroupDetails, part: GroupDetails) {
+    sum.lost += part.lost;
+    sum.unmeasured_partitions += part.unmeasured_partitions;
+    sum.unsent_dead_letters += part.unsent_dead_letters;
+    sum.is_volatile |= part.is_volatile;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_with_one_name_keep_their_own_figures() {
+        let node = |kind: v1::ProgressKind, lag, lost| NodeStatistics {
+            groups: vec![GroupStatistics {
+                queue: kind == v1::ProgressKind::Queue,
+                lag,
+                ..GroupStatistics::default()
+            }],
+            group_kinds: vec![kind.into()],
+            group_details: vec![v1::GroupDetails {
+                kind: kind.into(),
+                lost,
+                ..v1::GroupDetails::default()
+            }],
+            ..NodeStatistics::default()
+        };
+        let merged = merge(&[
+            node(v1::ProgressKind::Queue, 10, 1),
+            node(v1::ProgressKind::Stream, 5, 2),
+            node(v1::ProgressKind::Consumers, 7, 0),
+            node(v1::ProgressKind::Queue, 20, 3),
+        ]);
+        let rows = merged
+            .iter()
+            .map(|it| (it.kind, it.figures.lag, it.details.lost));
+        let expected = [
+            (GroupKind::Consumers, 7, 0),
+            (GroupKind::Queue, 30, 4),
+            (GroupKind::Stream, 5, 2),
+        ];
+        assert_eq!(rows.collect::<Vec<_>>(), expected);
+    }
+}
