@@ -17,7 +17,6 @@ mod error;
 mod fetch_sessions;
 mod frame;
 mod gather;
-mod log_limit;
 mod pipeline;
 mod reply;
 mod sasl;

@@ -5,7 +5,8 @@ use std::{io, net::SocketAddr, sync::Arc};
 use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
 use quipu_transport::{
-    Accepted, Admission, Alpn, ConnectionSlot, ConnectionSlots, Front, Stream, serve_front,
+    Accepted, Admission, Alpn, ConnectionSlot, ConnectionSlots, Front, LogLimit, Stream,
+    serve_front,
 };
 use tokio::{net::TcpListener, time::Instant};
 
@@ -14,7 +15,6 @@ use crate::{
     config::KafkaConfig,
     connection::{Connection, ConnectionError},
     frame::{FrameError, FrameReader},
-    log_limit::LogLimit,
     sasl::Sasl,
     share_sessions::ShareSessions,
     unauthenticated::Unauthenticated,

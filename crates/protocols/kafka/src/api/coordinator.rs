@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quipu_broker::{BrokerError, Reason};
 use quipu_model::{NodeId, TransactionalId, acl::Operation};
+use quipu_transport::LogLimit;
 use tokio::time::Instant;
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
 use crate::{
     client::Client,
     error::ErrorCode,
-    log_limit::LogLimit,
     settings::ApiError,
     wire::{
         Text,

@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 
 use quipu_broker::api::BrokerApi;
+use quipu_transport::LogLimit;
 use tokio::time::Instant;
 
 use super::broker_id;
 use crate::{
     error::ErrorCode,
-    log_limit::LogLimit,
     wire::{
         Text,
         messages::{

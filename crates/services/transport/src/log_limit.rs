@@ -6,20 +6,21 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// Allows one log line per second.
-pub(crate) struct LogLimit {
+#[derive(Debug, Default)]
+pub struct LogLimit {
     next: Mutex<Option<Instant>>,
 }
 
 impl LogLimit {
     const INTERVAL: Duration = Duration::from_secs(1);
 
-    pub(crate) const fn new() -> Self {
+    pub const fn new() -> Self {
         Self {
             next: Mutex::new(None),
         }
     }
 
-    pub(crate) fn allows(&self, now: Instant) -> bool {
+    pub fn allows(&self, now: Instant) -> bool {
         let mut next = self.next.lock();
         let is_due = next.is_none_or(|next| now >= next);
         if is_due {
