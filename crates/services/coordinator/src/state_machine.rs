@@ -25,6 +25,10 @@ pub trait StateMachine: Sized + Send + 'static {
     /// calls [`StateMachine::tick`] after this time without an event.
     const WATCH_INTERVAL: Option<Duration> = None;
 
+    /// Whether the records of an event can exceed a batch. The log must then not be compacted, and
+    /// no key may begin with the byte `FF`.
+    const HAS_LARGE_EVENTS: bool = false;
+
     /// Applies a stored record. Records come in the order of the log, but compaction may have
     /// removed all except the newest record of each key.
     fn replay(&mut self, record: Self::Record);

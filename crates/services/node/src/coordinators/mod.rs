@@ -5,6 +5,7 @@
 //! stored in the partition. The rest of the node uses it through a [`CoordinatorHandle`].
 
 mod handle;
+mod parts;
 mod runtime;
 mod standalone;
 mod writer;

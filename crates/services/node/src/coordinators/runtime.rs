@@ -31,6 +31,7 @@ use tokio::{
 
 use super::{
     handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error},
+    parts::Joiner,
     writer::{Completion, Writer},
 };
 use crate::partitions::RunningReplica;
@@ -231,7 +232,7 @@ impl<S: StateMachine> Runtime<S> {
     /// Loads the state by replaying the committed records.
     async fn load(&self) -> Result<S, StopReason> {
         let key = || self.replica.partition.key().to_string();
-        let mut state_machine = (self.create)();
+        let (mut state_machine, mut joiner) = ((self.create)(), Joiner::default());
         let end = *self.replica.partition.high_watermark().borrow();
         let mut next = self.replica.partition.start_offset();
         while next < end {
@@ -247,11 +248,18 @@ impl<S: StateMachine> Runtime<S> {
                     .map_err(|error| StopReason::Batch(key(), error))?;
                 for record in records {
                     let record = record.map_err(|error| StopReason::Batch(key(), error))?;
-                    let stored = S::Record::decode(record.key.as_deref(), record.value.as_deref())
-                        .map_err(|error| StopReason::Record(key(), error))?;
-                    if let Some(stored) = stored {
-                        state_machine.replay_from(record.timestamp, stored);
-                    }
+                    let mut replay = |key: Option<&[u8]>, value: Option<&[u8]>| {
+                        if let Some(stored) = S::Record::decode(key, value)? {
+                            state_machine.replay_from(record.timestamp, stored);
+                        }
+                        Ok(())
+                    };
+                    let fields = (record.key.as_deref(), record.value.as_deref());
+                    let replayed = match S::HAS_LARGE_EVENTS {
+                        true => joiner.read(fields, replay),
+                        false => replay(fields.0, fields.1),
+                    };
+                    replayed.map_err(|error| StopReason::Record(key(), error))?;
                 }
             }
             next = read.next_offset;
@@ -333,7 +341,7 @@ impl<S: StateMachine> Runtime<S> {
         let (now, mut effects) = (self.now(), EffectsOf::<S>::default());
         event(now, &mut effects);
         writer.release();
-        writer.append(&effects.records, now.wall);
+        writer.append::<S>(&effects.records, now.wall);
         self.deliver_when_stored(effects, writer);
     }
 
@@ -416,7 +424,7 @@ impl<S: StateMachine> Runtime<S> {
         } else if !effects.records.is_empty() {
             writer.hold();
         }
-        writer.append(&effects.records, now.wall);
+        writer.append::<S>(&effects.records, now.wall);
         // The answer comes first, so that a new member learns that it has joined before it
         // receives its assignment.
         if let Some(answer) = answer {

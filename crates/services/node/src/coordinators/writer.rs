@@ -6,7 +6,7 @@ use futures::{
     FutureExt,
     future::{BoxFuture, MaybeDone, maybe_done, poll_fn},
 };
-use quipu_coordinator::StoredRecord;
+use quipu_coordinator::{StateMachine, StoredRecord};
 use quipu_metadata::BrokerError;
 use quipu_model::{
     LeaderEpoch, Offset, TimestampMs,
@@ -14,6 +14,8 @@ use quipu_model::{
 };
 use quipu_replication::{AppendError, Partition};
 use tokio::time::Instant;
+
+use super::parts::{Encoded, split};
 
 /// Called when all earlier records are stored, or with an error when a write has failed.
 pub(super) type Completion = Box<dyn FnOnce(Result<(), BrokerError>) + Send>;
@@ -28,6 +30,12 @@ struct Write {
     completions: Vec<Completion>,
 }
 
+/// What follows the open batch.
+enum Queued {
+    Part(Encoded, TimestampMs),
+    Completion(Completion),
+}
+
 /// Writes only in the leader epoch in which the coordinator loaded its state. In any other epoch,
 /// writes fail.
 pub(super) struct Writer {
@@ -37,6 +45,8 @@ pub(super) struct Writer {
     batch_events: usize,
     /// The completions that wait for the open batch.
     batch_completions: Vec<Completion>,
+    /// The rest of an event that exceeds a batch. The open batch is full unless this is empty.
+    queued: VecDeque<Queued>,
     /// The time until which the open batch waits for more records, because no caller waits for it.
     held_until: Option<Instant>,
     /// The oldest write comes first. Each later one names its offset. Otherwise, it could succeed
@@ -56,6 +66,8 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// The size at which a batch is full, in bytes.
     const TARGET_BATCH_BYTES: usize = 512 << 10;
+    /// A larger event is stored in parts. Version 0.5.0 cannot read those, and writes none as large.
+    const MAX_EVENT_BYTES: usize = 15 << 20;
     const MAX_HOLD: Duration = Duration::from_millis(1);
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -66,6 +78,7 @@ impl Writer {
             batch_builder: BatchBuilder::new(Compression::None),
             batch_events: 0,
             batch_completions: Vec::new(),
+            queued: VecDeque::new(),
             held_until: None,
             in_flight: VecDeque::with_capacity(1),
             may_overlap,
@@ -83,12 +96,38 @@ impl Writer {
     }
 
     /// Adds the records of an event.
-    pub(super) fn append(&mut self, records: &[impl StoredRecord], now: TimestampMs) {
+    pub(super) fn append<S: StateMachine>(&mut self, records: &[S::Record], now: TimestampMs) {
         self.batch_events += usize::from(!records.is_empty());
-        for record in records {
-            let (key, value) = record.encode();
-            self.batch_builder
-                .append(now, Some(&key), value.as_deref(), &[]);
+        let encoded = records.iter().map(StoredRecord::encode);
+        if !S::HAS_LARGE_EVENTS || records.is_empty() {
+            return encoded.for_each(|it| self.add(&it, now));
+        }
+        let encoded = Vec::from_iter(encoded);
+        let size = |(key, value): &Encoded| key.len() + value.as_ref().map_or(0, Vec::len);
+        let bytes: usize = encoded.iter().map(size).sum();
+        if bytes <= Self::MAX_EVENT_BYTES && self.queued.is_empty() {
+            return encoded.iter().for_each(|it| self.add(it, now));
+        }
+        let parts = split(encoded).into_iter();
+        self.queued.extend(parts.map(|it| Queued::Part(it, now)));
+        self.fill();
+    }
+
+    fn add(&mut self, (key, value): &Encoded, now: TimestampMs) {
+        self.batch_builder
+            .append(now, Some(key), value.as_deref(), &[]);
+    }
+
+    /// Moves what is queued into the open batch, until that is full.
+    fn fill(&mut self) {
+        loop {
+            let has_capacity = self.has_capacity();
+            let fits = |it: &mut Queued| has_capacity || matches!(it, Queued::Completion(_));
+            match self.queued.pop_front_if(fits) {
+                Some(Queued::Part(part, now)) => self.add(&part, now),
+                Some(Queued::Completion(completion)) => self.batch_completions.push(completion),
+                None => return,
+            }
         }
     }
 
@@ -110,7 +149,9 @@ impl Writer {
 
     /// Calls `completion` when all records that were added so far are stored.
     pub(super) fn when_stored(&mut self, completion: Completion) {
-        if !self.batch_builder.is_empty() {
+        if !self.queued.is_empty() {
+            self.queued.push_back(Queued::Completion(completion));
+        } else if !self.batch_builder.is_empty() {
             self.batch_completions.push(completion);
         } else if let Some(last) = self.in_flight.back_mut() {
             last.completions.push(completion);
@@ -162,6 +203,7 @@ impl Writer {
             events: mem::take(&mut self.batch_events),
             completions: mem::take(&mut self.batch_completions),
         });
+        self.fill();
         Ok(())
     }
 
@@ -191,6 +233,11 @@ impl Writer {
 
     /// Fails all completions whose records are not stored yet.
     pub(super) fn fail(&mut self, error: &BrokerError) {
+        for queued in self.queued.drain(..) {
+            if let Queued::Completion(completion) = queued {
+                self.batch_completions.push(completion);
+            }
+        }
         for completion in self
             .in_flight
             .drain(..)
