@@ -27,6 +27,11 @@ need() { have "$1" || apt_install "${@:2}"; }
 # need_gems: installs Ruby with the gems of deploy/rails.
 need_gems() { ruby -r active_job -r bunny -e '' 2>/dev/null || apt_install ruby-activejob ruby-bunny; }
 
+need_laravel() {
+  [ -d /usr/share/php/Illuminate/Queue ] && php -m | grep -qx redis && return
+  apt_install php-cli php-redis php-illuminate-{container,events,queue,redis}
+}
+
 # conda_environment PACKAGE=VERSION...: installs packages of conda-forge into a directory of the
 # cache, and prints its path.
 conda_environment() {

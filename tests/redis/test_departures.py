@@ -12,8 +12,9 @@ from raw import Raw
 from servers import eventually
 
 pytestmark = pytest.mark.timeout(240)
-# A node sends the write of a client that has left for one second.
 PAUSE_SECONDS = 2
+# A write fails after 15 seconds without a majority.
+FAILURE_SECONDS = 18
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +30,7 @@ def wire(server):
         yield opened
 
 
-def send_and_leave(server, *commands):
+def send_and_leave(server, *commands, seconds=PAUSE_SECONDS):
     """Returns the bytes that the node writes until it closes the connection."""
     leader = server.settled_leader("__redis_keys")
     followers = [node.process for number, node in server.cluster.nodes.items() if number != leader]
@@ -40,7 +41,7 @@ def send_and_leave(server, *commands):
                 process.send_signal(signal.SIGSTOP)
             leaving.send(*commands)
             leaving.socket.shutdown(socket.SHUT_WR)
-            time.sleep(PAUSE_SECONDS)
+            time.sleep(seconds)
         finally:
             for process in followers:
                 process.send_signal(signal.SIGCONT)
@@ -74,8 +75,23 @@ def test_entry_stays_pending_after_a_write_that_was_given_up(server, wire, key, 
     assert wire.pipeline([("RPUSH", key, "first"), *group])[0] == 1
     acknowledge = ("XACK", stream, "g", entry)
     rest = [("MULTI",), acknowledge, ("EXEC",)] if in_transaction else [acknowledge]
-    send_and_leave(server, ("EVAL", "redis.call('RPUSH', KEYS[1], 'payload')", 1, key), *rest)
+    send_and_leave(server, ("EVAL", "redis.call('RPUSH', KEYS[1], 'payload')", 1, key), *rest, seconds=FAILURE_SECONDS)
     assert wire.call("XPENDING", stream, "g")[0] == 1
+
+
+def test_all_commands_of_a_client_that_has_left_run_except_its_pops(server, wire, key):
+    script = ("EVAL", "redis.call('RPUSH', KEYS[1], 'b')", 1, key)
+    send_and_leave(server, ("RPUSH", key, "a"), script, ("BLPOP", key, 0), ("RPUSH", key, "c"))
+    eventually(lambda: wire.call("LRANGE", key, 0, -1) == [b"a", b"b", b"c"], "a write is missing", 30)
+
+
+def test_idle_client_does_not_delay_a_stop():
+    with servers.quipu(1) as alone, contextlib.closing(Raw(alone.ports[1])) as idle:
+        assert idle.pipeline([("RPUSH", "q", "." * 500_000), ("RPOP", "q")])[0] == 1
+        node = alone.cluster.nodes[1]
+        node.process.terminate()
+        assert node.process.wait(60) == 0
+        assert "unfinished commands" not in (node.data / "log").read_text()
 
 
 def test_stopping_node_waits_for_a_client_that_has_taken_entries(server, wire, key):

@@ -1,4 +1,4 @@
-"""Celery with its results in the keyspace, and the adapter for Rails."""
+"""Celery with its results in the keyspace, Laravel's queue, and the adapter for Rails."""
 
 import json
 import os
@@ -94,3 +94,9 @@ def test_rails_enqueues_after_a_restart_of_the_broker(tmp_path):
                 assert program.stderr.readline() == "enqueued\n", program.stderr.read()
             assert json.loads(servers.command(node, "queue", "describe", "default", "--json"))["waiting"] == count
             node.kill()
+
+
+def test_laravel_runs_each_due_job_and_sees_each_refusal(server):
+    program = ["php", "-d", "memory_limit=1G", servers.HERE / "laravel.php", str(server.ports[1])]
+    counts = json.loads(subprocess.check_output([*program, "600x30000", "1x9000000", "1x17000000", "1x30000000"]))
+    assert counts == {"accepted": 601, "refused": 2, "finished": 601}

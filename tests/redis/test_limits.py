@@ -178,7 +178,8 @@ def test_client_that_reads_no_reply_does_not_stop_others(node, connect):
         (("XADD", "KEY", "*", "a", b"x" * 2_000_000), "max.message.bytes"),
         (("XGROUP", "CREATE", "KEY", "g" * 256, 0), "255 bytes"),
         (("SETEX", "k" * 1025, 1, 1), "at most 1024"),
-        (("SETEX", "value", 1, b"x" * (2**20 + 1)), "at most 1048576"),
+        (("SETEX", "value", 1, b"x" * (2**24 + 1)), "at most 16777216"),
+        (("SETEX", "value", 1, b"x" * 2**25), "OOM the command exceeds 17 MiB"),
         (("SETEX", "KEY", 1, 1), "WRONGTYPE"),
         (("LPUSH", "KEY", 1), "WRONGTYPE"),
         (("WATCH", "KEY"), "cannot observe a stream"),
@@ -202,17 +203,17 @@ def test_oversized_entry_does_not_fail_its_pipeline(wire, key):
 
 
 def test_oversized_transaction_is_discarded(wire, key):
-    replies = wire.pipeline([("MULTI",), *[("XADD", key, "*", "a", b"x" * 10**6)] * 34, ("EXEC",), ("EXISTS", key)])
-    assert "exceeds 32 MiB" in refusal(replies[-3]) and refusal(replies[-2]).startswith("EXECABORT") and replies[-1] == 0
+    replies = wire.pipeline([("MULTI",), *[("XADD", key, "*", "a", b"x" * 10**6)] * 36, ("EXEC",), ("EXISTS", key)])
+    assert "exceeds 34 MiB" in refusal(replies[-3]) and refusal(replies[-2]).startswith("EXECABORT") and replies[-1] == 0
 
 
 @pytest.mark.parametrize(
     ("data", "text"),
     [
-        (b"*2147483647\r\n", "invalid multibulk length"),
+        (b"*2147483648\r\n", "invalid multibulk length"),
         (b"*1\r\n$-5\r\n", "invalid bulk length"),
         (b"*1\r\n:1\r\n", "expected '$', got ':'"),
-        (encode("ECHO", b"x" * (17 << 20)), "a command may have 16777216 bytes"),
+        (b"*1\r\n$536870913\r\n", "invalid bulk length"),
         (b"x" * 70_000, "too big inline request"),
         (b"POST / HTTP/1.1\r\nHost: localhost\r\n\r\nPING\r\n", "not HTTP"),
     ],
@@ -335,3 +336,13 @@ def test_due_job_keeps_its_room_while_another_worker_fills_the_keyspace(connect)
             waiting = scheduler.call("LLEN", "q")
             assert scheduler.call("LPUSH", "q", job + "enqueued_at") == waiting + 1
             assert refusal(scheduler.call("LPUSH", "q", "c" * 1000)).startswith("OOM")
+
+
+def test_large_values_and_messages_pass_through_each_node(connect):
+    with servers.quipu(3) as cluster:
+        value = b"v" * (16 << 20)
+        for port in cluster.ports.values():
+            subscriber, client = connect(port), connect(port)
+            subscriber.call("SUBSCRIBE", port)
+            assert client.pipeline([("MULTI",), ("LPUSH", "q", value), ("PUBLISH", port, value), ("EXEC",)])[-1] == [1, 1]
+            assert subscriber.read()[2] == value and client.call("BRPOP", "q", 1)[1] == value

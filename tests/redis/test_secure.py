@@ -107,6 +107,15 @@ def test_each_command_needs_its_right(owner, user):
         assert allowed(user(*rights), *commands) == expected, rights
 
 
+@pytest.mark.parametrize("forbidden", ["XADD events * a 1", "XACK events g 1-1", "XGROUP CREATE events h 0", "XTRIM events MAXLEN 0", "SET other 1"])
+def test_forbidden_command_discards_its_transaction(owner, user, forbidden):
+    owner.xadd("events", {"a": 1})
+    shop = user("--read --write --topic key:shop")
+    with shop.pipeline() as transaction, pytest.raises(NoPermissionError):
+        transaction.set("shop", 1).execute_command(*forbidden.split()).execute()
+    assert not shop.exists("shop")
+
+
 def test_lists_omit_what_the_user_may_not_describe(owner, user):
     owner.xgroup_create("listed", "hidden", 0, mkstream=True)
     owner.xadd("unlisted", {"a": 1})

@@ -213,6 +213,11 @@ impl BrokerApi {
         &self.services.redis_metrics
     }
 
+    /// Returns the limits for the values and commands of Redis clients.
+    pub fn redis_limits(&self) -> redis::keyspace::Limits {
+        self.services.streams.keyspace_limits()
+    }
+
     /// Returns the metrics that the server of the schema registry keeps.
     pub fn schema_metrics(&self) -> &SchemaMetrics {
         &self.services.schema_metrics

@@ -17,7 +17,7 @@ use quipu_health::{
     sampler::{LagService, Sampler, TopicSampler},
     statistics::Statistics,
 };
-use quipu_metadata::Metadata;
+use quipu_metadata::{ClusterConfig, Metadata};
 use quipu_mirror::{MirrorParts, Mirrors, source::SourceOpener};
 use quipu_node::{
     Appender, ClientShares, Fetcher, Groups, Intake, MemoryBudget, Metrics, Node, NodeAddresses,
@@ -221,7 +221,10 @@ impl Parts {
                 streams: Arc::clone(&self.services.streams),
                 users: crate::access::key_users(self.services.access.as_ref()),
             })
-            .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            // A transaction can have two values of the keyspace.
+            .max_decoding_message_size(
+                2 * ClusterConfig::MAX_VALUE_BYTES as usize + MAX_MESSAGE_BYTES,
+            ),
             transactions: TransactionsServer::new(TransactionsService {
                 transactions: Arc::clone(transactions),
             }),

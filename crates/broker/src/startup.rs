@@ -283,9 +283,7 @@ impl Startup {
         if self.bootstrap.is_single_node() && node.metadata.image().nodes.len() == 1 {
             self.health.lacks.send_replace(None);
         }
-        let resumed = self.streams.resume_withdrawals(self.stores.first()).await;
-        let path = self.host.data_dir.clone();
-        resumed.map_err(|error| StartError::DataDirectory { path, error })?;
+        self.streams.resume_withdrawals(self.stores.first()).await;
         node.ready.send_replace(true);
         set_peers(node, &self.links);
         let publishing = publish_feature_level(Arc::clone(node), registration);

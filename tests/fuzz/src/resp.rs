@@ -9,6 +9,7 @@ use crate::{
     mutate::{Random, mutate},
 };
 
+const LIMITS: Limits = Limits::client(16 << 20);
 const SAMPLES: [&[u8]; 4] = [
     b"*5\r\n$4\r\nXADD\r\n$1\r\ns\r\n$1\r\n*\r\n$0\r\n\r\n$12\r\n*1\r\n$1\r\na\r\n\xff\r\n",
     b"*0\r\n*-1\r\n*1\r\n$4\r\nPING\r\n",
@@ -23,13 +24,13 @@ fn decode(bytes: &[u8], step: usize) -> (Vec<Request>, Option<ProtocolError>) {
     for part in bytes.chunks(step) {
         input.extend_from_slice(part);
         loop {
-            match decoder.decode(&mut input, Limits::CLIENT) {
+            match decoder.decode(&mut input, LIMITS) {
                 Ok(Some(request)) => all.push(request),
                 Ok(None) => break,
                 Err(error) => return (all, Some(error)),
             }
         }
-        assert!(decoder.needed() <= Limits::CLIENT.bytes + 2);
+        assert!(decoder.needed() <= LIMITS.bytes + 2);
     }
     (all, None)
 }
@@ -47,7 +48,7 @@ impl Target for Requests {
             parts.starts_with(&whole) && (error.is_some() || parts == whole),
             "the requests depend on the sizes of reads"
         );
-        for request in whole {
+        for request in whole.into_iter().filter(|it| !it.is_skipped()) {
             let mut encoded = BytesMut::new();
             let words = Value::array(request.words(0), |it| Value::Bulk(request.share(it)));
             words.encode(Protocol::Resp2, &mut encoded);

@@ -7,6 +7,7 @@ mod channels;
 mod commands;
 mod keys;
 mod requests;
+mod rights;
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -272,10 +273,10 @@ impl<'a> RedisCalls<'a> {
             .await;
         let storing = self.services().streams.add(stream.0.id, entries);
         storing.await.map_err(|error| match error.reason {
-            Reason::BatchTooLarge => invalid(format!(
+            Reason::BatchTooLarge => StreamError::Failed(BrokerError::new(error.reason, format!(
                 "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
                 stream.max_bytes(), stream.0.name
-            )),
+            ))),
             // A reader may have got the entries, so they must not go to the next stream unasked.
             Reason::UnknownTopic if error.outcome == Outcome::Indefinite => {
                 let message = format!(

@@ -22,6 +22,7 @@ pub struct RedisMetrics {
     pub connections: Gauge,
     pub commands: Counter,
     pub failed_commands: Counter,
+    pub refused_commands: Counter,
 }
 
 #[derive(Debug)]
@@ -86,7 +87,7 @@ fn encode_keyspace(figures: &Statistics, encoder: &mut DescriptorEncoder<'_>) ->
     }
     let (name, help) = (
         "redis_refused_writes",
-        "Writes that a full keyspace has refused",
+        "Writes that the keyspace has refused at a limit",
     );
     ConstCounter::new(figures.refusals).encode(encoder.encode_descriptor(
         name,
@@ -140,6 +141,11 @@ impl RedisMetrics {
             "redis_failed_commands",
             "Commands of Redis clients that got an error",
             metrics.failed_commands.clone(),
+        );
+        registry.register(
+            "redis_refused_commands",
+            "Valid commands of Redis clients that were refused, or whose result is unknown",
+            metrics.refused_commands.clone(),
         );
         registry.register_collector(Box::new(Figures(Arc::downgrade(streams))));
         metrics

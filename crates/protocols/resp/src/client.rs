@@ -14,7 +14,7 @@ use quipu_broker::api::{
     Authenticator, BrokerApi, ClientMemory, MemoryPermit, Origin, Session,
     redis::{KeyClient, PageSize, RedisCalls, keyspace::Watch},
 };
-use quipu_transport::ConnectionSlots;
+use quipu_transport::{ConnectionSlots, LogLimit};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -34,6 +34,9 @@ pub(crate) struct Shared {
     pub(crate) api: BrokerApi,
     pub(crate) slots: ConnectionSlots,
     pub(crate) started: Instant,
+    /// Each command that waits for entries holds a clone.
+    pub(crate) blocked_readers: Arc<()>,
+    pub(crate) refusal_log: LogLimit,
     last_id: AtomicU64,
     turns: Mutex<HashMap<u64, Weak<Turns>>>,
 }
@@ -44,6 +47,8 @@ impl Shared {
             api,
             slots: ConnectionSlots::new(max_connections),
             started: Instant::now(),
+            blocked_readers: Arc::default(),
+            refusal_log: LogLimit::new(),
             last_id: AtomicU64::new(0),
             turns: Mutex::default(),
         }

@@ -8,7 +8,7 @@ mod inspect;
 pub(crate) mod keys;
 pub(crate) mod keyspace;
 pub(crate) mod login;
-mod read;
+pub(crate) mod read;
 pub(crate) mod report;
 pub(crate) mod server;
 mod trim;

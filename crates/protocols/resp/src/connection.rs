@@ -114,7 +114,6 @@ impl Connection {
             let Pipeline { socket, client, .. } = &self.pipeline;
             if client.is_leaving
                 || self.pipeline.has_given_up
-                || socket.is_write_closed
                 || socket.is_read_closed && !has_served
                 || self.pipeline.is_ending() && !self.continues_pipeline()
             {
@@ -156,7 +155,7 @@ impl Connection {
         match self.deadline {
             Some(deadline) if Instant::now() >= deadline => Err(match self.slot {
                 Some(_) => {
-                    Error::new("a large command or transaction is incomplete after 60 seconds")
+                    Error::refused("a large command or transaction is incomplete after 60 seconds")
                 }
                 None => Error::unauthenticated(),
             }),
@@ -177,15 +176,29 @@ impl Connection {
     }
 
     fn decode(&mut self, commands: &mut Vec<Result<Command, Error>>) -> Result<(), ProtocolError> {
-        let limits = self
-            .slot
-            .as_ref()
-            .map_or(Limits::STRANGER, |_| Limits::CLIENT);
+        let limits = match self.slot {
+            Some(_) => Limits::client(
+                self.pipeline
+                    .client
+                    .shared
+                    .api
+                    .redis_limits()
+                    .command_bytes(),
+            ),
+            None => Limits::STRANGER,
+        };
         while let Some(request) = self
             .decoder
             .decode(&mut self.pipeline.socket.input, limits)?
         {
-            commands.push(Command::new(request));
+            commands.push(match request.is_skipped() {
+                true => Err(Error(format!(
+                    "OOM the command exceeds {} MiB or {} arguments: send a smaller one, or raise quipu.keyspace.max.value.bytes",
+                    limits.bytes >> 20,
+                    limits.words
+                ))),
+                false => Command::new(request),
+            });
             // The next command may have the limits of a known client.
             if self.slot.is_none() {
                 break;

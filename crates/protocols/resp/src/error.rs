@@ -7,7 +7,9 @@ use quipu_broker::{
 
 use crate::wire::Value;
 
-const INDEFINITE: &str = "ERR the command may have taken effect:";
+/// A valid write never fails with `ERR`, for which phpredis throws no exception. The codes of Redis
+/// would not do either: go-redis and Sidekiq repeat a write after `NOREPLICAS`.
+const INDEFINITE: &str = "UNKNOWN the command may have taken effect:";
 const MAX_SHOWN_BYTES: usize = 128;
 
 pub(crate) type Reply = Result<Value, Error>;
@@ -24,6 +26,25 @@ pub(crate) fn shown(word: &[u8]) -> impl std::fmt::Display {
 impl Error {
     pub(crate) fn new(text: impl std::fmt::Display) -> Self {
         Self(format!("ERR {text}"))
+    }
+
+    /// Creates the error for a valid command that has not run.
+    pub(crate) fn refused(text: impl std::fmt::Display) -> Self {
+        Self(format!("REFUSED {text}"))
+    }
+
+    /// Replaces the code `ERR`, for a command that Redis would have run.
+    pub(crate) fn into_refusal(self) -> Self {
+        self.0
+            .strip_prefix("ERR ")
+            .map(Self::refused)
+            .unwrap_or(self)
+    }
+
+    /// Returns whether an operator should learn of the error.
+    pub(crate) fn is_refusal(&self) -> bool {
+        let codes = ["OOM ", "REFUSED ", "TRYAGAIN ", INDEFINITE];
+        codes.iter().any(|it| self.0.starts_with(it))
     }
 
     pub(crate) fn is_indefinite(&self) -> bool {
@@ -49,9 +70,12 @@ impl From<BrokerError> for Error {
             _ if error.outcome == Outcome::Indefinite => INDEFINITE,
             Reason::Unauthenticated => "NOAUTH",
             Reason::TopicForbidden | Reason::GroupForbidden | Reason::ClusterForbidden => "NOPERM",
-            Reason::GroupLimit | Reason::DiskFull | Reason::QueueFull => "OOM",
+            Reason::GroupLimit | Reason::DiskFull | Reason::QueueFull | Reason::BatchTooLarge => {
+                "OOM"
+            }
             reason if reason.is_retryable() => "TRYAGAIN",
-            _ => "ERR",
+            Reason::InvalidRequest | Reason::InvalidTopicName => "ERR",
+            _ => "REFUSED",
         };
         Self(format!("{code} {}", error.message))
     }

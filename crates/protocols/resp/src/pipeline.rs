@@ -3,7 +3,9 @@
 //! Consecutive commands that do not depend on each other form a *run*, and share their syncs. The
 //! next run starts when this one is durable.
 
+mod order;
 mod removals;
+mod rights;
 mod subscriptions;
 mod transaction;
 
@@ -14,6 +16,7 @@ use std::{
 
 use futures::future::join_all;
 use quipu_broker::api::redis::Subscriber;
+use tokio::time::Instant;
 
 use self::{
     removals::read_before_removal,
@@ -33,7 +36,9 @@ use crate::{
 const MAX_SETTLEMENTS: usize = 512;
 const MAX_KEY_COMMANDS: usize = 512;
 
-const DROPPED: &str = "not run, because the client has closed its side of the connection during an earlier command: keep it open for the replies";
+const MAX_LOGGED_CHARS: usize = 400;
+
+const DROPPED: &str = "not run, because an earlier write has failed after the client had closed its side of the connection: keep it open for the replies";
 
 pub(crate) struct Pipeline {
     pub(crate) socket: Socket,
@@ -75,14 +80,28 @@ impl Pipeline {
     }
 
     pub(crate) fn reply(&mut self, reply: Reply) {
-        let value = reply.unwrap_or_else(|Error(text)| {
-            self.client.shared.api.redis_metrics().failed_commands.inc();
+        let value = reply.unwrap_or_else(|error| {
+            self.report(&error);
+            let Error(text) = error;
             // Clients log in again only on a new connection.
             self.client.is_leaving |= self.client.user.is_some() && text.starts_with("NOAUTH");
             self.has_given_up |= self.is_ending() && self.client.shared.api.is_cut_off();
             Value::Error(text)
         });
         value.encode(self.client.protocol, &mut self.socket.output);
+    }
+
+    fn report(&self, error: &Error) {
+        let shared = &self.client.shared;
+        shared.api.redis_metrics().failed_commands.inc();
+        if error.is_refusal() {
+            shared.api.redis_metrics().refused_commands.inc();
+            if shared.refusal_log.allows(Instant::now()) {
+                // A script can return any text as an error.
+                let error = String::from_iter(error.0.chars().take(MAX_LOGGED_CHARS));
+                tracing::warn!(client = ?self.client.name, ?error, "a command of a Redis client has failed");
+            }
+        }
     }
 
     /// Passes on the pops among the first steps of the last call, whose replies are in the output.
@@ -167,7 +186,8 @@ impl Pipeline {
             _ if only_listens => while_subscribed(&command),
             (Kind::Watch, None) => Box::pin(self.watch(&command)).await,
             (Kind::Multi, None) => {
-                self.transaction = Some(Transaction::default());
+                let limits = self.client.shared.api.redis_limits();
+                self.transaction = Some(Transaction::new(limits.transaction_bytes()));
                 Ok(Value::OK)
             }
             (_, None) => Err(Error::new(format!("{} without MULTI", name.to_uppercase()))),
@@ -181,26 +201,33 @@ impl Pipeline {
                 let open = open.take().unwrap_or_default();
                 return Box::pin(self.execute(open)).await.map(|()| None);
             }
-            (_, Some(open)) => open.queue(Ok(command)),
+            (_, Some(open)) => {
+                let context = self.client.context(false)?;
+                let checked = match context.calls().has_acls() {
+                    true => Box::pin(rights::check(context, &command)).await,
+                    false => Ok(()),
+                };
+                open.queue(checked.map(|()| command))
+            }
         };
         reply.map(Some)
     }
 
     async fn run_waiting(&mut self) {
         let mut commands = std::mem::take(&mut self.waiting);
-        self.run(&commands, None).await;
+        self.run(&commands, &mut None).await;
         commands.clear();
         self.waiting = commands;
     }
 
-    /// Returns whether a command follows one that may not have run because its client has left.
+    /// Returns whether a command follows a write that has failed after its client had left.
     /// An `XACK` could then lose a message, and so could a missing `XADD`.
     fn is_dropped(&self, command: &Command) -> bool {
         self.client.keys.has_given_up() && !matches!(command.spec.kind, Kind::Add | Kind::Server)
     }
 
     /// `is_abandoned` is `None` outside a transaction.
-    async fn run(&mut self, mut commands: &[Command], mut is_abandoned: Option<bool>) {
+    async fn run(&mut self, mut commands: &[Command], is_abandoned: &mut Option<bool>) {
         while let Some(first) = commands.first() {
             // The reply to a transaction must be complete.
             if self.has_given_up && is_abandoned.is_none() {
@@ -211,8 +238,8 @@ impl Pipeline {
                 || first.spec.kind == Kind::Read && first.request.words(1).any(is_noack);
             let replies = match self.client.context(is_abandoned.is_none()) {
                 Err(error) => vec![Err(error)],
-                Ok(_) if is_abandoned == Some(true) => vec![Err(Error::new(ABANDONED))],
-                Ok(_) if self.is_dropped(first) => vec![Err(Error::new(DROPPED))],
+                Ok(_) if *is_abandoned == Some(true) => vec![Err(Error::refused(ABANDONED))],
+                Ok(_) if self.is_dropped(first) => vec![Err(Error::refused(DROPPED))],
                 Ok(_) if first.spec.kind == Kind::Server => {
                     vec![commands::server::perform(&mut self.client, first)]
                 }
@@ -221,7 +248,7 @@ impl Pipeline {
                     self.socket.beside(pin!(metered(context, performing))).await
                 }
             };
-            if let Some(is_abandoned) = &mut is_abandoned {
+            if let Some(is_abandoned) = is_abandoned {
                 *is_abandoned |= commands.iter().zip(&replies).any(is_refused_write);
             }
             commands = &commands[replies.len()..];
@@ -237,6 +264,16 @@ impl Pipeline {
     }
 }
 
+/// Returns the number of the first commands that go to the keyspace together.
+fn keys_in_run(context: Context<'_>, commands: &[Command]) -> usize {
+    let belongs =
+        |it: &&Command| it.spec.kind.is_for_keyspace() && !names_stream(context, it, true);
+    // The replies before a blocking pop must not wait with it.
+    let shares = |it: &&Command| it.spec.kind != Kind::Blocking;
+    let first = commands.iter().take(MAX_KEY_COMMANDS);
+    first.take_while(shares).take_while(belongs).count()
+}
+
 /// Answers the first run of the commands, or a part of it.
 async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
     let first = &commands[0];
@@ -250,13 +287,7 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             vec![Box::pin(commands::keys::perform(context, first)).await]
         }
         kind if kind.is_for_keyspace() => {
-            // The replies before a blocking pop must not wait with it.
-            let belongs = |it: &Command| {
-                it.spec.kind.is_for_keyspace()
-                    && ![kind, it.spec.kind].contains(&Kind::Blocking)
-                    && !names_stream(context, it, true)
-            };
-            let run = run(MAX_KEY_COMMANDS, &belongs);
+            let run = &commands[..keys_in_run(context, commands).max(1)];
             let mut replies = Box::pin(commands::keyspace::perform(context, run)).await;
             let is_for_any_key = |it: &Command| matches!(it.spec.kind, Kind::AnyKey(_));
             if context.client.database == 0 && run.iter().any(is_for_any_key) {
@@ -265,7 +296,7 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             replies
         }
         _ if context.client.database != 0 => {
-            vec![Err(Error::new(
+            vec![Err(Error::refused(
                 "streams are topics, which only database 0 has: use SELECT 0",
             ))]
         }

@@ -134,7 +134,7 @@ impl Seen {
     pub(crate) fn check(&self, key: &[u8], ids: &[EntryId]) -> Result<(), Error> {
         let skips = |it: &mut Mark| it.is_shortened && ids.iter().max() > it.last.as_ref();
         match self.with(key, skips) {
-            Some(true) => Err(Error::new(format!(
+            Some(true) => Err(Error::refused(format!(
                 "not run, because the transaction has not read all requested entries of '{}': read the rest first",
                 shown(key)
             ))),

@@ -26,6 +26,7 @@ use crate::client::{FREE_BYTES, User};
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time for a client to read the last reply.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+const SEND_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The replies that may wait before the connection pauses.
 pub(crate) const MAX_OUTPUT_BYTES: usize = 64 << 20;
 const FIRST_READ_BYTES: usize = 4 << 10;
@@ -148,6 +149,7 @@ impl Socket {
             return Poll::Ready(());
         }
         let is_large = self.output.len() > FREE_BYTES || self.reserved.1 > 0;
+        let mut has_stalled = false;
         let is_written = !self.is_write_closed
             && match self.poll_write(cx) {
                 Poll::Ready(result) => result.is_ok(),
@@ -158,11 +160,14 @@ impl Socket {
                             .as_mut()
                             .poll(cx)
                     );
+                    has_stalled = true;
                     false
                 }
             };
         if !is_written && !self.is_write_closed {
-            (self.is_write_closed, self.is_read_closed) = (true, true);
+            // The kernel can still have commands of a client that has closed.
+            self.is_write_closed = true;
+            self.is_read_closed |= has_stalled;
             self.left.cancel();
         }
         if is_large || !is_written {
@@ -253,7 +258,7 @@ impl Socket {
         self.unsent.drain(..).map(|it| it.1).collect()
     }
 
-    /// Keeps `hold` while the kernel may have jobs for the client, until the node is `stopping`.
+    /// Keeps `hold` while the kernel has jobs for the client, until the node is `stopping`.
     pub(crate) async fn close(
         mut self,
         hold: TaskTrackerToken,
@@ -261,18 +266,20 @@ impl Socket {
     ) {
         let is_recent = |it: Instant| it.elapsed() < STALL_TIMEOUT;
         let hold = self.last_backlog.is_some_and(is_recent).then_some(hold);
-        let closing = async {
-            poll_fn(|cx| self.poll_output(cx)).await;
-            if !self.is_write_closed {
-                let _ = self.stream.shutdown().await;
-            }
-        };
-        let _ = timeout(LINGER_TIMEOUT, closing).await;
+        let _ = timeout(LINGER_TIMEOUT, poll_fn(|cx| self.poll_output(cx))).await;
         if let Some(_hold) = hold {
+            let sending = async {
+                while !self.is_read_closed && !self.stream.has_sent_all() {
+                    let _ = timeout(SEND_POLL_INTERVAL, self.discard_input()).await;
+                }
+            };
             tokio::select! {
-                _ = timeout(STALL_TIMEOUT, self.discard_input()) => {}
+                _ = timeout(STALL_TIMEOUT, sending) => {}
                 () = stopping => {}
             }
+        }
+        if !self.is_write_closed {
+            let _ = timeout(LINGER_TIMEOUT, self.stream.shutdown()).await;
         }
         let _ = timeout(LINGER_TIMEOUT, self.discard_input()).await;
     }

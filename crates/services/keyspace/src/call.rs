@@ -125,7 +125,10 @@ impl<'a> Call<'a> {
         } else {
             1
         };
-        let ms = self.integer(index)?.saturating_mul(unit);
+        let ms = match self.integer(index)?.checked_mul(unit) {
+            Some(ms) if form.ends_with("at") => ms.clamp(-MAX_TIME_MS, MAX_TIME_MS),
+            ms => ms.unwrap_or(i64::MAX),
+        };
         if !(min..=MAX_TIME_MS).contains(&ms) {
             return Err(Error::new(format!(
                 "invalid expire time in '{}' command",

@@ -8,24 +8,28 @@ use crate::{
     call::{Call, parse_integer},
     commands::pops,
     host::{Need, Right},
+    limits::Limits,
     reply::{Error, Reply, require, shown},
-    store::{DATABASES, MAX_KEY_BYTES, MAX_VALUE_BYTES},
+    store::{DATABASES, Key, MAX_KEY_BYTES},
     table::{Keys, READS, Run, STORES, Spec},
+    unreturned::Expiry,
 };
 
-/// A command with a known name, the right number of words, and no oversized word.
+/// A command with a known name, the right number of words, and no oversized key.
 #[derive(Clone, Debug)]
 pub struct Command {
     spec: &'static Spec,
     database: u8,
     words: Vec<Bytes>,
-    /// Whether it undoes a pop. A full keyspace must not refuse that.
+    /// Whether it undoes a pop. No limit refuses that.
     pub(crate) gives_back: bool,
+    /// The expiry of the key from which its jobs were taken.
+    pub(crate) expires_ms: Option<i64>,
 }
 
 fn check_size(what: &str, word: &[u8], max: usize) -> Result<(), Error> {
     match word.len() {
-        len if len > max => Err(Error::new(format!(
+        len if len > max => Err(Error::limit(format!(
             "{what} has {len} bytes: use at most {max}"
         ))),
         _ => Ok(()),
@@ -51,6 +55,7 @@ impl Command {
             database,
             words,
             gives_back: false,
+            expires_ms: None,
         };
         for key in command.keys() {
             check_size("a key", key, MAX_KEY_BYTES)?;
@@ -58,10 +63,14 @@ impl Command {
         if spec.name == "publish" {
             check_size("the channel", &command.words[1], MAX_KEY_BYTES)?;
         }
-        for word in &command.words {
-            check_size("the value", word, MAX_VALUE_BYTES)?;
-        }
         Ok(command)
+    }
+
+    /// # Errors
+    /// Returns the reply for the client if a word is longer than a value.
+    pub fn check_values(&self, limits: Limits) -> Result<(), Error> {
+        let words = self.words.iter().filter(|_| !self.gives_back);
+        limits.check_value("has", words.map(Bytes::len).max().unwrap_or(0) as u64)
     }
 
     pub fn spec(&self) -> &'static Spec {
@@ -160,15 +169,19 @@ impl Command {
 
     /// Returns the commands that undo a pop with this reply, in their order. If the key has another
     /// type by then, such a command uses another key, and replies with its name.
-    pub fn give_back(&self, reply: &Reply) -> Vec<Self> {
+    pub fn give_back(&self, reply: &Reply, expiries: &[Expiry]) -> Vec<Self> {
         let pushes = self.spec.pops().then(|| pops::inverse(self.call(), reply));
-        let push = |words| Self::giving_back(self.database, words);
+        let push = |words: Vec<Bytes>| {
+            let expires_ms = Expiry::of(&Key::new(self.database, &words[1]), expiries);
+            Self::giving_back(self.database, words, expires_ms)
+        };
         Vec::from_iter(pushes.flatten().into_iter().flatten().map(push))
     }
 
-    pub(crate) fn giving_back(database: u8, words: Vec<Bytes>) -> Self {
+    pub(crate) fn giving_back(database: u8, words: Vec<Bytes>, expires_ms: Option<i64>) -> Self {
         Self {
             gives_back: true,
+            expires_ms,
             ..Self::new(database, words).expect("the keyspace has accepted these words")
         }
     }

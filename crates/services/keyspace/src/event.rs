@@ -1,6 +1,6 @@
 //! The store as one step sees it: at a fixed time, within limits, and with a way back.
 
-use std::{cell::Cell, ops::Range};
+use std::{cell::Cell, collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use quipu_coordinator::Now;
@@ -8,14 +8,13 @@ use twox_hash::XxHash3_64;
 
 use crate::{
     host::Host,
+    limits::Limits,
     messages::Message,
     record::{Entry, size_of_change},
-    reply::{Error, require},
+    reply::Error,
     store::{Change, Collection, Element, Journal, Key, Kind, Object, Place, Store, Text, Undo},
 };
 
-/// The limit for the records of a step, together with its reply.
-const MAX_WRITTEN_BYTES: usize = 12 << 20;
 /// A unit of work is about one visit of a small element.
 pub(crate) const MAX_WORK: usize = if cfg!(test) { 200_000 } else { 20_000_000 };
 
@@ -29,10 +28,12 @@ pub(crate) struct Progress {
     pub(crate) journal: Vec<Undo>,
     pub(crate) written_bytes: usize,
     pub(crate) work: Cell<usize>,
-    /// Whether an element has left a list or a sorted set.
-    pub(crate) has_taken: bool,
+    /// The number of elements that have left lists and sorted sets.
+    pub(crate) taken_elements: usize,
     /// The first key from which it has removed what can be a job.
     pub(crate) removed_from: Option<Key>,
+    /// The keys that had an expiry when they lost what can be a job, or have one after the step.
+    pub(crate) expiries: BTreeMap<Key, i64>,
     pub(crate) has_script_read_values: bool,
     /// The number of elements that have left sorted sets.
     pub(crate) taken_members: usize,
@@ -40,7 +41,27 @@ pub(crate) struct Progress {
     needs_confirmed_time: bool,
 }
 
+impl Progress {
+    /// Returns the number of elements that the step has added to lists.
+    pub(crate) fn pushed_elements(&self) -> usize {
+        let counts = self.entries.iter().map(|it| match it {
+            Entry::Key(_, Change::Put(Kind::List, _, elements)) => elements.len(),
+            _ => 0,
+        });
+        counts.sum()
+    }
+
+    /// Returns the sorted sets to which the step has added.
+    pub(crate) fn filled_sets(&self) -> impl Iterator<Item = &Key> {
+        self.entries.iter().filter_map(|it| match it {
+            Entry::Key(key, Change::Put(Kind::Sorted, ..)) => Some(key),
+            _ => None,
+        })
+    }
+}
+
 pub(crate) struct Event<'a> {
+    pub(crate) limits: Limits,
     pub(crate) store: &'a mut Store,
     pub(crate) host: &'a dyn Host,
     pub(crate) now: Now,
@@ -69,16 +90,14 @@ impl Event<'_> {
                 nothing was changed: retry shortly, and check the clocks of the nodes";
             return Err(Error(text.into()));
         }
-        require(
-            self.progress.written_bytes <= MAX_WRITTEN_BYTES,
-            "the changes and their reply exceed 12 MiB, so nothing was changed: use several \
-             smaller commands, transactions or scripts",
-        )?;
-        require(
-            self.progress.work.get() <= MAX_WORK,
-            "the command, transaction or script reads too much, so nothing was changed: use \
-             smaller ranges, shorter patterns or SCAN",
-        )
+        self.limits.check_step(self.progress.written_bytes)?;
+        match self.progress.work.get() <= MAX_WORK {
+            true => Ok(()),
+            false => Err(Error::limit(
+                "the command, transaction or script reads too much, so nothing was changed: use \
+                 smaller ranges, shorter patterns or SCAN",
+            )),
+        }
     }
 
     pub(crate) fn spend(&self, work: usize) -> Result<(), Error> {
@@ -150,11 +169,15 @@ impl Event<'_> {
 
     fn change(&mut self, key: &Key, change: Change) -> Result<(), Error> {
         self.progress.needs_confirmed_time |= self.is_expiry_in_doubt(key);
-        if self.progress.removed_from.is_none()
-            && matches!(change, Change::Cut(..) | Change::Delete | Change::Set(..))
+        if matches!(change, Change::Cut(..) | Change::Delete | Change::Set(..))
             && self.can_have_jobs(key)
         {
-            self.progress.removed_from = Some(key.clone());
+            self.progress
+                .removed_from
+                .get_or_insert_with(|| key.clone());
+            if let Some(at) = self.get(key).and_then(|it| it.expires_ms) {
+                self.progress.expiries.insert(key.clone(), at);
+            }
         }
         let (progress, size) = (&mut self.progress, size_of_change(&change));
         self.store
@@ -219,7 +242,9 @@ impl Event<'_> {
             false => Change::Cut(places.0, places.1),
         };
         let kind = collection.kind;
-        self.progress.has_taken |= kind.is_queue();
+        if kind.is_queue() {
+            self.progress.taken_elements += count;
+        }
         if kind == Kind::Sorted {
             self.progress.taken_members += count;
         }
@@ -270,6 +295,19 @@ impl Event<'_> {
         }
         self.progress.journal.push(self.store.flush(database));
         self.log(Entry::Flush(database))
+    }
+
+    /// Lets the expiries that the step has set or removed replace those that its keys had.
+    pub(crate) fn note_last_expiries(&mut self) {
+        let mut expiries = std::mem::take(&mut self.progress.expiries);
+        let keys = Vec::from_iter(expiries.keys().chain(&self.progress.removed_from).cloned());
+        for key in keys.into_iter().filter(|it| self.can_have_jobs(it)) {
+            match self.get(&key).and_then(|it| it.expires_ms) {
+                Some(at) => expiries.insert(key, at),
+                None => expiries.remove(&key),
+            };
+        }
+        self.progress.expiries = expiries;
     }
 
     pub(crate) fn publish(&mut self, channel: &[u8], payload: &[u8]) -> Result<(), Error> {

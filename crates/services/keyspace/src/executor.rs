@@ -10,12 +10,12 @@ use crate::{
     call::{Call, parse_integer},
     command::Command,
     event::{Event, MAX_WORK},
-    reply::{Answer, Error, MAX_REPLY_BYTES, Reply, format_double, require, shown},
+    reply::{Answer, Error, Reply, format_double, require, shown},
     request::Step,
     scripts::Scripts,
     store::{DATABASES, Key},
     table::{READS, REPEATS, Run, Spec},
-    unreturned::set_aside,
+    unreturned::{set_aside, with_expiry},
     watches::{Watch, Watches},
 };
 
@@ -26,9 +26,9 @@ pub(crate) struct Abort(pub(crate) Error);
 
 /// Returns the error for a write that version 0.4.0 could not read.
 pub(crate) fn needs_upgrade(name: &str) -> Error {
-    Error::new(format!(
-        "this '{name}' needs feature level 11. Below it, a key is a string of database 0 and needs \
-         an expiry: finish the upgrade of the cluster, or use SET and add EX"
+    Error(format!(
+        "REFUSED this '{name}' needs feature level 11. Below it, a key is a string of database 0 \
+         and needs an expiry: finish the upgrade of the cluster, or use SET and add EX"
     ))
 }
 
@@ -53,8 +53,8 @@ impl Executor<'_> {
         for command in step.commands() {
             let reply = self.run(command)?;
             bytes += reply.size();
-            if bytes > MAX_REPLY_BYTES {
-                return Err(Abort(Error::long_reply()));
+            if bytes > self.event.limits.reply_bytes() + self.event.progress.written_bytes {
+                return Err(Abort(self.event.limits.long_reply()));
             }
             replies.push(reply);
         }
@@ -70,6 +70,7 @@ impl Executor<'_> {
     }
 
     fn authorize(&self, command: &Command) -> Result<(), Error> {
+        command.check_values(self.event.limits)?;
         for need in command.needs() {
             self.event.host.check(need)?;
         }
@@ -92,6 +93,9 @@ impl Executor<'_> {
         let call = command.call();
         self.event.spend(command.work()).map_err(Abort)?;
         let answer = match command.spec().run {
+            Run::Data(handler) if command.gives_back => {
+                with_expiry(command, &mut self.event, |it| handler(it, call))
+            }
             Run::Data(handler) => handler(&mut self.event, call),
             Run::Watch => Ok(self.watch(call)),
             Run::Script => self.scripts.manage(&mut self.event, call),
@@ -122,7 +126,7 @@ impl Executor<'_> {
             database: call.database,
             may_write: !script.is_read_only() && !call.name.ends_with("_ro"),
         };
-        let mut allowance = std::mem::take(&mut self.allowance);
+        let mut allowance = self.allowance.take();
         let result = script.run(&mut allowance, keys, arguments, &mut |words| {
             to_script(self.run_for(&mut caller, words).unwrap_or_else(Reply::from))
         });

@@ -17,7 +17,7 @@ mod event;
 mod executor;
 mod host;
 mod keyspace;
-mod memory;
+mod limits;
 mod messages;
 mod outcomes;
 mod packing;
@@ -25,7 +25,6 @@ mod pattern;
 mod record;
 mod reply;
 mod request;
-mod retries;
 mod returns;
 mod scripts;
 mod store;
@@ -42,14 +41,15 @@ pub use self::{
     due::DueJobs,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},
+    limits::Limits,
     messages::Message,
     outcomes::session_of,
     pattern::Pattern,
     record::Record,
-    reply::{Error, MAX_REPLY_BYTES, Reply},
+    reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
-    store::{DATABASES, MAX_KEY_BYTES, MAX_VALUE_BYTES, scan_position},
+    store::{DATABASES, MAX_KEY_BYTES, scan_position},
     table::Spec,
-    unreturned::Removal,
+    unreturned::{Expiry, Removal},
     watches::Watch,
 };

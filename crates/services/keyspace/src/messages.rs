@@ -4,7 +4,8 @@ use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
-const MAX_BYTES: usize = 16 << 20;
+/// A message stays until this many bytes follow it.
+const MAX_BYTES: usize = 32 << 20;
 const MAX_AGE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,7 +69,7 @@ impl Messages {
     pub(crate) fn trim(&mut self, now: Duration) {
         while let Some(old) = self
             .recent
-            .pop_front_if(|it| it.0 <= now || self.bytes > MAX_BYTES)
+            .pop_front_if(|it| it.0 <= now || self.bytes - it.1.size() > MAX_BYTES)
         {
             self.bytes -= old.1.size();
         }

@@ -6,8 +6,6 @@ use bytes::{BufMut, Bytes};
 
 use crate::packing::{Packer, Unpacker};
 
-/// The limit for [`Reply::size`] in one step.
-pub const MAX_REPLY_BYTES: usize = 16 << 20;
 const MAX_SHOWN_BYTES: usize = 128;
 
 pub(crate) type Answer = Result<Reply, Error>;
@@ -34,8 +32,10 @@ impl Error {
         Self("WRONGTYPE Operation against a key holding the wrong kind of value".into())
     }
 
-    pub(crate) fn long_reply() -> Self {
-        Self::new("the reply exceeds 16 MiB: ask for fewer keys or elements")
+    /// Creates the error for a valid command that exceeds a limit. phpredis throws no exception for
+    /// the code `ERR`, so Laravel would take the refusal for a success.
+    pub fn limit(text: impl Display) -> Self {
+        Self(format!("OOM {text}"))
     }
 }
 

@@ -10,10 +10,12 @@ use crate::{
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::Reply,
-    retries::holds_failed_jobs,
-    unreturned::Removal,
+    unreturned::{Expiry, Removal},
     watches::Watch,
 };
+
+/// Marks a packed command that gives jobs back with an expiry.
+const GIVES_BACK_UNTIL: u8 = 2;
 
 /// An atomic part of a request.
 #[derive(Clone, Debug)]
@@ -65,18 +67,29 @@ pub struct Outcome {
     pub has_taken: bool,
     pub due: DueJobs,
     pub removals: Vec<Removal>,
+    /// In the order of the steps.
+    pub expiries: Vec<Expiry>,
 }
 
 fn pack_command<'a>(command: &Command, out: &'a mut Packer) -> &'a mut Packer {
-    out.byte(command.gives_back.into()).byte(command.database());
+    match command.expires_ms {
+        Some(at) => out.byte(GIVES_BACK_UNTIL).number(at as u64),
+        None => out.byte(command.gives_back.into()),
+    };
+    out.byte(command.database());
     out.list(command.words(), |word, out| out.bytes(word))
 }
 
 fn unpack_command(input: &mut Unpacker<'_>, whole: &Bytes) -> Option<Command> {
-    let (gives_back, database) = (input.flag()?, input.byte()?);
+    let gives_back = input.byte()?;
+    let expires_ms = match gives_back {
+        GIVES_BACK_UNTIL => Some(input.number()? as i64),
+        _ => None,
+    };
+    let database = input.byte()?;
     let words = input.list(|it| Some(whole.slice_ref(it.bytes()?)))?;
     let mut command = Command::new(database, words).ok()?;
-    command.gives_back = gives_back;
+    (command.gives_back, command.expires_ms) = (gives_back != 0, expires_ms);
     Some(command)
 }
 
@@ -114,21 +127,6 @@ impl Step {
             Self::Command(command) => matches!(command.spec().name, "eval" | "evalsha"),
             Self::Transaction(..) => true,
         }
-    }
-
-    /// Returns whether the step has the form in which Sidekiq stores a failed job, or returns a
-    /// running one to `queue:NAME`. It uses any connection for that, and has no other copy.
-    pub fn stores_taken_job(&self) -> bool {
-        self.commands()
-            .iter()
-            .any(|it| match (it.spec().name, self) {
-                ("zadd", _) => holds_failed_jobs(&it.words()[1]),
-                ("rpush", Self::Command(_)) => {
-                    let mut prefixes = it.words()[1].rsplit(|byte| *byte == b':').skip(1);
-                    prefixes.any(|prefix| prefix == b"queue")
-                }
-                _ => false,
-            })
     }
 
     pub fn commands(&self) -> &[Command] {
@@ -214,9 +212,12 @@ impl Outcome {
         out.byte(self.is_blocked.into()).byte(self.has_taken.into());
         self.due.pack(&mut out);
         out.list(&self.replies, Reply::pack);
-        // The log has an outcome for each write, and few of them have this field.
-        if !self.removals.is_empty() {
+        // The log has an outcome for each write, and few of them have these fields.
+        if !self.removals.is_empty() || !self.expiries.is_empty() {
             out.list(&self.removals, Removal::pack);
+        }
+        if !self.expiries.is_empty() {
+            out.list(&self.expiries, Expiry::pack);
         }
         out.finish()
     }
@@ -232,6 +233,10 @@ impl Outcome {
             removals: match input.0.is_empty() {
                 true => Vec::new(),
                 false => input.list(Removal::unpack)?,
+            },
+            expiries: match input.0.is_empty() {
+                true => Vec::new(),
+                false => input.list(Expiry::unpack)?,
             },
         })
     }

@@ -6,13 +6,43 @@ use crate::{
     command::Command,
     commands::pops::{split_push, string_of},
     event::Event,
+    limits::Limits,
     packing::{Packer, Unpacker},
     record::unpack_database,
-    reply::Reply,
-    store::{Key, Kind, MAX_KEY_BYTES, MAX_VALUE_BYTES},
+    reply::{Error, Reply},
+    store::{Key, Kind, MAX_KEY_BYTES},
 };
 
 const REPLIES_SUFFIX: &str = ":unreturned-replies";
+
+/// The expiry of a key from which a step has removed elements. What a node stores for its client
+/// ends at that time too.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Expiry {
+    /// The position of the step in its request.
+    pub step: usize,
+    pub(crate) key: Key,
+    pub(crate) at_ms: i64,
+}
+
+impl Expiry {
+    pub(crate) fn of(key: &Key, all: &[Self]) -> Option<i64> {
+        all.iter().find(|it| it.key == *key).map(|it| it.at_ms)
+    }
+
+    pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
+        out.number(self.step as u64).byte(self.key.database);
+        out.bytes(&self.key.name).number(self.at_ms as u64)
+    }
+
+    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        Some(Self {
+            step: input.number()?.try_into().ok()?,
+            key: Key::new(unpack_database(input)?, input.bytes()?),
+            at_ms: input.number()? as i64,
+        })
+    }
+}
 
 /// A step that has removed elements, and cannot be undone. Its reply can be their only copy.
 #[derive(Clone, Debug, PartialEq)]
@@ -24,6 +54,8 @@ pub struct Removal {
     pub(crate) key: Key,
     /// Whether a script has read values. It can return them as integers or errors.
     pub(crate) has_any_type: bool,
+    /// Whether all nodes take back a string that exceeds [`Limits::ONE_BATCH`].
+    pub(crate) keeps_long_strings: bool,
 }
 
 impl Removal {
@@ -37,18 +69,19 @@ impl Removal {
     }
 
     /// Returns the commands that store the jobs of a reply that the client has not received.
-    pub fn keep(&self, reply: &Reply) -> Vec<Command> {
+    pub fn keep(&self, reply: &Reply, expiries: &[Expiry]) -> Vec<Command> {
         let mut values = Vec::new();
         for mut string in self.jobs(reply) {
             // A script can build a string that is longer than a value.
-            while string.len() > MAX_VALUE_BYTES {
-                values.push(string.split_to(MAX_VALUE_BYTES));
+            while !self.keeps_long_strings && string.len() > Limits::ONE_BATCH.value_bytes {
+                values.push(string.split_to(Limits::ONE_BATCH.value_bytes));
             }
             values.push(string);
         }
         values.reverse();
         let start = ["lpush".into(), with_suffix(&self.key.name, REPLIES_SUFFIX)];
-        let push = |words| Command::giving_back(self.key.database, words);
+        let expires_ms = Expiry::of(&self.key, expiries);
+        let push = |words| Command::giving_back(self.key.database, words, expires_ms);
         Vec::from_iter(split_push(&start, values.chunks(1)).into_iter().map(push))
     }
 
@@ -59,14 +92,19 @@ impl Removal {
 
     pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
         out.number(self.step as u64).byte(self.key.database);
-        out.bytes(&self.key.name).byte(self.has_any_type.into())
+        let flags = u8::from(self.has_any_type) | u8::from(self.keeps_long_strings) << 1;
+        out.bytes(&self.key.name).byte(flags)
     }
 
     pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
+        let step = input.number()?.try_into().ok()?;
+        let key = Key::new(unpack_database(input)?, input.bytes()?);
+        let flags = input.byte()?;
         Some(Self {
-            step: input.number()?.try_into().ok()?,
-            key: Key::new(unpack_database(input)?, input.bytes()?),
-            has_any_type: input.byte()? != 0,
+            step,
+            key,
+            has_any_type: flags & 1 != 0,
+            keeps_long_strings: flags & 2 != 0,
         })
     }
 }
@@ -96,5 +134,27 @@ pub(crate) fn set_aside(push: &Command, event: &Event<'_>) -> Option<Command> {
     });
     let mut words = push.words().to_vec();
     words[1] = names.find(accepts)?;
-    Some(Command::giving_back(database, words))
+    Some(Command::giving_back(database, words, push.expires_ms))
+}
+
+/// Runs a push that gives jobs back. They last at least as long as they would have in their key.
+pub(crate) fn with_expiry(
+    push: &Command,
+    event: &mut Event<'_>,
+    run: impl FnOnce(&mut Event<'_>) -> Result<Reply, Error>,
+) -> Result<Reply, Error> {
+    let key = Key::new(push.database(), &push.words()[1]);
+    let old = event.get(&key).map(|it| it.expires_ms);
+    let reply = run(event)?;
+    let is_aside = key.name.windows(12).any(|it| it == b":unreturned-");
+    let new = match old {
+        None => push.expires_ms,
+        Some(old) if is_aside => old.zip(push.expires_ms).map(|(old, own)| old.max(own)),
+        // The expiry of a queue is its clients' business.
+        Some(old) => old,
+    };
+    if new != old.flatten() {
+        event.expire(&key, new)?;
+    }
+    Ok(reply)
 }

@@ -57,7 +57,7 @@ const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("message.max.bytes", "max.message.bytes"),
 ];
 /// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 18] = [
+const DEFAULTS: [(&str, &str); 19] = [
     ("auto.create.topics.enable", ""),
     ("default.replication.factor", ""),
     ("delete.topic.enable", "true"),
@@ -70,6 +70,7 @@ const DEFAULTS: [(&str, &str); 18] = [
     ("quipu.disk.limit.percent", "80"),
     ("quipu.healing.delay.ms", "900000"),
     (ClusterConfig::KEYSPACE_BYTES, ""),
+    (ClusterConfig::VALUE_BYTES, "16777216"),
     (BucketConfig::URL, ""),
     (BucketConfig::READ_ONLY, "false"),
     (BucketConfig::POINT_INTERVAL, "300000"),
@@ -79,6 +80,7 @@ const DEFAULTS: [(&str, &str); 18] = [
 ];
 /// A new leader loads the whole keyspace before it answers.
 const KEYSPACE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
+const VALUE_BYTES: RangeInclusive<u64> = 1 << 20..=ClusterConfig::MAX_VALUE_BYTES;
 /// The values that Kafka accepts.
 const PRODUCER_EXPIRY_MS: RangeInclusive<u64> = 1..=i32::MAX as u64;
 const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
@@ -118,6 +120,8 @@ pub struct ClusterConfig {
     pub compaction_rate: Option<u64>,
     /// The memory of the keyspace on its leader.
     pub keyspace_bytes: Option<u64>,
+    /// The limit for a value of the keyspace.
+    pub value_bytes: u64,
     /// The silence after which the replicas of a node are rebuilt. `None` turns healing off.
     pub(crate) healing_delay: Option<Duration>,
     pub(crate) balances: bool,
@@ -188,6 +192,9 @@ impl Default for ClusterConfig {
 
 impl ClusterConfig {
     pub const KEYSPACE_BYTES: &'static str = "quipu.keyspace.max.bytes";
+    pub(crate) const VALUE_BYTES: &'static str = "quipu.keyspace.max.value.bytes";
+    /// The highest limit for a value of the keyspace.
+    pub const MAX_VALUE_BYTES: u64 = 128 << 20;
     pub(crate) const PRODUCER_EXPIRY: &'static str = "producer.id.expiration.ms";
 
     pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
@@ -229,6 +236,9 @@ impl ClusterConfig {
             catch_up_rate: catch_up_rate.and_then(NonZeroU64::new),
             compaction_rate: values.number("quipu.compaction.rate.bytes", any())?,
             keyspace_bytes: values.number(Self::KEYSPACE_BYTES, KEYSPACE_BYTES)?,
+            value_bytes: values
+                .number(Self::VALUE_BYTES, VALUE_BYTES)?
+                .unwrap_or_default(),
             healing_delay: healing_delay.transpose()?,
             balances: values.switch("quipu.balance.enable")? == Some(true),
             balance_interval: values.delay("quipu.balance.interval.ms")?,

@@ -26,6 +26,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level at which queues park records.
 pub const PARKING_LEVEL: u32 = 12;
+/// The level of values above 1 MiB in the keyspace, and of steps that span several batches.
+pub const LARGE_STEPS_LEVEL: u32 = 12;
 /// The level of the keyspace of Redis.
 pub const KEYSPACE_LEVEL: u32 = 11;
 /// The level of the schema registry.
@@ -96,6 +98,9 @@ pub fn level_of(record: &Record) -> u32 {
             if it.config.contains_key(ClusterConfig::PRODUCER_EXPIRY) =>
         {
             PRODUCER_EXPIRY_LEVEL
+        }
+        Record::ClusterConfigChanged(it) if it.config.contains_key(ClusterConfig::VALUE_BYTES) => {
+            LARGE_STEPS_LEVEL
         }
         Record::ClusterConfigChanged(it)
             if it.config.contains_key(ClusterConfig::KEYSPACE_BYTES) =>

@@ -4,13 +4,18 @@
 //! |---|---|---|
 //! | `7` | `7.0` | Integers would wrap around, and `7 % 0` would fail |
 //! | `a .. b` | `a .. __join .. b` | `10 / 2 .. ""` would be `5.0`. The sandbox defines `__join` |
+//! | `a .. b`, rarely | `a >> __join >> b` | The compiler recurses at `..`, and would refuse 100 parts |
+//! | `a % #b` | `a * 1.0 % #b` | A length is an integer, and can be 0 |
 //! | `"\-"` | `"-"` | An unknown escape would be an error |
 //!
 //! No limit depends on the translation. Invalid source passes through, and Lua reports it.
 
+/// The number of concatenations after which one does not nest.
+const NESTED_JOINS: usize = 48;
+
 pub(crate) fn translate(source: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(source.len());
-    let mut rest = source;
+    let (mut rest, mut joins) = (source, 0);
     loop {
         let (length, suffix) = match rest {
             [] => return out,
@@ -24,7 +29,19 @@ pub(crate) fn translate(source: &[u8]) -> Vec<u8> {
             }
             [b'[', ..] => (long_bracket(rest).unwrap_or(1), ""),
             [b'.', b'.', b'.', ..] => (3, ""),
-            [b'.', b'.', ..] => (2, " __join .. "),
+            [b'.', b'.', after @ ..] if joins == NESTED_JOINS => {
+                out.extend_from_slice(b" >> __join >> ");
+                (rest, joins) = (after, 0);
+                continue;
+            }
+            [b'.', b'.', ..] => {
+                joins += 1;
+                (2, " __join .. ")
+            }
+            [b'%', after @ ..] if after.trim_ascii_start().starts_with(b"#") => {
+                out.extend_from_slice(b"* 1.0 ");
+                (1, "")
+            }
             [b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => numeral(rest),
             _ => (span(rest, is_in_word).max(1), ""),
         };

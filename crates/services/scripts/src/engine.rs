@@ -14,10 +14,11 @@ use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
 };
 
-use crate::budget::{Budget, MAX_MEMORY};
+use crate::budget::Budget;
 use crate::pattern::{self, Capture, Failure};
 use crate::reply::{Export, Reply, to_lua};
 
+const COMPILER_BYTES: usize = 64 << 20;
 const STEPS_PER_HOOK: u32 = 100;
 const STEPS_PER_COMMAND: usize = 100;
 
@@ -43,7 +44,7 @@ pub fn sha1_hex(source: &[u8]) -> String {
 
 /// Returns bytecode. Lua does not check bytecode, so a state loads no other than this.
 pub(crate) fn compile(name: &str, source: &[u8]) -> Result<Vec<u8>, String> {
-    let code = new_state(StdLib::NONE).and_then(|lua| {
+    let code = new_state(StdLib::NONE, COMPILER_BYTES).and_then(|lua| {
         let chunk = lua.load(source).set_name(format!("@{name}"));
         Ok(chunk.set_mode(ChunkMode::Text).into_function()?.dump(false))
     });
@@ -60,7 +61,8 @@ pub(crate) fn run(
     arguments: &[Bytes],
     call: &mut dyn FnMut(Vec<Bytes>) -> Reply,
 ) -> mlua::Result<Reply> {
-    let lua = new_state(StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::UTF8)?;
+    let libraries = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::UTF8;
+    let lua = new_state(libraries, budget.memory)?;
     let counted = Rc::clone(budget);
     let triggers = HookTriggers::new().every_nth_instruction(STEPS_PER_HOOK);
     lua.set_global_hook(triggers, move |_, _| {
@@ -116,9 +118,9 @@ pub(crate) fn run(
     Export::new(budget).reply(result, 0)
 }
 
-fn new_state(libraries: StdLib) -> mlua::Result<Lua> {
+fn new_state(libraries: StdLib, memory: usize) -> mlua::Result<Lua> {
     let lua = Lua::new_with(libraries, LuaOptions::default())?;
-    lua.set_memory_limit(MAX_MEMORY)?;
+    lua.set_memory_limit(memory)?;
     Ok(lua)
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mlua::{Lua, LuaString, Table, Value};
 
-use crate::budget::{Budget, Exceeded, MAX_MEMORY};
+use crate::budget::{Budget, Exceeded};
 
 /// A table can contain itself.
 const MAX_DEPTH: usize = 32;
@@ -149,7 +149,7 @@ impl<'a> Export<'a> {
 
     fn count(&mut self, bytes: usize) -> Result<(), Exceeded> {
         self.bytes += bytes;
-        if self.bytes > MAX_MEMORY {
+        if self.bytes > self.budget.memory {
             return Err(Exceeded::Memory);
         }
         self.budget.spend(STEPS_PER_VALUE + bytes / BYTES_PER_STEP)

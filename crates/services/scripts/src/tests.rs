@@ -18,10 +18,16 @@ fn answer(words: Vec<Bytes>) -> Reply {
     }
 }
 
+fn allowance(steps: usize, timeout: Duration) -> Allowance {
+    let memory = 64 << 20;
+    let budget = Some(Budget::new(steps, timeout, memory).into());
+    Allowance { budget, memory }
+}
+
 fn run_within(steps: usize, timeout: Duration, source: &str) -> Result<Reply, Exceeded> {
     let script = Script::compile(source.as_bytes()).unwrap();
     script.run(
-        &mut Allowance(Some(Budget::new(steps, timeout).into())),
+        &mut allowance(steps, timeout),
         &["key".into()],
         &["7".into()],
         &mut answer,
@@ -198,8 +204,34 @@ fn large_values_end_at_the_limit_of_memory() {
 #[test]
 fn scripts_of_a_transaction_share_their_steps() {
     let script = Script::compile(b"for i = 1, 60000 do end").unwrap();
-    let mut allowance = Allowance(Some(Budget::new(100_000, Duration::MAX).into()));
+    let mut allowance = allowance(100_000, Duration::MAX);
     for expected in [Ok(Reply::Null), Err(Exceeded::Steps)] {
         assert_eq!(script.run(&mut allowance, &[], &[], &mut answer), expected);
     }
+}
+
+#[test]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the thread must not run while time passes"
+)]
+fn pause_does_not_count_against_the_time() {
+    let script = Script::compile(b"redis.call('a') redis.call('b') return 1").unwrap();
+    let limit = Duration::from_millis(200);
+    let mut pause = |words| {
+        std::thread::sleep(limit);
+        answer(words)
+    };
+    let result = script.run(&mut allowance(200_000, limit), &[], &[], &mut pause);
+    assert_eq!(result, Ok(Reply::Integer(1)));
+}
+
+#[test]
+fn long_concatenation_and_remainder_by_a_length_work() {
+    let parts = Vec::from_iter((0..190).map(|it| format!("{it} / 1")));
+    let expected = String::from_iter((0..190).map(|it| it.to_string()));
+    let joined = run(&format!("return {}", parts.join(" .. ")));
+    assert_eq!(joined, Ok(Reply::Bulk(expected.into())));
+    let remainder = run("return type(#ARGV % #{}) .. 7 % #'abcd'");
+    assert_eq!(remainder, Ok(Reply::Bulk("number3".into())));
 }

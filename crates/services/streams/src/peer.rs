@@ -32,7 +32,7 @@ use crate::{
         Append, DeleteEntries, Described, Length, Operation, Page, Subject, Target, WaitForEnd,
         unknown_operation,
     },
-    streams::{Streams, partition_of},
+    streams::{KEYS, Streams, partition_of},
 };
 
 /// The time for which an operation waits for a leader.
@@ -236,7 +236,7 @@ pub(crate) fn exchange(
     channel: PeerChannel,
     call: StreamCall,
 ) -> BoxFuture<'static, Result<Response<StreamReply>, Status>> {
-    let mut client = StreamsClient::new(channel).max_decoding_message_size(MAX_REPLY_BYTES);
+    let mut client = StreamsClient::new(channel).max_decoding_message_size(usize::MAX);
     Box::pin(async move { client.perform(call).await })
 }
 
@@ -299,8 +299,12 @@ pub struct StreamsService {
 impl streams_server::Streams for StreamsService {
     async fn perform(&self, request: Request<StreamCall>) -> Result<Response<StreamReply>, Status> {
         let users = self.users.as_deref();
+        // The keyspace limits its own replies.
+        let is_for_keys = request.get_ref().topic_id == KEYS.topic.as_bytes()[..];
         let error = match self.streams.serve(request.into_inner(), users).await {
-            Ok(reply) if reply.encoded_len() <= MAX_REPLY_BYTES => return Ok(Response::new(reply)),
+            Ok(reply) if is_for_keys || reply.encoded_len() <= MAX_REPLY_BYTES => {
+                return Ok(Response::new(reply));
+            }
             Ok(_) => BrokerError::new(
                 Reason::InvalidRequest,
                 "the reply exceeds 64 MiB: use a smaller COUNT",

@@ -20,7 +20,7 @@ const READ_AHEAD_BYTES: usize = 64 << 10;
 /// connections have no buffer.
 #[derive(Debug)]
 pub(crate) struct Socket {
-    tcp: TcpStream,
+    pub(crate) tcp: TcpStream,
     pending: PendingConnection,
     unread: BytesMut,
 }

@@ -77,6 +77,28 @@ impl Stream {
         &self.pending
     }
 
+    /// Returns whether the kernel is known to have sent all written bytes. This slows later writes
+    /// down, and must precede a shutdown.
+    pub fn has_sent_all(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+            let tcp = match &self.io {
+                Either::Left(tcp) => tcp,
+                Either::Right(tls) => &tls.get_ref().0.tcp,
+            };
+            // With this mark, a socket is writable only while no byte waits.
+            socket2::SockRef::from(tcp).set_tcp_notsent_lowat(1).is_ok()
+                && poll(
+                    &mut [PollFd::new(tcp, PollFlags::OUT)],
+                    Some(&Timespec::default()),
+                ) == Ok(1)
+        }
+        #[cfg(not(target_os = "linux"))]
+        false
+    }
+
     /// Wakes the task when the connection is authenticated or ended. Fails if it has ended.
     pub(crate) fn watch(&self, direction: Direction, cx: &Context<'_>) -> io::Result<()> {
         self.cutoff

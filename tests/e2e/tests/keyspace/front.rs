@@ -96,14 +96,22 @@ fn stream_keeps_its_key_and_another_topic_does_not() {
         "WATCH list; MULTI; RPOP list; XLEN s; EXEC",
         "+OK; +OK; [a :1]",
     );
+    wire.expect(
+        "WATCH n; MULTI; XLEN s; INCR n; XLEN s; DECRBY n 3; EXEC; DEL n",
+        "+OK; +OK; [:1 :1 :1 :-2]; :1",
+    );
+    wire.expect(
+        "MULTI; XLEN s; RPUSH chat a b; LRANGE chat 0 0; LTRIM chat 1 0; EXEC",
+        "+OK; [:1 :2 [a] +OK]",
+    );
     wire.expect_part(
-        "WATCH list; MULTI; XLEN s; RPUSH list b; EXEC",
+        "WATCH list; MULTI; XLEN s; LREM list 1 b; EXEC",
         "-EXECABORT WATCH",
     );
     wire.expect("MULTI; XLEN s; BRPOP list 0; EXEC", "+OK; [:1 nil]");
     wire.expect_part(
         "SELECT 1; SET s 1; XLEN s",
-        "+OK; +OK; -ERR streams are topics",
+        "+OK; +OK; -REFUSED streams are topics",
     );
     wire.expect("SELECT 0; ZADD retry 1 job", "+OK; :1");
     run(
@@ -129,10 +137,8 @@ fn full_keyspace_refuses_jobs_until_its_setting_is_raised() {
     let pushes = vec![format!("LPUSH jobs {job}"); 110].join("; ");
     assert!(producer.call(&pushes).contains("quipu.keyspace.max.bytes"));
     worker.expect("RPOP jobs", &job);
-    worker.expect(
-        &format!("ZADD retry 1 a{job}; ZADD retry 1 b{job}"),
-        ":1; :1",
-    );
+    let fail = r#"EVAL "return redis.call('zadd','retry',1,string.rep('x',2e5))" 0"#;
+    worker.expect(fail, ":1");
     run(
         &broker,
         "cluster config --set quipu.keyspace.max.bytes=8388608",
@@ -140,6 +146,26 @@ fn full_keyspace_refuses_jobs_until_its_setting_is_raised() {
     .unwrap();
     producer.expect("CONFIG GET maxmemory", "[maxmemory 8388608]");
     assert!(!producer.call(&pushes).contains("OOM"));
+}
+
+#[test]
+fn step_of_several_batches_survives_a_kill() {
+    let dir = scratch().unwrap();
+    let (broker, address) = start(dir.path(), "true");
+    let mut wire = Wire::open(address);
+    let fill = r#"EVAL "for i=1,3 do redis.call('rpush','q',string.rep(i,2^23)) end" 0"#;
+    wire.expect(&format!("{fill}; SET after 1"), "nil; +OK");
+    wire.expect_part("SETRANGE a 16777216 x", "-OOM the value");
+    let raise = "cluster config --set quipu.keyspace.max.value.bytes=20MiB";
+    run(&broker, raise).unwrap();
+    wire.expect("SETRANGE a 16777216 x", ":16777217");
+    broker.kill().unwrap();
+    let (_broker, address) = start(dir.path(), "true");
+    let last = r#"EVAL "return #redis.call('lindex','q',2)" 0"#;
+    Wire::open(address).expect(
+        &format!("LLEN q; {last}; GET after; STRLEN a"),
+        ":3; :8388608; 1; :16777217",
+    );
 }
 
 #[test]
@@ -181,7 +207,7 @@ fn held_node_serves_only_the_keys_that_the_previous_release_reads() {
     Wire::open(address).expect("INCR a; PERSIST a; LPUSH b 1", ":5; :1; :1");
     broker.kill().unwrap();
     let held = Launch::dev(&dir.path().join("data")).prelude(HOLD).start();
-    assert!(format!("{:#}", held.unwrap_err()).contains("has used feature level 11"));
+    assert!(format!("{:#}", held.unwrap_err()).contains("has used feature level 12"));
 }
 
 /// A script on the only thread of the runtime would let at most one entry pass for each run.

@@ -39,7 +39,7 @@ fn parse(index: usize, request: &Request) -> Result<Addition<'_>, Error> {
         return Err(Error::arity("xadd"));
     }
     if id != b"*" {
-        return Err(Error::new(
+        return Err(Error::refused(
             "Quipu assigns the ids of entries: use * instead of an id, and put your own id into a field",
         ));
     }
@@ -54,6 +54,10 @@ fn parse(index: usize, request: &Request) -> Result<Addition<'_>, Error> {
 
 pub(crate) fn trims(request: &Request) -> bool {
     parse(0, request).is_ok_and(|it| it.trim.is_some())
+}
+
+pub(crate) fn creates(request: &Request) -> bool {
+    parse(0, request).is_ok_and(|it| it.creates)
 }
 
 pub(crate) async fn perform(context: Context<'_>, run: &[Command]) -> Vec<Reply> {
@@ -113,7 +117,7 @@ async fn add_to_stream(
                 Err(StreamError::NoStream) => Err(Error(
                     "TRYAGAIN the stream was deleted while the entry was added".into(),
                 )),
-                Err(error) => Err(error.clone().into()),
+                Err(error) => Err(Error::from(error.clone()).into_refusal()),
             };
             reply(addition.index, result);
         }

@@ -83,7 +83,7 @@ impl Action {
     }
 }
 
-fn keys_of(command: &Command) -> Vec<&[u8]> {
+pub(crate) fn keys_of(command: &Command) -> Vec<&[u8]> {
     match command.spec.kind {
         Kind::AnyKey(true) => command.request.words(1).collect(),
         _ => vec![command.request.word(1)],

@@ -5,6 +5,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
     time::Duration,
 };
 
@@ -121,6 +122,17 @@ fn parse_start(word: &[u8], has_group: bool) -> Result<Start, Error> {
     }
 }
 
+/// Checks the rights to the streams of a command. An invalid command needs none.
+pub(crate) fn check_rights(context: Context<'_>, command: &Command) -> Result<(), StreamError> {
+    let (read, calls) = (parse(command).unwrap_or_default(), context.calls());
+    read.sources
+        .iter()
+        .try_for_each(|(key, _)| match &read.reader {
+            Some((group, _)) => calls.check_operation::<ReadNew>(key, group),
+            None => calls.check_operation::<ReadRange>(key, &[]),
+        })
+}
+
 pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
     let mut read = parse(command)?;
     let deadline = read
@@ -136,6 +148,7 @@ pub(super) async fn perform(context: Context<'_>, command: &Command) -> Reply {
         let Some(deadline) = deadline.filter(|it| Instant::now() < *it) else {
             return Ok(Value::NullArray);
         };
+        let _blocked = Arc::clone(&context.client.shared.blocked_readers);
         let waiting = timeout_at(deadline, read.wait_for_entries(context, ends));
         match Box::pin(context.client.gone.run_until_cancelled(waiting)).await {
             Some(Ok(waited)) => waited?,

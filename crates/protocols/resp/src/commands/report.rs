@@ -1,6 +1,6 @@
 //! `INFO`, `CONFIG` and `PUBSUB`, whose figures come from the leader of the keyspace.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_broker::api::redis::keyspace::{DATABASES, Pattern, Statistics};
 use tokio::{task::spawn_blocking, time::timeout};
@@ -153,7 +153,9 @@ async fn info(context: Context<'_>, request: &Request) -> String {
         env!("CARGO_PKG_VERSION"),
         api.node()
     );
-    let blocked = figures(|it| format!("blocked_clients:{}\r\n", it.waiters));
+    let readers = Arc::strong_count(&context.client.shared.blocked_readers) - 1;
+    let blocked = totals.as_ref().map(|it| it.waiters + readers);
+    let blocked = blocked.map_or_else(String::new, |it| format!("blocked_clients:{it}\r\n"));
     let sections = [
         ("Server", server),
         (

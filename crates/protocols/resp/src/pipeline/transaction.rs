@@ -1,14 +1,14 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
 //! The commands before the first one for a stream are one atomic step of the keyspace. The others
-//! follow in order, because each stream has its own log.
+//! follow in order, because each stream has its own log. After `WATCH`, the later commands for keys
+//! join the first step.
 
-use std::{collections::HashSet, mem::take, pin::pin};
+use std::{iter::from_fn, mem::take, pin::pin};
 
-use bytes::Bytes;
-use quipu_broker::api::redis::keyspace::{Command as KeyCommand, Spec, Watch};
+use quipu_broker::api::redis::keyspace::Watch;
 
-use super::{DROPPED, Pipeline, metered, removals::removals_after_read};
+use super::{DROPPED, Pipeline, metered, order, removals::removals_after_read};
 use crate::{
     commands::{keys, keyspace, report, server},
     error::{Error, Reply},
@@ -17,18 +17,16 @@ use crate::{
     wire::Value,
 };
 
-const MAX_TRANSACTION_BYTES: usize = 32 << 20;
 const MAX_WATCHED_BYTES: usize = 1 << 20;
 
 pub(super) const ABANDONED: &str =
     "not run, because an earlier write of the transaction has failed";
-const SPLIT_BY_STREAM: &str = "EXECABORT WATCH cannot protect a command for keys after one for a stream: send the commands for streams last";
-const SPLIT_TAKE: &str = "EXECABORT a command for a stream would make the read of elements and the write to their key separate steps, which can lose jobs: name streams only in commands of their own, and send those last";
 
 #[derive(Debug, Default)]
 pub(super) struct Transaction {
     commands: Vec<Command>,
     pub(super) bytes: usize,
+    max_bytes: usize,
     is_aborted: bool,
 }
 
@@ -49,18 +47,25 @@ fn watched_bytes(watches: &[Watch]) -> usize {
 }
 
 impl Transaction {
+    pub(super) fn new(max_bytes: usize) -> Self {
+        Self {
+            max_bytes,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn queue(&mut self, command: Result<Command, Error>) -> Reply {
         let command = command.and_then(|it| match it.spec.kind {
             Kind::Open | Kind::Subscribe => Err(Error::new("Command not allowed inside a transaction")),
-            _ if self.bytes + it.request.memory() > MAX_TRANSACTION_BYTES => {
-                Err(Error("OOM the transaction exceeds 32 MiB: send fewer commands, or a pipeline without MULTI".into()))
+            _ if self.bytes + it.request.memory() > self.max_bytes => {
+                Err(Error(format!("OOM the transaction exceeds {} MiB: send fewer commands, or a pipeline without MULTI", self.max_bytes >> 20)))
             }
             _ => Ok(it),
         });
         let command = command.inspect_err(|_| {
             *self = Self {
                 is_aborted: true,
-                ..Self::default()
+                ..Self::new(self.max_bytes)
             }
         })?;
         if !self.is_aborted {
@@ -69,33 +74,6 @@ impl Transaction {
         }
         Ok(Value::Status("QUEUED"))
     }
-}
-
-/// Returns whether a transaction can read elements in one step, and remove them in a later one.
-/// Only its first `atomic` commands are sure to be one step.
-fn splits_take(commands: &[Command], atomic: usize) -> bool {
-    let mut read = HashSet::<Bytes>::new();
-    for (index, command) in commands.iter().enumerate() {
-        let Some(spec) = Spec::find(command.request.word(0)) else {
-            continue;
-        };
-        let removes = || match spec.name {
-            "lpush" | "rpush" | "sadd" | "zadd" | "persist" => false,
-            "flushdb" | "flushall" => !read.is_empty(),
-            // A script can also get its key as an argument.
-            _ => spec.writes() && command.request.words(1).any(|it| read.contains(it)),
-        };
-        if index >= atomic && removes() {
-            return true;
-        }
-        let words = command.request.words(0).map(Bytes::copy_from_slice);
-        if spec.reads_elements()
-            && let Ok(parsed) = KeyCommand::new(0, words.collect())
-        {
-            read.extend(parsed.keys().into_iter().cloned());
-        }
-    }
-    false
 }
 
 impl Pipeline {
@@ -120,14 +98,14 @@ impl Pipeline {
     }
 
     async fn run_transaction(&mut self, open: Transaction) -> Result<(), Error> {
-        let (watches, mut commands) = (take(&mut self.client.watches), open.commands);
+        let (watches, commands) = (take(&mut self.client.watches), open.commands);
         if open.is_aborted {
             return Err(Error(
                 "EXECABORT Transaction discarded because of previous errors.".into(),
             ));
         }
         if commands.iter().any(|it| self.is_dropped(it)) {
-            return Err(Error::new(DROPPED));
+            return Err(Error::refused(DROPPED));
         }
         let database = self.client.database;
         let replies = match self.run_atomic_part(&commands, watches).await {
@@ -137,30 +115,41 @@ impl Pipeline {
                 return unrun.map(|_| self.reply(Ok(Value::NullArray)));
             }
         };
-        let is_abandoned = commands.iter().zip(&replies).any(is_refused_write);
         self.reply(Ok(Value::array_start(commands.len())));
-        commands.drain(..replies.len());
-        replies.into_iter().for_each(|it| self.reply(it));
-        if !commands.is_empty() {
-            if let Ok(context) = self.client.context(false) {
-                let renewing = Box::pin(keys::renew_early(context, &commands));
+        let later = &commands[replies.iter().take_while(|it| it.is_some()).count()..];
+        let (mut replies, mut at) = (replies.into_iter().peekable(), 0);
+        let mut is_abandoned = Some(false);
+        while at < commands.len() {
+            if let Some(Some(reply)) = replies.next_if(Option::is_some) {
+                is_abandoned = is_abandoned.max(Some(is_refused_write((&commands[at], &reply))));
+                self.reply(reply);
+                at += 1;
+                continue;
+            }
+            if at + later.len() == commands.len()
+                && let Ok(context) = self.client.context(false)
+            {
+                let renewing = Box::pin(keys::renew_early(context, later));
                 self.socket.beside(pin!(renewing)).await;
             }
-            Box::pin(self.run(&commands, Some(is_abandoned))).await;
+            let count = from_fn(|| replies.next_if(Option::is_none)).count();
+            Box::pin(self.run(&commands[at..at + count], &mut is_abandoned)).await;
+            at += count;
         }
         Ok(())
     }
 
-    /// Returns the replies to the first commands, or `None` if a watched key has changed.
+    /// Runs the first step. Returns a reply for each command that is part of it, or `None` if a
+    /// watched key has changed.
     async fn run_atomic_part(
         &mut self,
         commands: &[Command],
         watches: Vec<Watch>,
-    ) -> Result<Option<Vec<Reply>>, Error> {
+    ) -> Result<Option<Vec<Option<Reply>>>, Error> {
         let context = self.client.context(false)?;
         if watches.is_empty() && !context.calls().supports_keyspace() {
             self.client.keys.must_finish = true;
-            return Ok(Some(Vec::new()));
+            return Ok(Some(commands.iter().map(|_| None).collect()));
         }
         // Sidekiq's `UNLINK retry` beside a `ZADD` does not mean a Kafka topic of that name.
         let sees_topics = watches.is_empty()
@@ -191,19 +180,19 @@ impl Pipeline {
                 _ => break,
             });
         }
-        let has_more_steps = replies.len() < commands.len();
-        self.client.keys.must_finish = has_more_steps;
-        self.client.seen = Seen::of(removals_after_read(&commands[replies.len()..]));
+        let (first, later) = commands.split_at(replies.len());
+        self.client.keys.must_finish = !later.is_empty();
+        self.client.seen = Seen::of(removals_after_read(later));
         let context = self.client.context(false)?;
-        let is_unprotected = |it: &Command| {
-            it.spec.kind.is_for_keyspace() && !keys::names_stream(context, it, false)
+        let joins = match watches.is_empty() {
+            true => vec![false; later.len()],
+            false => order::joining(context, later)?,
         };
-        if !watches.is_empty() && commands[replies.len()..].iter().any(is_unprotected) {
-            return Err(Error(SPLIT_BY_STREAM.into()));
+        if watches.is_empty() && !later.is_empty() {
+            order::check_takes(context, (first, later))?;
         }
-        if has_more_steps && splits_take(commands, replies.len()) {
-            return Err(Error(SPLIT_TAKE.into()));
-        }
+        let joining = later.iter().zip(&joins).filter(|it| *it.1);
+        atomic.extend(joining.map(|it| (self.client.database, it.0)));
         let answers = if atomic.is_empty() && watches.is_empty() {
             Some(Vec::new())
         } else {
@@ -215,10 +204,10 @@ impl Pipeline {
         };
         Ok(answers.map(|answers| {
             let mut answers = answers.into_iter();
-            replies
-                .into_iter()
-                .filter_map(|it| it.or_else(|| answers.next()))
-                .collect()
+            let replies = replies.into_iter();
+            let mut all = Vec::from_iter(replies.map(|it| it.or_else(|| answers.next())));
+            all.extend(joins.iter().map(|it| it.then(|| answers.next()).flatten()));
+            all
         }))
     }
 }

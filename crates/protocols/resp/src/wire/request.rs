@@ -8,23 +8,33 @@ use super::inline::split_words;
 
 /// The longest line with a length: the mark, the digits of an `i64`, and the line end.
 const MAX_LENGTH_LINE: usize = 23;
+/// The longest string that Redis accepts.
+const MAX_SKIPPED_BYTES: i64 = 512 << 20;
 const MAX_INLINE_BYTES: usize = 16 << 10;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     pub words: usize,
     pub bytes: usize,
+    /// Whether a larger request is read and discarded, unless Redis would refuse it too. Its client
+    /// reads no error before it has sent all of it.
+    skips: bool,
 }
 
 impl Limits {
-    pub const CLIENT: Self = Self {
-        words: 256 << 10,
-        bytes: 16 << 20,
-    };
+    pub const fn client(bytes: usize) -> Self {
+        Self {
+            words: 256 << 10,
+            bytes,
+            skips: true,
+        }
+    }
+
     /// These have room for a token.
     pub const STRANGER: Self = Self {
         words: 10,
         bytes: 16 << 10,
+        skips: false,
     };
 }
 
@@ -37,14 +47,19 @@ fn error<T>(text: impl Into<String>) -> Result<T, ProtocolError> {
 }
 
 /// The name of a command and its arguments.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Request {
     bytes: Bytes,
-    /// There is at least one.
+    /// There is at least one, unless the request was skipped.
     words: Vec<Range<u32>>,
 }
 
 impl Request {
+    /// Returns whether the request has exceeded a limit.
+    pub fn is_skipped(&self) -> bool {
+        self.words.is_empty()
+    }
+
     pub fn count(&self) -> usize {
         self.words.len()
     }
@@ -78,6 +93,8 @@ pub struct Decoder {
     words: Vec<Range<u32>>,
     position: usize,
     needed: usize,
+    /// The rest of a request that is discarded: the bytes of its current word, and further words.
+    skipped: Option<(usize, usize)>,
 }
 
 /// Returns the number in a line that starts with a mark, and the length of the line.
@@ -127,6 +144,9 @@ impl Decoder {
         input: &mut BytesMut,
         limits: Limits,
     ) -> Result<Option<Request>, ProtocolError> {
+        if self.skipped.is_some() {
+            return self.skip(input);
+        }
         while self.count == 0 {
             if input.first().is_some_and(|it| *it != b'*') {
                 match inline(input)? {
@@ -137,7 +157,11 @@ impl Decoder {
             match length_line(input, b'*', "multibulk")? {
                 None => return Ok(None),
                 Some((..=0, line)) => input.advance(line),
-                Some((count, _)) if count as u64 > limits.words as u64 => {
+                Some((count, line)) if count as u64 > limits.words as u64 => {
+                    if limits.skips && count <= i32::MAX.into() {
+                        self.skipped = Some((line, count as usize));
+                        return self.skip(input);
+                    }
                     return error(format!(
                         "invalid multibulk length: a command may have {} arguments",
                         limits.words
@@ -158,6 +182,16 @@ impl Decoder {
                 .ok()
                 .and_then(|it| it.checked_add(start));
             let Some(end) = end.filter(|it| *it <= limits.bytes) else {
+                if limits.skips && (0..=MAX_SKIPPED_BYTES).contains(&length) {
+                    let Self {
+                        count,
+                        words,
+                        position,
+                        ..
+                    } = std::mem::take(self);
+                    self.skipped = Some((position, count - words.len()));
+                    return self.skip(input);
+                }
                 return error(format!(
                     "invalid bulk length: a command may have {} bytes",
                     limits.bytes
@@ -178,6 +212,26 @@ impl Decoder {
             bytes: input.split_to(position).freeze(),
             words,
         }))
+    }
+
+    fn skip(&mut self, input: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
+        while let Some((bytes, words)) = &mut self.skipped {
+            let arrived = input.len().min(*bytes);
+            input.advance(arrived);
+            *bytes -= arrived;
+            match (*bytes, *words) {
+                (0, 0) => self.skipped = None,
+                (1.., _) => return Ok(None),
+                _ => match length_line(input, b'$', "bulk")? {
+                    None => return Ok(None),
+                    Some((length @ 0..=MAX_SKIPPED_BYTES, line)) => {
+                        (*bytes, *words) = (line + length as usize + 2, *words - 1);
+                    }
+                    Some(_) => return error("invalid bulk length"),
+                },
+            }
+        }
+        Ok(Some(Request::default()))
     }
 }
 
@@ -232,6 +286,27 @@ mod tests {
         let expected: [&[&[u8]]; 3] = [&[b"a", b"\r\n"], &[b"b", b"c A\n", b"d'", b""], &[b""]];
         for step in 1..=bytes.len() {
             assert_eq!(decode(bytes, step).unwrap(), expected, "step {step}");
+        }
+    }
+
+    #[test]
+    fn oversized_request_of_a_client_is_skipped() {
+        let large = format!("*3\r\n$1\r\na\r\n$40\r\n{}\r\n$1\r\nb\r\n", "*".repeat(40));
+        let bytes = format!("{large}*4\r\n{}*1\r\n$1\r\nc\r\n", "$0\r\n\r\n".repeat(4));
+        let limits = Limits {
+            words: 3,
+            ..Limits::client(30)
+        };
+        for step in 1..=bytes.len() {
+            let (mut decoder, mut input, mut all) = (Decoder::default(), BytesMut::new(), vec![]);
+            for part in bytes.as_bytes().chunks(step) {
+                input.extend_from_slice(part);
+                while let Some(request) = decoder.decode(&mut input, limits).unwrap() {
+                    all.push(request.count());
+                }
+                assert!(decoder.needed() <= 32 && input.len() <= 32);
+            }
+            assert_eq!(all, [0, 0, 1], "step {step}");
         }
     }
 

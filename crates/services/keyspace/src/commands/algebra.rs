@@ -8,7 +8,7 @@ use super::members;
 use crate::{
     call::{Call, parse_float},
     event::Event,
-    reply::{Answer, Error, MAX_REPLY_BYTES, Reply, require},
+    reply::{Answer, Error, Reply, require},
     store::{Collection, Element, Kind, Object, scan_position},
 };
 
@@ -177,10 +177,13 @@ pub(crate) fn combine(event: &mut Event<'_>, call: Call<'_>) -> Answer {
     if call.name.ends_with("card") {
         return Ok(count);
     }
-    require(
-        found.iter().map(|it| 16 + it.0.len()).sum::<usize>() <= MAX_REPLY_BYTES,
-        "the result exceeds 16 MiB: combine smaller sets",
-    )?;
+    let limit = event.limits.reply_bytes();
+    if found.iter().map(|it| 16 + it.0.len()).sum::<usize>() > limit {
+        return Err(Error::limit(format_args!(
+            "the result exceeds {} MiB: combine smaller sets",
+            limit >> 20
+        )));
+    }
     let mut result = Vec::from_iter((0..).zip(found).map(|(arrival, (name, score))| match kind {
         Kind::Sorted => Element::scored(name, score),
         _ => Element::new(scan_position(name), name, arrival, &[]),

@@ -126,7 +126,11 @@ fn perform_all(
     let old = event.text(&key)?.unwrap_or_default();
     event.spend(old.len() / 256)?;
     let writes = actions.iter().filter(|it| it.1 != Action::Get);
-    let mut value = extended(&old, writes.map(|it| it.0.end_byte()).max().unwrap_or(0))?;
+    let mut value = extended(
+        event,
+        &old,
+        writes.map(|it| it.0.end_byte()).max().unwrap_or(0),
+    )?;
     let replies = Vec::from_iter(actions.iter().map(|&(field, action, overflow)| {
         let number = field.perform(&mut value, action, overflow);
         number.map_or(Reply::Null, |it| Reply::Integer(it as i64))

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::{
     call::{Call, parse_integer},
     event::Event,
-    reply::{Answer, Error, MAX_REPLY_BYTES, Reply},
+    reply::{Answer, Error, Reply},
     store::{Collection, Element, Kind},
 };
 
@@ -114,8 +114,8 @@ pub(super) fn sample<'a>(
         event.spend(collection.len())?;
         return Ok(in_order(collection));
     }
-    if wanted > (MAX_REPLY_BYTES / size_of::<Reply>()) as u64 {
-        return Err(Error::long_reply());
+    if wanted > (event.limits.reply_bytes() / size_of::<Reply>()) as u64 {
+        return Err(event.limits.long_reply());
     }
     event.spend(wanted as usize * (1 + (collection.len() >> 12)))?;
     let at = |rank| collection.elements.at(rank as usize);

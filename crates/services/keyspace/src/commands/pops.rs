@@ -8,6 +8,7 @@ use super::members::{kind_of, value, with_score};
 use crate::{
     call::Call,
     event::Event,
+    limits::MAX_STEP_BYTES,
     reply::{Answer, Error, Reply, format_double},
     store::{Element, Kind},
 };
@@ -17,8 +18,8 @@ use crate::{
 const MAX_PUSH_BYTES: usize = 8 << 20;
 /// More than a word adds to a record, and at most twice what it adds to a reply.
 const WORD_BYTES: usize = 32;
-/// A reply of 12 MiB counts as at most 24 MiB, and a full push lacks at most one value of 1 MiB.
-pub const MAX_PUSHES_FOR_POP: usize = 4;
+/// A reply counts as at most twice its size, and two pushes in a row exceed the size of one.
+pub const MAX_PUSHES_FOR_POP: usize = 4 * MAX_STEP_BYTES / MAX_PUSH_BYTES + 1;
 
 struct Pop {
     kind: Kind,
@@ -168,7 +169,7 @@ pub(crate) fn split_push(start: &[Bytes], elements: Chunks<'_, Bytes>) -> Vec<Ve
                 room = MAX_PUSH_BYTES;
             }
         }
-        room -= bytes;
+        room = room.saturating_sub(bytes);
     }
     pushes
 }

@@ -6,7 +6,7 @@ use crate::{
     event::Event,
     host::{Need, Right},
     pattern::Pattern,
-    reply::{Answer, Error, MAX_REPLY_BYTES, Reply, format_double},
+    reply::{Answer, Error, Reply, format_double},
     store::{Key, Kind, Object},
 };
 
@@ -131,7 +131,7 @@ pub(crate) fn keys(event: &mut Event<'_>, call: Call<'_>) -> Answer {
             bytes += entry.0.name.len() + size_of::<Reply>();
             names.push(Reply::Bulk(entry.0.to_bytes()));
         }
-        if bytes > MAX_REPLY_BYTES {
+        if bytes > event.limits.reply_bytes() {
             return Err(Error(
                 "OOM the pattern matches too many keys for one reply: use SCAN".into(),
             ));

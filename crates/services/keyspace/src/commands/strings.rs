@@ -4,7 +4,7 @@ use crate::{
     call::{Call, NO_FLOAT, NO_INTEGER, parse_float, parse_integer, ranks},
     event::Event,
     reply::{Answer, Error, Reply, require},
-    store::{MAX_VALUE_BYTES, Object},
+    store::Object,
 };
 
 pub(crate) fn get(event: &mut Event<'_>, call: Call<'_>) -> Answer {
@@ -153,12 +153,8 @@ pub(crate) fn get_range(event: &mut Event<'_>, call: Call<'_>) -> Answer {
 }
 
 /// Returns a copy of a string, with zeros up to a length.
-pub(super) fn extended(value: &[u8], len: u64) -> Result<Vec<u8>, Error> {
-    if len > MAX_VALUE_BYTES as u64 {
-        return Err(Error::new(format!(
-            "the value would have {len} bytes: use at most {MAX_VALUE_BYTES}"
-        )));
-    }
+pub(super) fn extended(event: &Event<'_>, value: &[u8], len: u64) -> Result<Vec<u8>, Error> {
+    event.limits.check_value("would have", len)?;
     let mut copy = value.to_vec();
     copy.resize(value.len().max(len as usize), 0);
     Ok(copy)
@@ -176,7 +172,7 @@ pub(crate) fn set_range(event: &mut Event<'_>, call: Call<'_>) -> Answer {
         return Ok(Reply::count(old.len()));
     }
     let offset = offset.map_or(old.len() as u64, i64::unsigned_abs);
-    let mut value = extended(&old, offset + part.len() as u64)?;
+    let mut value = extended(event, &old, offset + part.len() as u64)?;
     value[offset as usize..][..part.len()].copy_from_slice(part);
     event
         .update(&key, &value)

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use quipu_coordinator::Now;
+use quipu_scripts::Allowance;
 
 use super::{Effects, Keyspace, Notice};
 use crate::{
@@ -11,12 +12,13 @@ use crate::{
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
     host::Host,
+    limits::Limits,
     record::Entry,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
     store::{Change, Key},
     table::{QUICK, SLOW},
-    unreturned::Removal,
+    unreturned::{Expiry, Removal},
 };
 
 /// A request starts no further step after this many bytes of records and replies.
@@ -38,7 +40,7 @@ struct Context<'a> {
 /// Returns a removal if the reply of a step can have jobs that no push would return.
 fn removal_of(
     step: &Step,
-    position: usize,
+    (position, limits): (usize, Limits),
     progress: &mut Progress,
     reply: &Reply,
 ) -> Option<Removal> {
@@ -46,6 +48,7 @@ fn removal_of(
         step: position,
         key: progress.removed_from.take()?,
         has_any_type: progress.has_script_read_values,
+        keeps_long_strings: limits != Limits::ONE_BATCH,
     };
     let is_final = step.is_compound() && step.takes() && !step.can_be_undone();
     let has_jobs = is_final && removal.jobs(reply).next().is_some();
@@ -77,8 +80,8 @@ impl Keyspace {
         sizes.fold(added, usize::saturating_add)
     }
 
-    /// Runs the first steps of a request, unless it has run before. The records have at most
-    /// 14 MiB. The caller must store them atomically before it passes the outcome on.
+    /// Runs the first steps of a request, unless it has run before. The caller must store the
+    /// records atomically before it passes the outcome on.
     pub fn execute(
         &mut self,
         request: &Request,
@@ -161,7 +164,16 @@ impl Keyspace {
             }
             bytes += progress.written_bytes + reply.size();
             work = work.saturating_add(progress.work.get());
-            outcome.has_taken |= progress.has_taken;
+            outcome.has_taken |= progress.taken_elements > 0;
+            // Version 0.5.0 could not read the pushes that carry these.
+            if self.limits != Limits::ONE_BATCH && (removal.is_some() || step.can_be_undone()) {
+                let step = position;
+                let expiries = progress.expiries.into_iter();
+                let expiries = expiries.map(|(key, at_ms)| Expiry { step, key, at_ms });
+                outcome.expiries.extend(expiries);
+            }
+            let is_refusal = matches!(&reply, Reply::Error(it) if it.starts_with("OOM"));
+            self.refusals += u64::from(is_refusal && context.stores_replies);
             if let Some(removal) = removal {
                 bytes += removal.key.name.len();
                 outcome.removals.push(removal);
@@ -187,17 +199,17 @@ impl Keyspace {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
         let reply = result.as_ref().ok();
-        let removal = reply.and_then(|it| removal_of(step, position, &mut progress, it));
-        let admit = |reply| {
-            if removal.is_some() {
-                self.find_room_for_copy(&reply, bytes)?;
-            }
-            self.admit(step, &progress, bytes, *due, context)
+        let place = (position, self.limits);
+        let removal = reply.and_then(|it| removal_of(step, place, &mut progress, it));
+        let admit = |reply: Reply| {
+            let copied = removal.as_ref().map_or(0, |_| reply.size());
+            self.admit(step, &progress, (bytes, copied), *due, context)
                 .map(|()| reply)
         };
         match result.and_then(admit) {
             Ok(reply) => {
-                due.observe(step.commands(), &progress, (bytes, self.store.bytes()));
+                due.observe(&progress);
+                self.credit.earn(progress.taken_elements);
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
                 }
@@ -207,7 +219,7 @@ impl Keyspace {
                 self.store.revert(std::mem::take(&mut progress.journal));
                 self.scripts.sources = sources;
                 progress.entries.clear();
-                progress.has_taken = false;
+                (progress.taken_elements, progress.expiries) = Default::default();
                 (error.into(), progress, None)
             }
         }
@@ -215,6 +227,7 @@ impl Keyspace {
 
     fn attempt(&mut self, step: &Step, context: Context<'_>) -> (Result<Reply, Error>, Progress) {
         let event = Event {
+            limits: self.limits,
             store: &mut self.store,
             host: context.host,
             now: context.now,
@@ -227,7 +240,7 @@ impl Keyspace {
             progress: Progress::default(),
         };
         let mut executor = Executor {
-            allowance: Default::default(),
+            allowance: Allowance::new(self.limits.script_bytes()),
             event,
             scripts: &mut self.scripts,
             watches: &mut self.watches,
@@ -235,6 +248,7 @@ impl Keyspace {
         let result = executor.run_step(step).map_err(|Abort(error)| error);
         let mut event = executor.event;
         self.random = event.random.get();
+        event.note_last_expiries();
         if context.stores_replies {
             event.progress.written_bytes += result.as_ref().map_or(0, Reply::size);
         }
@@ -244,15 +258,14 @@ impl Keyspace {
         )
     }
 
-    /// Checks the changes of a step against the feature level and the memory. The store had
-    /// `before` bytes without them.
+    /// Checks the changes of a step against the feature level and the memory.
     fn admit(
         &mut self,
         step: &Step,
         progress: &Progress,
-        before: usize,
+        sizes: (usize, usize),
         due: DueJobs,
-        Context { request, now, .. }: Context<'_>,
+        Context { request, .. }: Context<'_>,
     ) -> Result<(), Error> {
         if matches!(request.origin, Origin::Token(_))
             && !progress.entries.iter().all(Entry::is_compatible)
@@ -262,9 +275,7 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        let sender = (request.is_worker, due);
-        let found = self.find_room(step, progress, before, sender, now.elapsed);
-        found.inspect_err(|_| self.refusals += 1)
+        self.find_room(step, progress, sizes, (request.is_worker, due))
     }
 
     /// Logs the changes of a step, and tells watchers, waiters and subscribers.

@@ -14,13 +14,13 @@ use crate::{
     command::Command,
     commands::members::kind_of,
     credit::Credit,
+    limits::Limits,
     messages::{Message, Messages},
     outcomes::Outcomes,
     record::{Entry, Record},
-    retries::Retries,
     returns::Returns,
     scripts::Scripts,
-    store::{Change, Journal, Key, Kind, Object, Store},
+    store::{Change, Journal, Key, Object, Store},
     waiters::Waiters,
     watches::Watches,
 };
@@ -48,12 +48,12 @@ pub struct Keyspace {
     messages: Messages,
     watches: Watches,
     waiters: Waiters,
+    pub(crate) limits: Limits,
     max_bytes: usize,
-    /// The used memory at the last change of the limit, or at a load that exceeds the limit. It
-    /// counts until new jobs fit again.
+    /// The used memory at the last change of the limit, or at a load that exceeds twice the limit.
+    /// It counts until new jobs fit again.
     inherited_bytes: usize,
     credit: Credit,
-    retries: Retries,
     returns: Returns,
     peak_bytes: usize,
     refusals: u64,
@@ -81,6 +81,11 @@ impl Keyspace {
         }
     }
 
+    /// Sets the limits for the next steps. They are [`Limits::ONE_BATCH`] at first.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
     fn used_bytes(&self) -> usize {
         self.store.bytes() + self.scripts.sources.bytes + self.outcomes.bytes()
     }
@@ -93,16 +98,17 @@ impl Keyspace {
     /// A job that was taken from the previous leader can return to this one, so it earns its
     /// credit again.
     fn replay_change(&mut self, key: &Key, change: Change) {
-        let before = self.used_bytes();
-        let source = match change {
-            Change::Cut(..) | Change::Delete => self.store.stored(key).and_then(Object::collection),
-            _ => None,
+        let length = |store: &Store| {
+            let collection = store.stored(key).and_then(Object::collection);
+            collection
+                .filter(|it| it.kind.is_queue())
+                .map(|it| it.len())
         };
-        let source = source.map(|it| it.kind).filter(|it| it.is_queue());
+        let before =
+            matches!(change, Change::Cut(..) | Change::Delete).then(|| length(&self.store));
         self.store.apply(key, change, Journal(None));
-        if let Some(kind) = source {
-            let used = (before, self.used_bytes());
-            self.credit.earn(used, kind == Kind::List, self.max_bytes);
+        if let Some(before) = before.flatten() {
+            self.credit.earn(before - length(&self.store).unwrap_or(0));
         }
     }
 
@@ -192,6 +198,8 @@ impl StateMachine for Keyspace {
     type Reply = ();
     type Notification = Notice;
 
+    const HAS_LARGE_EVENTS: bool = true;
+
     fn replay(&mut self, Record(entry): Record) {
         self.logged_bytes += entry.weight();
         match entry {
@@ -220,7 +228,7 @@ impl StateMachine for Keyspace {
 
     fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
         // Otherwise, each failover would let a full keyspace grow.
-        if self.used_bytes() > self.max_bytes {
+        if self.used_bytes() / 2 > self.max_bytes {
             self.inherited_bytes = self.used_bytes();
         }
         self.outcomes.renew(now.elapsed);

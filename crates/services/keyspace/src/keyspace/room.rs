@@ -1,154 +1,73 @@
-//! Checks a step against the stages of the memory and the credit of taken jobs.
-
-use std::time::Duration;
+//! Decides which steps a nearly full keyspace accepts.
+//!
+//! A producer learns of a refusal. A worker that cannot store a job that it has taken drops it. So
+//! new jobs are refused first, and taken ones last. A step that needs no memory always runs.
 
 use super::Keyspace;
-use crate::{
-    commands::members::kind_of,
-    credit::Purpose,
-    due::{DueJobs, check_take, is_scheduler},
-    event::Progress,
-    memory::{Share, takes_lock},
-    reply::{Error, Reply},
-    request::Step,
-    retries::is_retry,
-    store::Kind,
-};
+use crate::{due::DueJobs, event::Progress, reply::Error, request::Step};
 
-/// Failed jobs stay below this percentage of the limit. More memory stems from a higher limit.
-const MAX_OWN_PERCENT: usize = 115;
+/// The percentage of the limit that a step may fill.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Share {
+    /// A connection that is no worker pushes to a list.
+    NewJob = 90,
+    Other = 100,
+    TakenJob = 200,
+}
 
 impl Keyspace {
-    /// The store has the changes of the step, and had `before` bytes without them.
+    /// The store has the changes of the step, and had `before` bytes without them. `copied` is the
+    /// size of a reply that a node stores if its client misses it.
     pub(super) fn find_room(
         &mut self,
         step: &Step,
         progress: &Progress,
-        before: usize,
+        (before, copied): (usize, usize),
         (is_worker, due): (bool, DueJobs),
-        now: Duration,
     ) -> Result<(), Error> {
-        let (after, used) = (self.store.bytes(), self.used_bytes());
-        let used_before = used - after + before;
-        if self.fits(Share::Push, used_before) {
+        let (after, used, commands) = (self.store.bytes(), self.used_bytes(), step.commands());
+        if used - after + before <= self.ceiling(Share::NewJob) {
             self.inherited_bytes = 0;
+            self.credit.renew();
         }
-        if is_scheduler(step.commands(), progress) {
-            self.check_scheduler(used_before, now)?;
-        }
-        if progress.has_taken {
-            self.count_taken(step, (used_before, used), now)?;
-        }
-        let commands = step.commands();
-        if after <= before || commands.iter().all(|it| it.gives_back) {
+        let mut share = match progress.pushed_elements() {
+            1.. if !is_worker => Share::NewJob,
+            _ => Share::Other,
+        };
+        let is_free = after + copied <= before || commands.iter().all(|it| it.gives_back());
+        if is_free || used <= self.ceiling(share) {
             return Ok(());
         }
-        // Some workers take a job by moving it to another key.
-        if progress.has_taken && self.credit.lets_drain(used) {
-            return Ok(());
-        }
-        let by_contents = Share::of(&progress.entries);
-        let has_failed = by_contents == Share::Schedule && progress.entries.iter().any(is_retry);
-        if has_failed {
-            self.retries.count((used, self.limit_for_returns()), now);
-        }
-        let share = match is_worker {
-            _ if has_failed => Share::Return,
-            _ if due.cover(progress, after - before) => Share::Return,
-            _ if progress.has_taken => Share::All,
-            _ if commands.iter().all(|it| self.returns.is_return(it)) => Share::Return,
-            true => Share::Worker,
-            false if commands.iter().all(takes_lock) => Share::Note,
-            false => by_contents,
-        };
-        let purposes = Purpose::of(share, &progress.entries);
-        let share = if self.store.has_queues() {
-            share
-        } else {
-            Share::All
-        };
-        let adds_jobs = matches!(by_contents, Share::Push | Share::Schedule);
-        if !self.fits(share, used) {
-            if !self.has_credit(purposes, after - before, adds_jobs) {
-                return Err(share.refusal(self.max_bytes));
-            }
-            if !self.fits(Share::All, used) {
-                self.credit.overdraw();
-            }
-        }
-        for &purpose in purposes {
-            self.credit.spend(purpose, after - before);
-        }
-        if adds_jobs && !self.fits(Share::Worker, used) {
-            self.credit.let_drain(used, self.max_bytes);
-        }
-        Ok(())
-    }
-
-    /// No limit applies when a node stores a reply that its client has missed. Scripts could fill
-    /// the memory that way, if they return more than they remove.
-    pub(super) fn find_room_for_copy(&mut self, reply: &Reply, before: usize) -> Result<(), Error> {
-        let would_grow = self.store.bytes() + reply.size() > before;
-        if would_grow && self.used_bytes() / 2 > self.limit_for_returns() {
-            self.refusals += 1;
-            return Err(Share::All.refusal(self.max_bytes));
-        }
-        Ok(())
-    }
-
-    fn check_scheduler(&mut self, used_bytes: usize, now: Duration) -> Result<(), Error> {
-        let limit = self.limit_for_returns();
-        self.retries.check_pop((used_bytes, limit), now)?;
-        // Without waiting jobs, only a due one can free memory.
-        match self.store.has_lists() || used_bytes / MAX_OWN_PERCENT > limit / 100 {
-            true => check_take((used_bytes, limit)),
-            false => Ok(()),
-        }
-    }
-
-    /// `used` is the memory before and after the step.
-    fn count_taken(
-        &mut self,
-        step: &Step,
-        used: (usize, usize),
-        now: Duration,
-    ) -> Result<(), Error> {
-        let mut pops_list = false;
-        if let Step::Command(command) = step
-            && command.spec().pops()
+        // The number of running jobs is unknown. A larger keyspace serves more workers.
+        let running = 100 + (self.max_bytes >> 16);
+        let mut sets = progress.filled_sets().filter(|_| share == Share::Other);
+        if progress.taken_elements > 0
+            || copied > 0
+            || due.cover(progress)
+            || commands.iter().all(|it| self.returns.is_return(it))
+            || sets.any(|it| self.credit.spend(it, running, is_worker))
         {
-            pops_list = kind_of(command.call()) == Kind::List;
-            let fits = self.fits(Share::All, used.0);
-            self.credit.check_pop(used.0, fits)?;
+            share = Share::TakenJob;
         }
-        if pops_list {
-            self.retries
-                .check_pop((used.0, self.limit_for_returns()), now)?;
-        }
-        self.credit.earn(used, pops_list, self.max_bytes);
-        Ok(())
-    }
-
-    fn has_credit(&self, purposes: &[Purpose], bytes: usize, adds_jobs: bool) -> bool {
-        // Waiting jobs stop no pops, so the credit alone would not bound them. The new jobs of a
-        // worker leave room for those that come back.
-        let is_bounded = !adds_jobs || self.fits(Share::All, self.used_bytes());
-        is_bounded && purposes.iter().any(|&it| self.credit.covers(it, bytes))
-    }
-
-    /// A failover inherits the returns above the limit, and must not raise their bound.
-    fn limit_for_returns(&self) -> usize {
-        match self.inherited_bytes / MAX_OWN_PERCENT > self.max_bytes / 100 {
-            true => self.inherited_bytes,
-            false => self.max_bytes,
+        match used <= self.ceiling(share) {
+            true => Ok(()),
+            false => Err(Error::limit(format_args!(
+                "the keyspace is full, and evicts nothing: this write may fill {} % of its {} MiB. \
+                 Run more workers, delete keys, use shorter expiries, or raise \
+                 quipu.keyspace.max.bytes",
+                share as usize,
+                self.max_bytes >> 20
+            ))),
         }
     }
 
-    fn fits(&self, share: Share, used_bytes: usize) -> bool {
-        let limit = match share {
-            Share::Return => self.limit_for_returns(),
-            _ => self.max_bytes,
-        };
-        share.fits(used_bytes, limit) || share.fits_inherited(used_bytes, self.inherited_bytes)
+    /// After a limit was lowered, the memory in use stands for it until new jobs fit again.
+    fn ceiling(&self, share: Share) -> usize {
+        let limit = self.max_bytes.max(self.inherited_bytes);
+        match share {
+            Share::NewJob => self.max_bytes / 100 * Share::NewJob as usize,
+            Share::Other => limit,
+            Share::TakenJob => limit.saturating_add(self.max_bytes),
+        }
     }
 }

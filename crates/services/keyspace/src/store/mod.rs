@@ -21,8 +21,6 @@ pub(crate) use self::{
 
 pub const DATABASES: u8 = 16;
 pub const MAX_KEY_BYTES: usize = 1024;
-/// The limit for a string, and for each other word of a command.
-pub const MAX_VALUE_BYTES: usize = 1 << 20;
 
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Database {
@@ -30,7 +28,6 @@ pub(crate) struct Database {
     pub(crate) expiries: BTreeSet<(i64, Key)>,
     /// The lists by their lengths.
     pub(crate) lists: BTreeSet<(usize, Key)>,
-    sorted_sets: usize,
     bytes: usize,
 }
 
@@ -40,7 +37,6 @@ struct Summary {
     bytes: usize,
     expires_ms: Option<i64>,
     list_length: Option<usize>,
-    sorted_sets: usize,
 }
 
 impl Summary {
@@ -52,7 +48,6 @@ impl Summary {
                 .collection()
                 .filter(|it| it.kind == Kind::List)
                 .map(Collection::len),
-            sorted_sets: (object.kind() == Some(Kind::Sorted)).into(),
         })
     }
 }
@@ -69,7 +64,6 @@ fn reindex<T: Ord>(index: &mut BTreeSet<(T, Key)>, key: &Key, old: Option<T>, ne
 impl Database {
     fn account(&mut self, key: &Key, old: Summary, new: Summary) {
         self.bytes = self.bytes + new.bytes - old.bytes;
-        self.sorted_sets = self.sorted_sets + new.sorted_sets - old.sorted_sets;
         reindex(&mut self.expiries, key, old.expires_ms, new.expires_ms);
         reindex(&mut self.lists, key, old.list_length, new.list_length);
     }
@@ -132,17 +126,6 @@ impl Store {
 
     pub(crate) fn bytes(&self) -> usize {
         self.databases.iter().map(|it| it.bytes).sum()
-    }
-
-    pub(crate) fn has_lists(&self) -> bool {
-        self.databases.iter().any(|it| !it.lists.is_empty())
-    }
-
-    /// Returns whether there is a list or a sorted set.
-    pub(crate) fn has_queues(&self) -> bool {
-        self.databases
-            .iter()
-            .any(|it| it.sorted_sets + it.lists.len() > 0)
     }
 
     /// Returns an object even if it has expired.

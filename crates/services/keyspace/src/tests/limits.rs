@@ -4,7 +4,7 @@ use quipu_coordinator::StateMachine;
 
 use super::{Leader, step};
 use crate::{
-    Origin, Record, Request,
+    Limits, Origin, Record, Request,
     record::Entry,
     store::{Change, Element, Key, Kind},
 };
@@ -23,7 +23,7 @@ fn full_keyspace_refuses_new_jobs_and_lets_workers_drain_it() {
     leader.keyspace.set_max_bytes(500_000);
     let jobs = fill(&mut leader, "sadd queues q; lpush q <1000>");
     assert!(jobs > 350 && fill(&mut leader, "zadd schedule 1 #") > 0);
-    assert!(fill(&mut leader, "setex old# 100 <100>") > 0);
+    assert!(leader.keyspace.store.bytes() <= 500_000);
     for job in 0..jobs {
         for line in [
             "brpop q 0",
@@ -35,26 +35,18 @@ fn full_keyspace_refuses_new_jobs_and_lets_workers_drain_it() {
         }
     }
     assert_eq!(leader.run("lpush q new"), ":1");
-    assert_eq!(leader.keyspace.statistics(0, leader.now).refusals, 3);
+    assert_eq!(leader.keyspace.statistics(0, leader.now).refusals, 2);
 }
 
 #[test]
-fn pop_fails_instead_of_the_note_of_its_job() {
+fn each_taken_job_has_room_for_its_note() {
     let mut leader = Leader::new();
     leader.keyspace.set_max_bytes(500_000);
-    let jobs = fill(&mut leader, "lpush q <1000>");
-    let mut taken = 0;
-    while !leader.run("brpop q 0").starts_with("-OOM") {
-        let note = format!("zadd index 1 {taken}; hset unacked {taken} <1100>");
-        assert_eq!(leader.run(&note), ":1 :1", "{taken}");
-        taken += 1;
+    for job in 0..fill(&mut leader, "lpush q <1000>") {
+        assert!(leader.run("brpop q 0").starts_with("q x"));
+        let note = format!("zadd index 1 {job}; hset unacked {job} <1100>");
+        assert_eq!(leader.run(&note), ":1 :1", "{job}");
     }
-    assert_eq!(leader.run("llen q"), format!(":{}", jobs - taken));
-    assert!((490_000..502_000).contains(&leader.keyspace.store.bytes()));
-    for job in 0..3 {
-        leader.run(&format!("zrem index {job}; hdel unacked {job}"));
-    }
-    assert!(leader.run("brpop q 0").starts_with("q x"));
 }
 
 #[test]
@@ -110,12 +102,8 @@ fn new_jobs_get_no_room_that_due_jobs_have_left() {
 }
 
 #[test]
-fn scheduler_fails_to_take_a_job_instead_of_pushing_the_larger_one() {
-    for (key, size) in [
-        ("schedule", 1500),
-        ("shop:schedule", 3000),
-        ("retry", 40_000),
-    ] {
+fn due_job_can_grow_on_its_way_whatever_its_key_is() {
+    for (key, size) in [("schedule", 1500), ("later", 3000), ("retry", 40_000)] {
         let mut leader = Leader::new();
         leader.limit_to(500_000);
         for job in 0..1400 {
@@ -123,19 +111,13 @@ fn scheduler_fails_to_take_a_job_instead_of_pushing_the_larger_one() {
         }
         leader.is_worker = true;
         let take = |job| format!("eval return~redis.call('zrem',KEYS[1],ARGV[1]) 1 {key} {job}");
-        let mut moved = 0;
-        while leader.run(&take(moved)) == ":1" {
-            moved += 1;
-            assert_eq!(
-                leader.run(&format!("lpush q <{size}>")),
-                format!(":{moved}")
-            );
+        let moved = 400_000 / size;
+        for job in 0..moved {
+            assert_eq!(leader.run(&take(job)), ":1");
+            assert!(leader.run(&format!("lpush q <{size}>")).starts_with(':'));
         }
-        assert!(leader.run(&take(moved)).contains("due jobs stay"));
         assert!(leader.run("lpush q child").starts_with("-OOM"));
-        assert_eq!(leader.run(&format!("zrem {key} 1399")), ":1");
         assert!((0..moved).all(|_| leader.run("brpop q 0").starts_with("q x")));
-        assert_eq!(leader.run(&take(moved)), ":1");
     }
 }
 
@@ -158,17 +140,6 @@ fn due_jobs_drain_after_the_limit_was_lowered() {
 }
 
 #[test]
-fn scheduler_pauses_with_the_pops() {
-    let mut leader = Leader::new();
-    leader.limit_to(500_000);
-    leader.run("zadd schedule 1 job");
-    leader.run("zadd retry 1 <500000>");
-    assert!(leader.run(TAKE_DUE_JOB).contains("pause for 1 s"));
-    leader.skip(1000);
-    assert_eq!(leader.run(TAKE_DUE_JOB), ":2");
-}
-
-#[test]
 fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
@@ -183,60 +154,48 @@ fn hashes_of_another_client_take_neither_the_room_of_a_job_nor_stop_the_pops() {
 }
 
 #[test]
-fn pop_fails_instead_of_the_retry_of_its_job() {
-    let mut leader = Leader::new();
-    leader.limit_to(2_000_000);
-    let jobs = fill(&mut leader, "lpush q <1000>");
-    let mut failed = 0;
-    loop {
-        leader.skip(600_000);
-        leader.is_worker = true;
-        let running = (0..10)
-            .filter(|_| leader.run("brpop q 0").starts_with("q x"))
-            .count();
-        if running == 0 {
-            break;
-        }
-        fill(&mut leader, "lpush children <1000>");
-        fill(&mut leader, &format!("zadd schedule 1 {failed}-#"));
-        leader.is_worker = false;
-        for _ in 0..running {
-            let retry = format!("zadd retry 1 <{}>", 11_000 + failed);
-            assert_eq!(leader.run(&retry), ":1", "{failed}");
-            failed += 1;
+fn failed_jobs_keep_their_room_beside_new_and_scheduled_ones() {
+    for key in ["retry", "any"] {
+        let mut leader = Leader::new();
+        leader.limit_to(500_000);
+        let jobs = fill(&mut leader, "lpush q <5000>");
+        for round in 0..jobs / 10 {
+            leader.is_worker = true;
+            assert!((0..10).all(|_| leader.run("brpop q 0").starts_with("q x")));
+            fill(&mut leader, "lpush children <1000>");
+            fill(&mut leader, &format!("zadd schedule 1 {round}-#"));
+            leader.is_worker = false;
+            for job in 0..10 {
+                let retry = format!("zadd {key} 1 <{}>", 8000 + 10 * round + job);
+                assert_eq!(leader.run(&retry), ":1", "{round}");
+            }
         }
     }
-    for size in 11_000..11_000 + failed {
-        assert_eq!(leader.run(&format!("zrem retry <{size}>")), ":1");
-        assert!(leader.run(&format!("lpush q <{size}>")).starts_with(':'));
-    }
-    assert_eq!(leader.run("llen q"), format!(":{jobs}"));
-    assert!(leader.run("brpop q 0").contains("pops have stopped"));
-    leader.limit_to(3_000_000);
-    assert!(leader.run("brpop q 0").starts_with("q x"));
 }
 
 #[test]
-fn pops_continue_by_themselves_once_the_jobs_succeed() {
-    let mut leader = Leader::new();
-    leader.limit_to(1_000_000);
-    let jobs = fill(&mut leader, "lpush q <1000>");
-    leader.run("brpop q 0");
-    assert_eq!(leader.run("zadd shop:retry 1 <125000>"), ":1");
-    leader.skip(3999);
-    assert!(leader.run("brpop q 0").contains("pause for 4 s"));
-    leader.skip(1);
-    assert!((1..jobs).all(|_| leader.run("brpop q 0").starts_with("q x")));
-}
-
-#[test]
-fn neither_a_failover_nor_a_former_limit_raises_the_bounds_for_good() {
+fn nothing_grows_beyond_twice_the_limit_and_pops_always_run() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
-    leader.run("zadd retry 1 <560000>");
-    leader.fail_over();
-    assert!(leader.run("zadd retry 1 <50000>").starts_with("-OOM"));
+    let (jobs, mut refused) = (fill(&mut leader, "lpush q <1000>"), 0);
+    for job in 0..jobs {
+        if job % 50 == 0 {
+            leader.fail_over();
+        }
+        assert!(leader.run("brpop q 0").starts_with("q x"));
+        let reply = leader.run(&format!("zadd retry 1 <{}>", 9000 + job));
+        refused += usize::from(reply.contains("may fill 200 %"));
+        assert!(leader.keyspace.store.bytes() <= 1_000_000);
+    }
+    assert!(refused > 0);
+}
+
+#[test]
+fn former_limit_does_not_raise_the_bounds_for_good() {
+    let mut leader = Leader::new();
+    leader.run("rpush q a <560000>");
     leader.limit_to(100_000);
+    leader.run("lpop q");
     assert_eq!(leader.run("zadd retry 1 <50000>"), ":1");
     leader.run("flushall");
     fill(&mut leader, "hset other # <1000>");
@@ -276,18 +235,6 @@ fn taken_job_has_room_at_the_next_leader() {
 }
 
 #[test]
-fn worker_can_start_in_a_keyspace_that_results_have_filled() {
-    let mut leader = Leader::new();
-    leader.keyspace.set_max_bytes(500_000);
-    fill(&mut leader, "lpush q <1000>");
-    fill(&mut leader, "setex result# 100 <100>");
-    let binding = "sadd bindings worker; zadd deadlines 1 exchange";
-    assert_eq!(leader.run(binding), ":1 :1");
-    assert!(!leader.run("set lock <200> nx px 300").starts_with('-'));
-    assert!(leader.run("zadd schedule 1 job").starts_with("-OOM"));
-}
-
-#[test]
 fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
     for fails_over in [false, true] {
         let mut leader = Leader::new();
@@ -307,10 +254,11 @@ fn stopping_workers_return_their_jobs_and_the_next_ones_drain_them() {
         }
         assert!(leader.run("lpush q <5000>").starts_with("-OOM"));
         let returned = 40 + fill(&mut leader, "rpush q <5000>");
-        assert!(leader.keyspace.store.bytes() <= 2_400_000);
-        assert!(leader.run("rpoplpush q active").ends_with('x'));
-        leader.run("del active");
-        for job in 1..waiting + returned {
+        assert!(leader.keyspace.store.bytes() <= 4_000_000);
+        for _ in 0..5 {
+            assert!(leader.run("rpop q").ends_with('x'));
+        }
+        for job in 5..waiting + returned {
             assert!(leader.run("brpop emptied q 0").ends_with('x'), "{job}");
             let note = "zadd index 1 job; hset running job <5100>";
             assert_eq!(leader.run(note), ":1 :1", "{job}");
@@ -372,8 +320,8 @@ fn worker_can_move_a_due_job_but_not_exceed_the_limit() {
     assert_eq!(fill(&mut leader, "lpush q #"), 0);
     leader.is_worker = true;
     assert!(fill(&mut leader, "lpush q #") > 0);
-    assert_eq!(leader.run("rpoplpush q active"), "0");
     assert!(leader.keyspace.store.bytes() <= 100_000);
+    assert_eq!(leader.run("rpoplpush q active"), "0");
 }
 
 #[test]
@@ -383,7 +331,7 @@ fn worker_can_move_jobs_after_the_limit_was_lowered() {
     let jobs = fill(&mut leader, "lpush q #");
     leader.keyspace.set_max_bytes(100_000);
     assert_eq!(leader.run("rpoplpush q active"), "0");
-    assert!(fill(&mut leader, "rpoplpush q own#") < jobs / 10);
+    assert!(fill(&mut leader, "rpoplpush q own#") < jobs / 2);
 }
 
 #[test]
@@ -394,6 +342,7 @@ fn worker_can_push_the_job_that_it_has_taken_after_the_limit_was_lowered() {
     let inherited = leader.keyspace.store.bytes();
     leader.keyspace.set_max_bytes(100_000);
     assert!(leader.run("lpush q new").starts_with("-OOM"));
+    leader.run("zpopmax schedule");
     // Celery notes a task on another connection than the one that has taken it.
     assert_eq!(
         leader.run("zadd index 1 task; hset unacked task 1"),
@@ -407,9 +356,8 @@ fn worker_can_push_the_job_that_it_has_taken_after_the_limit_was_lowered() {
             format!(":{}", job + 1)
         );
     }
-    // Each taken job has earned 2 KiB.
     fill(&mut leader, "lpush q #");
-    assert!(leader.keyspace.store.bytes() < inherited + 10 * 2048 + 2000);
+    assert!(leader.keyspace.store.bytes() < inherited + 2000);
 }
 
 #[test]
@@ -439,6 +387,25 @@ fn step_beyond_a_limit_is_undone_even_if_its_script_catches_the_error() {
     for line in ["setrange big 1048576 x", "setbit big 4294967295 1"] {
         assert!(leader.run(line).contains("use at most 1048576"));
     }
+}
+
+#[test]
+fn step_can_move_and_return_a_backlog_of_large_values() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_limits(Limits::new(16 << 20, 64 << 20));
+    for job in 0..3 {
+        let size = (16 << 20) - job;
+        assert_eq!(leader.run(&format!("zadd due 1 <{size}>")), ":1");
+    }
+    let refusal = leader.run(&format!("set a <{}>", (16 << 20) + 1));
+    assert!(refusal.starts_with("-OOM") && refusal.contains("max.value.bytes"));
+    assert!(leader.run("zrange due 0 -1").starts_with("-OOM the reply"));
+    let script = "local~all=redis.call('zrange','due',0,-1)redis.call('del','due')\
+        redis.call('rpush','q',unpack(all))return~all";
+    let reply = leader.perform(step(0, &format!("eval {script} 0")));
+    assert!(reply.size() > 47 << 20);
+    assert_eq!(leader.run("llen q; exists due"), ":3 :0");
+    assert_eq!(leader.keyspace.statistics(0, leader.now).refusals, 1);
 }
 
 #[test]

@@ -130,14 +130,18 @@ impl Leader {
         outcome
     }
 
-    fn perform(&mut self, step: Step) -> Reply {
+    fn next_origin(&mut self) -> Origin {
         self.number += 1;
-        let origin = Origin::Numbered {
+        Origin::Numbered {
             session: 0,
             number: self.number,
             confirmed_below: self.number,
             is_repeat: false,
-        };
+        }
+    }
+
+    fn perform(&mut self, step: Step) -> Reply {
+        let origin = self.next_origin();
         self.send(origin, vec![step])
             .replies
             .pop()
@@ -180,7 +184,9 @@ impl Leader {
     }
 
     fn fail_over(&mut self) {
+        let limits = self.keyspace.limits;
         self.keyspace = self.replayed();
+        self.keyspace.set_limits(limits);
         self.keyspace
             .on_loaded(self.now, Default::default(), &mut self.effects);
     }

@@ -1,7 +1,7 @@
 //! The replies of scripts and transactions that a client has missed.
 
 use super::{Leader, step, text};
-use crate::{MAX_PUSHES_FOR_POP, Origin, Reply, Step};
+use crate::{Limits, MAX_PUSHES_FOR_POP, Origin, Reply, Step};
 
 /// Runs a step whose client leaves, and returns its reply. Its node learns the outcome later.
 fn miss(leader: &mut Leader, line: &str, meanwhile: fn(&mut Leader)) -> String {
@@ -16,7 +16,7 @@ fn miss(leader: &mut Leader, line: &str, meanwhile: fn(&mut Leader)) -> String {
     meanwhile(leader);
     let outcome = leader.send(origin, Vec::new());
     for removal in &outcome.removals {
-        let pushes = removal.keep(&outcome.replies[removal.step]);
+        let pushes = removal.keep(&outcome.replies[removal.step], &outcome.expiries);
         assert!(pushes.len() <= MAX_PUSHES_FOR_POP);
         for push in pushes {
             let reply = leader.perform(Step::Command(push));
@@ -94,4 +94,42 @@ fn missed_replies_cannot_fill_the_memory() {
     let is_refused = |_: &usize| miss(&mut leader, inventing, |_| {}).starts_with("-OOM");
     assert!(matches!((0..30).find(is_refused), Some(15..)));
     assert_eq!(leader.run("eval return~redis.call('lpop','jobs') 0"), "a");
+}
+
+#[test]
+fn kept_reply_expires_with_its_key() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_limits(Limits::new(1 << 20, 0));
+    for (fill, line, ttl) in [
+        ("rpush q a b; pexpire q 50", "lpop q; incr n", ":50"),
+        ("ping", "lrange q 0 0; ltrim q 1 0", ":50"),
+        ("rpush q a b", "lpop q; pexpire q 90", ":90"),
+        ("pexpire q 10", "lrange q 0 -1; del q", ":90"),
+        ("rpush q a b; pexpire q 10", "lpop q; persist q", ":-1"),
+        ("pexpire q 10", "lpop q; incr n", ":-1"),
+    ] {
+        leader.run(fill);
+        miss(&mut leader, line, Leader::fail_over);
+        assert_eq!(leader.run("pttl q:unreturned-replies"), ttl, "{line}");
+    }
+}
+
+#[test]
+fn returned_job_has_the_expiry_of_its_emptied_key() {
+    for (meanwhile, key, ttl) in [
+        ("ping", "q", ":50"),
+        ("set q other", "q:unreturned-list", ":50"),
+        ("rpush q new", "q", ":-1"),
+    ] {
+        let mut leader = Leader::new();
+        leader.keyspace.set_limits(Limits::new(1 << 20, 0));
+        leader.run("rpush q a; pexpire q 50");
+        let (origin, pop) = (leader.next_origin(), super::command(0, "lpop q"));
+        let outcome = leader.send(origin, vec![Step::Command(pop.clone())]);
+        leader.run(meanwhile);
+        for push in pop.give_back(&outcome.replies[0], &outcome.expiries) {
+            leader.perform(Step::Command(push));
+        }
+        assert_eq!(leader.run(&format!("pttl {key}")), ttl, "{meanwhile}");
+    }
 }

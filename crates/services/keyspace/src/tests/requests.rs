@@ -5,7 +5,9 @@ use std::time::Duration;
 use quipu_coordinator::{RequestId, StateMachine, StoredRecord};
 
 use super::{Leader, command, step, text};
-use crate::{MAX_PUSHES_FOR_POP, MAX_VALUE_BYTES, Origin, Outcome, Record, Reply, Step, Watch};
+use crate::{
+    MAX_PUSHES_FOR_POP, Origin, Outcome, Record, Reply, Step, Watch, limits::MAX_STEP_BYTES,
+};
 
 fn attempt(leader: &mut Leader, number: u64, is_repeat: bool, lines: &[&str]) -> Outcome {
     let origin = Origin::Numbered {
@@ -171,11 +173,11 @@ fn each_pop_can_be_given_back_to_a_full_keyspace() {
     for pop in pops.split(',').map(|it| command(0, it)) {
         let reply = leader.perform(Step::Command(pop.clone()));
         assert_ne!(leader.run(read), before);
-        for push in pop.give_back(&reply) {
+        for push in pop.give_back(&reply, &[]) {
             leader.perform(Step::Command(push));
         }
         assert_eq!(leader.run(read), before, "{pop:?}");
-        assert!(pop.give_back(&Reply::NullArray).is_empty());
+        assert!(pop.give_back(&Reply::NullArray, &[]).is_empty());
     }
 }
 
@@ -197,7 +199,7 @@ fn push_that_its_key_refuses_is_set_aside() {
         let reply = leader.perform(step(0, pop));
         leader.run(&format!("set {} text", pop.split(' ').nth(2).unwrap()));
         leader.keyspace.set_max_bytes(0);
-        for push in command(0, pop).give_back(&reply) {
+        for push in command(0, pop).give_back(&reply, &[]) {
             assert!(text(&leader.perform(Step::Command(push))).contains(":unreturned-"));
         }
         assert_eq!(leader.run(read), expected);
@@ -212,7 +214,7 @@ fn no_contents_of_the_keys_make_a_returned_job_fail() {
     leader.run("set q:unreturned-list x; sadd q:unreturned-list-2 x");
     leader.skip(10);
     leader.now.confirmed = false;
-    let push = Step::Command(pop.give_back(&reply).remove(0));
+    let push = Step::Command(pop.give_back(&reply, &[]).remove(0));
     assert_eq!(text(&leader.perform(push)), "q:unreturned-list-3");
     leader.fail_over();
     assert_eq!(leader.run("lrange q:unreturned-list-3 0 -1"), "a");
@@ -226,7 +228,7 @@ fn largest_pop_can_be_given_back() {
     }
     let reply = leader.perform(Step::Command(pop.clone()));
     assert_eq!(leader.run("llen q"), ":0");
-    for push in pop.give_back(&reply) {
+    for push in pop.give_back(&reply, &[]) {
         leader.perform(Step::Command(push));
     }
     assert_eq!(leader.run("llen q"), ":12380");
@@ -235,15 +237,17 @@ fn largest_pop_can_be_given_back() {
 
 #[test]
 fn no_pop_needs_more_pushes_than_its_node_reserves() {
-    for bytes in [0, 1, 100, 700_000, MAX_VALUE_BYTES] {
+    for bytes in [0, 1, 100, 700_000, 9 << 20] {
         let value = Reply::Bulk(vec![b'x'; bytes].into());
         let member = (value.clone(), Reply::Double(-f64::MIN_POSITIVE));
-        let fitting = |size: usize| (12 << 20) / size;
+        let fitting = |size: usize| (20 << 20) / size;
         let members = Reply::Pairs(vec![member; fitting(value.size() + 36)]);
         let values = Reply::Array(vec![value.clone(); fitting(value.size())]);
         for (pop, reply) in [("lpop q 9", values), ("zpopmin q 9", members)] {
-            let pushes = command(0, pop).give_back(&reply).len();
-            assert!((2..=MAX_PUSHES_FOR_POP).contains(&pushes), "{pop} {bytes}");
+            let pushes = command(0, pop).give_back(&reply, &[]).len();
+            assert!(pushes >= 2, "{pop} {bytes}");
+            let for_largest_step = (pushes - 1) * (MAX_STEP_BYTES / (20 << 20));
+            assert!(for_largest_step < MAX_PUSHES_FOR_POP, "{pop} {bytes}");
         }
     }
 }

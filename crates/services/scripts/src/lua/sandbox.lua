@@ -112,6 +112,10 @@ globals.__join = setmetatable(join, {
     right = a
     return join
   end,
+  -- `a >> __join >> b` meets `a` before `b` is evaluated.
+  __shr = function(a)
+    return setmetatable({}, { __shr = function(_, b) return a .. join .. b end })
+  end,
 })
 
 -- Errors. A script cannot catch a limit, which is a userdata or Lua's message about memory.

@@ -15,14 +15,11 @@ use parking_lot::Mutex;
 use quipu_keyspace::{DueJobs, Need, Outcome, Step};
 use quipu_metadata::BrokerError;
 use quipu_proto::peer::v1::KeyspaceUser;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::popped::Popped;
 
-/// A client may close its connection without waiting for the reply to a write. After this time, it
-/// has more likely given up, and sends the write again.
-const UNAWAITED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time after a pop in which a connection may use the memory that is reserved for workers.
 const WORKER_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -89,37 +86,31 @@ impl KeyClient {
         self.popped.get_mut().pop_front_if(|it| it.index < steps)
     }
 
+    /// A pop for a client that has left would only have to be undone.
     pub(crate) fn may_start(&self, step: &Step) -> bool {
-        self.must_finish || !(self.has_given_up() || step.takes() && self.left.is_cancelled())
+        self.must_finish || !(step.can_be_undone() && self.left.is_cancelled())
     }
 
-    /// Returns whether a step may not have run because the client has left.
+    /// Returns whether a write has failed after the client had left.
     pub fn has_given_up(&self) -> bool {
         self.has_given_up.load(Relaxed)
     }
 
-    /// Stops the later commands of the connection, which may depend on one that did not run.
-    pub(crate) fn give_up(&self) {
-        self.has_given_up.store(true, Relaxed);
+    /// Notes that steps have failed. A client that has left cannot react, and its later commands
+    /// can depend on them.
+    pub(crate) fn fail(&self, steps: &[Step]) {
+        let is_needed = |it: &Step| writes(it) && !it.can_be_undone();
+        if self.left.is_cancelled() && steps.iter().any(is_needed) {
+            self.has_given_up.store(true, Relaxed);
+        }
     }
 
     /// Resolves when a request that starts now must not go on.
     pub(crate) async fn abandons(&self, steps: &[Step]) {
-        if self.must_finish {
-            return pending().await;
+        match !self.must_finish && steps.iter().all(Step::can_be_undone) {
+            true => self.left.cancelled().await,
+            false => pending().await,
         }
-        let deadline = Instant::now() + UNAWAITED_TIMEOUT;
-        self.left.cancelled().await;
-        if !steps.iter().any(Step::takes) {
-            // The client's repetition can duplicate such a job, but its failure would lose the job.
-            if self.due_jobs().is_some_and(DueJobs::awaits_push)
-                || steps.iter().any(Step::stores_taken_job)
-            {
-                return pending().await;
-            }
-            sleep_until(deadline).await;
-        }
-        self.give_up();
     }
 
     /// Returns `None` unless the connection is that of a worker.
@@ -140,88 +131,29 @@ impl KeyClient {
 
 #[cfg(test)]
 mod tests {
-    use quipu_coordinator::Now;
-    use quipu_keyspace::{Command, Error, Host, Keyspace, Origin, Request};
-    use quipu_model::TimestampMs;
-    use tokio::time::timeout;
+    use futures::FutureExt;
+    use quipu_keyspace::Command;
 
     use super::*;
-
-    struct Anyone;
-
-    impl Host for Anyone {
-        fn check(&self, _: Need<'_>) -> Result<(), Error> {
-            Ok(())
-        }
-
-        fn may(&self, _: Need<'_>) -> bool {
-            true
-        }
-
-        fn is_stream(&self, _: &[u8]) -> bool {
-            false
-        }
-
-        fn subscribers(&self, _: &[u8]) -> usize {
-            0
-        }
-    }
 
     fn step(line: &'static str) -> Step {
         Step::Command(Command::new(0, line.split(' ').map(Into::into).collect()).unwrap())
     }
 
-    /// Runs the commands. The client then leaves during `next`.
-    async fn is_abandoned(lines: &[&'static str], next: &'static str) -> bool {
-        let request = Request {
-            origin: Origin::Numbered {
-                session: 1,
-                number: 1,
-                confirmed_below: 1,
-                is_repeat: false,
-            },
-            steps: lines.iter().copied().map(step).collect(),
-            is_worker: false,
-            due: DueJobs::default(),
-        };
-        let now = Now {
-            elapsed: Duration::ZERO,
-            wall: TimestampMs::new(0),
-            confirmed: true,
-        };
-        let mut keyspace = Keyspace::new(1 << 20, 0);
+    #[test]
+    fn only_the_pops_of_a_client_that_has_left_stop() {
         let client = KeyClient::new(CancellationToken::new());
-        client.observe(&keyspace.execute(&request, &Anyone, now, &mut Default::default()));
         client.left.cancel();
-        let next = [step(next)];
-        timeout(Duration::from_secs(60), client.abandons(&next))
-            .await
-            .is_ok()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn push_of_a_due_job_outlasts_its_client() {
-        let (add, push) = ("zadd schedule 1 job", "lpush q job");
-        let take = "eval redis.call('zrem','schedule','job') 0";
-        assert!(!is_abandoned(&[add, take], push).await);
-        assert!(is_abandoned(&[add, take], "rpop q").await);
-        assert!(is_abandoned(&[add, take, push], push).await);
-        assert!(is_abandoned(&[add, "zrem schedule job"], push).await);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn failed_and_returned_jobs_outlast_their_client() {
-        for (write, holds_job) in [
-            ("zadd retry 1 job", true),
-            ("zadd shop:dead 1 job", true),
-            ("rpush queue:mail job", true),
-            ("rpush shop:queue:mail:eu job", true),
-            ("zadd schedule 1 job", false),
-            ("lpush queue:mail job", false),
-            ("rpush queue job", false),
-            ("set retry 1", false),
-        ] {
-            assert_ne!(is_abandoned(&["get a"], write).await, holds_job, "{write}");
+        for (line, runs) in [("rpop q", false), ("lpush q a", true), ("eval a 0", true)] {
+            let steps = [step(line)];
+            assert_eq!(client.may_start(&steps[0]), runs, "{line}");
+            assert_eq!(client.abandons(&steps).now_or_never().is_none(), runs);
         }
+        let mixed = [step("rpop q"), step("lpush q a")];
+        assert!(client.abandons(&mixed).now_or_never().is_none());
+        client.fail(&mixed[..1]);
+        assert!(!client.has_given_up());
+        client.fail(&mixed);
+        assert!(client.has_given_up());
     }
 }

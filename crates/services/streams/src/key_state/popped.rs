@@ -1,6 +1,6 @@
 //! The jobs that have left the keyspace, and whose reply has not left the node.
 
-use quipu_keyspace::{Removal, Reply, Step};
+use quipu_keyspace::{Expiry, Removal, Reply, Step};
 
 /// A pop with its reply. Dropping it says that the client has got the reply.
 ///
@@ -14,4 +14,5 @@ pub struct Popped {
     pub(crate) reply: Reply,
     /// Set if the step cannot be undone.
     pub(crate) removal: Option<Removal>,
+    pub(crate) expiries: Vec<Expiry>,
 }

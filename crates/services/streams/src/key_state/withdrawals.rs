@@ -63,18 +63,28 @@ impl Withdrawals {
     }
 
     /// Adds the requests of the file. It stays, because the node can crash before it is done.
-    pub(crate) async fn load(&self, store: &Arc<Store>) -> io::Result<Vec<Entry>> {
+    ///
+    /// Damage gives up only its own lines. The node has other data, and must start.
+    pub(crate) async fn load(&self, store: &Arc<Store>) -> Vec<Entry> {
         let shared = Arc::clone(store);
-        let read = blocking(store, move || shared.read_note(FILE)).await?;
-        let requests = read.or_else(lossy).and_then(|it| parse_all(&it.unwrap_or_default())).map_err(|error| {
-            io::Error::other(format!(
-                "the file `{FILE}` cannot be read: {error}; repair the file, or remove a damaged line, which gives up the jobs that one Redis client was popping at the last stop"
-            ))
-        })?;
+        let read = blocking(store, move || shared.read_note(FILE)).await;
+        let text = read.unwrap_or_else(|it| Err(it.into())).or_else(lossy);
+        let text = text.inspect_err(|error| tracing::error!(
+            %error,
+            "the file `{FILE}` cannot be read, so the jobs that Redis clients were popping at the last stop are not returned: check the disk"
+        ));
+        let (requests, damaged) = parse_all(&text.ok().flatten().unwrap_or_default());
+        if let Some(first_line) = damaged.first() {
+            tracing::error!(
+                lines = damaged.len(),
+                first_line,
+                "the file `{FILE}` is damaged, so some jobs that Redis clients were popping at the last stop are not returned: check the disk"
+            );
+        }
         let mut table = self.0.lock();
         let entries = Vec::from_iter(requests.into_iter().map(|it| table.add(Arc::new(it))));
         table.loaded = entries.iter().map(|it| Arc::downgrade(&it.1)).collect();
-        Ok(entries)
+        entries
     }
 
     /// Empties the file. A stop waits for `hold`, so this write cannot replace that of the stop.
@@ -163,19 +173,23 @@ fn line(request: &Request) -> String {
     )
 }
 
-/// Accepts bytes that are no text, so that the error can name their line.
+/// Accepts bytes that are no text, so that the other lines are read.
 fn lossy(error: io::Error) -> io::Result<Option<String>> {
     let invalid = error.downcast::<FromUtf8Error>()?;
     Ok(Some(String::from_utf8_lossy(invalid.as_bytes()).into()))
 }
 
-fn parse_all(text: &str) -> io::Result<Vec<Request>> {
-    let damaged = |number| io::Error::other(format!("line {number} is damaged"));
+/// Returns the requests, and the numbers of the damaged lines.
+fn parse_all(text: &str) -> (Vec<Request>, Vec<usize>) {
+    let (mut requests, mut damaged) = (Vec::new(), Vec::new());
     let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-    lines
-        .filter(|(_, line)| !line.is_empty())
-        .map(|(number, line)| parse(line).ok_or_else(|| damaged(number)))
-        .collect()
+    for (number, line) in lines.filter(|(_, line)| !line.is_empty()) {
+        match parse(line) {
+            Some(request) => requests.push(request),
+            None => damaged.push(number),
+        }
+    }
+    (requests, damaged)
 }
 
 fn parse(line: &str) -> Option<Request> {
@@ -204,9 +218,9 @@ mod tests {
         let line = line(&request).trim_end().to_owned();
         assert_eq!(parse(&line).unwrap().pack(), request.pack());
         let edited = format!("\u{feff}{line}\r\n\n{line} \n");
-        assert_eq!(parse_all(&edited).unwrap().len(), 2);
-        let refusal = parse_all(&(edited + "x")).err().unwrap();
-        assert_eq!(refusal.to_string(), "line 4 is damaged");
+        assert!(parse_all(&edited).1.is_empty());
+        let (requests, damaged) = parse_all(&format!("{edited}x\n{line}"));
+        assert_eq!((requests.len(), damaged), (3, vec![4]));
         for at in 0..line.len() {
             let other = if &line[at..=at] == "1" { "2" } else { "1" };
             let changed = [&line[..at], other, &line[at + 1..]].concat();
@@ -235,8 +249,7 @@ mod tests {
     fn byte_that_is_no_text_names_its_line() {
         let invalid = String::from_utf8(b"\n\xff\n".into()).unwrap_err();
         let text = lossy(io::Error::other(invalid)).unwrap().unwrap();
-        let refusal = parse_all(&text).err().unwrap();
-        assert_eq!(refusal.to_string(), "line 2 is damaged");
+        assert_eq!(parse_all(&text).1, [2]);
         assert!(lossy(io::ErrorKind::PermissionDenied.into()).is_err());
     }
 }

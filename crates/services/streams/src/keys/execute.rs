@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use quipu_keyspace::{Command, Outcome, Reply, Step};
-use quipu_metadata::{BrokerError, KEYSPACE_LEVEL, Reason, UPGRADE_ADVICE};
+use quipu_keyspace::{Command, Limits, Outcome, Reply, Step};
+use quipu_metadata::{BrokerError, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, Reason, UPGRADE_ADVICE};
 use quipu_proto::peer::v1::{
     CreateKeysTopic, KeyspaceCall, KeyspaceReply, WaitForElement, change_request::Change,
     keyspace_call::Action,
@@ -107,10 +107,23 @@ impl Streams {
         Box::pin(async move {
             let count = steps.iter().take_while(|it| client.may_start(it)).count();
             if count == 0 {
-                client.give_up();
-                return vec![Err(left_error()); steps.len()];
+                return vec![Err(left_error())];
             }
             steps.truncate(count);
+            // A leader of version 0.5.0 would not understand a longer value.
+            if !self.node.metadata.image().supports(LARGE_STEPS_LEVEL) {
+                let mut checks = steps.iter().enumerate().filter_map(|(at, step)| {
+                    let mut commands = step.commands().iter();
+                    let checked = commands.try_for_each(|it| it.check_values(Limits::ONE_BATCH));
+                    Some((at, checked.err()?))
+                });
+                match checks.next() {
+                    Some((0, error)) => return vec![Ok(error.into())],
+                    Some((at, _)) => steps.truncate(at),
+                    None => {}
+                }
+            }
+            let count = steps.len();
             match self.find_keyspace(steps.iter().any(needs_partition)).await {
                 Ok(true) => {}
                 Ok(false) => {
@@ -119,7 +132,10 @@ impl Streams {
                         .map(|it| Ok(self.try_on_empty(it)))
                         .collect();
                 }
-                Err(error) => return vec![Err(error); count],
+                Err(error) => {
+                    client.fail(&steps);
+                    return vec![Err(error); count];
+                }
             }
             if !self.supports_keyspace() {
                 return tokio::select! {
@@ -153,7 +169,7 @@ impl Streams {
             // A reply that arrives after its client has left must not count as delivered.
             biased;
             () = client.abandons(flight.steps()) => return Err(abandoned_error()),
-            outcome = flight.land() => outcome?,
+            outcome = flight.land() => outcome.inspect_err(|_| client.fail(flight.steps()))?,
         };
         if outcome.replies.is_empty() && !outcome.is_blocked {
             let message = "the leader of the keyspace has lost the reply: check the keys";

@@ -7,9 +7,7 @@ use std::{collections::HashSet, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::join_all;
-use quipu_keyspace::{
-    Command, MAX_REPLY_BYTES, Need, Origin, Pattern, Reply, Request, Right, Step,
-};
+use quipu_keyspace::{Command, Limits, Need, Origin, Pattern, Reply, Request, Right, Step};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_proto::peer::v1::{
     ExpireKey, KeyCall, KeyExpiry, KeyItem, ScanKeys, SetKey, key_call::Action,
@@ -220,7 +218,7 @@ impl Streams {
         let pattern = pattern.and_then(|it| Pattern::new(&it).ok());
         let wants_strings = option("type").is_none_or(|it| it.eq_ignore_ascii_case(b"string"));
         let (mut found, mut bytes) = (Vec::new(), 0);
-        while bytes <= MAX_REPLY_BYTES {
+        while bytes <= Limits::ONE_BATCH.command_bytes() {
             let (next, items) = self
                 .ask_held(&[], Action::Scan(ScanKeys { cursor, count }))
                 .await?;

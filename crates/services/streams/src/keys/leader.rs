@@ -6,11 +6,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_coordinator::Now;
 use quipu_keyspace::{
-    Error, Host, Keyspace, Need, Origin, Outcome, Reply, Request, Statistics, Step,
+    Error, Host, Keyspace, Limits, Need, Origin, Outcome, Reply, Request, Statistics, Step,
 };
-use quipu_metadata::{BrokerError, MetadataImage, Reason, stream_names::topic_of};
+use quipu_metadata::{
+    BrokerError, LARGE_STEPS_LEVEL, MetadataImage, Reason, stream_names::topic_of,
+};
 use quipu_node::{CoordinatorHandle, Node, RunningReplica, Runtime};
-use quipu_proto::peer::v1::{ExecuteCommands, KeyspaceCall, KeyspaceReply, keyspace_call::Action};
+use quipu_proto::peer::v1::{
+    ExecuteCommands, KeyspaceCall, KeyspaceReply, change_request::Change, keyspace_call::Action,
+};
 
 use super::statistics::encode;
 use crate::{
@@ -87,6 +91,18 @@ impl Streams {
         setting.map_or(self.keys.default_max_bytes, |it| it as usize)
     }
 
+    /// Returns the limits of values and steps.
+    pub fn keyspace_limits(&self) -> Limits {
+        let image = self.node.metadata.image();
+        match image.supports(LARGE_STEPS_LEVEL) {
+            true => Limits::new(
+                image.cluster_config.value_bytes as usize,
+                self.max_keyspace_bytes(),
+            ),
+            false => Limits::ONE_BATCH,
+        }
+    }
+
     /// Returns the figures of the last second, if this node leads the keyspace.
     pub fn keyspace_figures(&self) -> Option<Statistics> {
         let replica = self.keys.replica.read().upgrade()?;
@@ -128,9 +144,16 @@ impl Streams {
     ) -> Result<Outcome, BrokerError> {
         let replica = self.keys_replica()?;
         let handle = &replica.machine.handle;
+        let limits = self.keyspace_limits();
         // A request without steps withdraws an earlier one.
         if request.steps.is_empty() || request.steps.iter().any(writes) {
             handle.check_space()?;
+            let used_level = self.node.metadata.image().used_feature_level;
+            if limits != Limits::ONE_BATCH && used_level < LARGE_STEPS_LEVEL {
+                let change = Change::UseFeatureLevel(LARGE_STEPS_LEVEL);
+                let changed = Box::pin(self.node.controller()?.change_and_wait(change, None)).await;
+                changed.map_err(|it| BrokerError::new(it.reason, it.message))?;
+            }
         }
         let awaited = Arc::new((request, Arc::clone(&replica.leadership)));
         let (examined, queued) = (Arc::downgrade(&awaited), Arc::downgrade(&awaited));
@@ -148,6 +171,7 @@ impl Streams {
             let (request, leadership) = &*awaited;
             let (node, audience) = (&*node, &leadership.audience);
             keyspace.set_max_bytes(max_bytes);
+            keyspace.set_limits(limits);
             let outcome = keyspace.execute(
                 request,
                 &Surroundings {
@@ -197,6 +221,7 @@ impl Streams {
             confirmed: true,
         };
         let mut empty = Keyspace::new(self.max_keyspace_bytes(), 0);
+        empty.set_limits(self.keyspace_limits());
         let mut outcome = empty.execute(&request, &surroundings, now, &mut Default::default());
         outcome.replies.pop().unwrap_or(Reply::NullArray)
     }

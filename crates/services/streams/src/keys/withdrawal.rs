@@ -1,6 +1,6 @@
 //! Returns the jobs that no client has received, also after a restart of their node.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{iter::from_fn, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Removal, Reply, Request, Step};
@@ -24,15 +24,9 @@ const CLEAR_BACKOFF: Duration = Duration::from_secs(10);
 
 impl Streams {
     /// Continues the withdrawals that the last stop has stored.
-    ///
-    /// # Errors
-    /// Returns an error if their file is damaged or cannot be read.
-    pub fn resume_withdrawals<'a>(
-        self: &'a Arc<Self>,
-        store: &'a Arc<Store>,
-    ) -> BoxFuture<'a, io::Result<()>> {
+    pub fn resume_withdrawals<'a>(self: &'a Arc<Self>, store: &'a Arc<Store>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let entries = self.keys.withdrawals.load(store).await?;
+            let entries = self.keys.withdrawals.load(store).await;
             match entries.is_empty() {
                 true => self.keys.numbers.confirm_earlier_sessions(),
                 false => spawn(
@@ -40,7 +34,6 @@ impl Streams {
                     Box::pin(resume(Arc::clone(self), Arc::clone(store), entries)),
                 ),
             }
-            Ok(())
         })
     }
 
@@ -83,15 +76,18 @@ pub(super) fn keep_popped(steps: &[Step], outcome: &Outcome, client: &KeyClient)
 
 fn pops_of<'a>(steps: &'a [Step], outcome: &'a Outcome) -> impl Iterator<Item = Popped> + 'a {
     let mut removals = outcome.removals.iter().peekable();
+    let mut expiries = outcome.expiries.iter().peekable();
     let answered = steps.iter().zip(&outcome.replies).enumerate();
     answered.filter_map(move |(index, (step, reply))| {
         let removal = removals.next_if(|it| it.step == index).cloned();
+        let expiries = from_fn(|| expiries.next_if(|it| it.step == index).cloned()).collect();
         let has_popped = step.can_be_undone() && !matches!(reply, Reply::Null | Reply::NullArray);
         (has_popped || removal.is_some()).then(|| Popped {
             index,
             step: only_pops(step),
             reply: reply.clone(),
             removal,
+            expiries,
         })
     })
 }
@@ -240,12 +236,15 @@ fn only_pops(step: &Step) -> Step {
 fn pushes_for(pops: &[Popped]) -> Vec<Command> {
     let mut pushes = Vec::new();
     for popped in pops {
+        let expiries = &popped.expiries;
         match (&popped.removal, &popped.step, &popped.reply) {
-            (Some(removal), _, reply) => pushes.push(removal.keep(reply)),
-            (None, Step::Command(command), reply) => pushes.push(command.give_back(reply)),
+            (Some(removal), _, reply) => pushes.push(removal.keep(reply, expiries)),
+            (None, Step::Command(command), reply) => {
+                pushes.push(command.give_back(reply, expiries))
+            }
             (None, Step::Transaction(commands, _), Reply::Array(replies)) => {
                 let pairs = commands.iter().zip(replies);
-                pushes.extend(pairs.map(|(command, reply)| command.give_back(reply)));
+                pushes.extend(pairs.map(|(command, reply)| command.give_back(reply, expiries)));
             }
             _ => {}
         }
