@@ -27,9 +27,16 @@ pub(super) struct MessageIds {
     /// The newest record for each half of a hash.
     by_hash: HashMap<u64, Offset>,
     count: usize,
-    /// Times as [`Now::elapsed`](crate::Now), each with the offset before which all ids were known
-    /// by then. This is not stored.
-    arrivals: VecDeque<(Duration, Offset)>,
+    /// When the ids became known. This is not stored.
+    arrivals: VecDeque<Arrivals>,
+}
+
+/// The ids before `end` were known by the time `last`. Times are [`Now::elapsed`](crate::Now).
+#[derive(Debug)]
+struct Arrivals {
+    first: Duration,
+    last: Duration,
+    end: Offset,
 }
 
 impl MessageIds {
@@ -90,22 +97,43 @@ impl MessageIds {
     /// Notes that the ids before `end` are known. The time is precise to a 16th of the window.
     pub(super) fn note_arrival(&mut self, end: Offset, now: Duration, window: Duration) {
         match self.arrivals.back_mut() {
-            Some((at, known)) if *at >= now => *known = end,
-            _ => self.arrivals.push_back((now + window / 16, end)),
+            Some(it) if now <= it.first + window / 16 => (it.last, it.end) = (now, end),
+            _ => self.arrivals.push_back(Arrivals {
+                first: now,
+                last: now,
+                end,
+            }),
         }
-        while self.arrivals.get(1).is_some_and(|it| it.0 + window < now) {
+        while self
+            .arrivals
+            .get(1)
+            .is_some_and(|it| it.last + window < now)
+        {
             self.arrivals.pop_front();
         }
     }
 
     /// Returns the offset before which all ids have been known for a whole window.
     pub(super) fn known_for(&self, window: Duration, now: Duration) -> Offset {
-        let old = self.arrivals.iter().take_while(|it| it.0 + window < now);
-        old.last().map_or(Offset::ZERO, |it| it.1)
+        let old = self.arrivals.iter().take_while(|it| it.last + window < now);
+        old.last().map_or(Offset::ZERO, |it| it.end)
     }
 }
 
 /// Returns the place of the first id at or after an offset.
 fn index(ids: &[(Offset, MessageId)], offset: Offset) -> usize {
     ids.partition_point(|it| it.0 < offset)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shorter_window_applies_to_the_known_ids() {
+        let (mut ids, second) = (MessageIds::default(), Duration::from_secs(1));
+        ids.note_arrival(Offset::new(7), 10 * second, 3600 * second);
+        assert_eq!(ids.known_for(second, 11 * second), Offset::ZERO);
+        assert_eq!(ids.known_for(second, 12 * second), Offset::new(7));
+    }
 }

@@ -82,7 +82,7 @@ impl Report {
         let (holder, bytes) = self.usage.largest.filter(|_| ratio >= WARNING_RATIO)?;
         let [held, max] = [bytes, self.usage.max_bytes].map(|it| it as f64 / f64::from(1 << 20));
         Some(format!(
-            "the memory budget {name} is {:.0} % full, and its largest holder {holder:?} has {held:.1} of its {max:.1} MiB. {advice}, or raise --memory",
+            "the memory budget {name} has {max:.1} MiB, and its largest holder {holder:?} has {held:.1} MiB, which is {:.0} % of what it can get. {advice}, or raise --memory",
             100.0 * ratio
         ))
     }
