@@ -89,6 +89,12 @@ fn write_tables(
             "node {node} does not respond or has an older version: its figures are missing"
         )?;
     }
+    if !report.partial_groups.is_empty() {
+        writeln!(
+            out,
+            "some groups lack the rows of topics that the user may not describe"
+        )?;
+    }
     if !current.nodes.is_empty() {
         let headings = [
             "NODE",
@@ -228,7 +234,7 @@ fn group_row(
         _ => "",
     };
     let of_queue = |count: u64| match group.queue {
-        true => count.to_string(),
+        true => format!("{bound}{count}"),
         false => "-".to_owned(),
     };
     [

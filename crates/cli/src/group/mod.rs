@@ -96,8 +96,8 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
                 Err(error) => return Err(list::explain(&client, &name, error).await),
             };
             let mut progress = progress(&client.admin(), &name, &group).await?;
-            add_measurements(&client, name, &mut progress).await;
-            describe(&group, &progress, shared.json)?;
+            let is_partial = add_measurements(&client, name, &mut progress).await;
+            describe(&group, (&progress, is_partial), shared.json)?;
             for of_topic in progress.chunk_by(|a, b| a.topic == b.topic) {
                 let lagging = of_topic.iter().filter(|it| it.lag() > Some(0));
                 let partitions: Vec<_> = lagging.map(|it| it.partition).collect();
@@ -246,15 +246,16 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
     Ok(all)
 }
 
-async fn add_measurements(client: &Client, group: String, progress: &mut [Progress]) {
+/// Returns whether the group also reads a topic that the user may not describe.
+async fn add_measurements(client: &Client, group: String, progress: &mut [Progress]) -> bool {
     let query = StatisticsQuery {
         group,
         ..StatisticsQuery::default()
     };
     // Brokers of older versions have no statistics.
-    let statistics = client.monitor().statistics(&query).await;
+    let report = client.monitor().report(&query).await.unwrap_or_default();
     let mut measured = BTreeMap::new();
-    for group in statistics.iter().flat_map(|it| &it.groups) {
+    for group in &report.statistics.groups {
         for it in &group.partitions {
             measured.insert((&*group.topic, it.partition), it);
         }
@@ -272,9 +273,14 @@ async fn add_measurements(client: &Client, group: String, progress: &mut [Progre
         }
         it.lag_seconds = Some(measured.lag_seconds);
     }
+    report.partial_groups.contains(&query.group)
 }
 
-fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Result<()> {
+fn describe(
+    group: &GroupDescription,
+    (progress, has_hidden_topics): (&[Progress], bool),
+    json: bool,
+) -> Result<()> {
     let mut out = stdout().lock();
     let listing = group.group.clone().unwrap_or_default();
     if json {
@@ -286,11 +292,17 @@ fn describe(group: &GroupDescription, progress: &[Progress], json: bool) -> Resu
         object["members"] = members.collect::<Vec<_>>().into();
         let partitions = progress.iter().map(progress_json);
         object["partitions"] = partitions.collect::<Vec<_>>().into();
+        if has_hidden_topics {
+            object["has_hidden_topics"] = true.into();
+        }
         writeln!(out, "{object}")?;
         return Ok(());
     }
     let lag: u64 = progress.iter().filter_map(Progress::lag).sum();
     let lag = match progress.iter().filter(|it| it.end.is_none()).count() {
+        0 if has_hidden_topics => {
+            format!("at least {lag} (the user may not describe all its topics)")
+        }
         0 => lag.to_string(),
         unknown => format!("at least {lag} (unknown in {unknown} partition(s))"),
     };

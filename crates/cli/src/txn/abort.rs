@@ -76,7 +76,11 @@ async fn abort_hanging(
         bail!("{name} has no open transaction: see `quipu txn list --hanging`");
     };
     ensure!(
-        args.force || transactions.hanging().await?.iter().any(is_named),
+        args.force
+            || super::find_hanging(transactions)
+                .await?
+                .iter()
+                .any(is_named),
         "the transaction of {name} is not hanging: abort it by its id, which `quipu txn list` shows"
     );
     args.confirm

@@ -5,8 +5,9 @@ mod print;
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
+use quipu_client::{Client, OpenTransaction, Transactions};
 
 use crate::{connect::ConnectArgs, units::parse_duration};
 
@@ -63,10 +64,10 @@ pub(crate) async fn run(args: TxnArgs) -> Result<()> {
             json,
             connect,
         } => {
-            let transactions = connect.connect().await?.transactions();
+            let client = connect.connect().await?;
             match hanging {
-                true => print::hanging(&transactions.hanging().await?, json),
-                false => print::list(&transactions.list(open_for).await?, json),
+                true => list_hanging(&client, json).await,
+                false => print::list(&client.transactions().list(open_for).await?, json),
             }
         }
         TxnCommand::Describe { id, json, connect } => {
@@ -75,4 +76,29 @@ pub(crate) async fn run(args: TxnArgs) -> Result<()> {
         }
         TxnCommand::Abort(args) => abort::run(args).await,
     }
+}
+
+/// The brokers omit what the user may not describe. Only a right to all names covers this one.
+const UNUSED_NAME: &str = "0-any-name";
+
+async fn find_hanging(transactions: &Transactions) -> Result<Vec<OpenTransaction>> {
+    let hanging = transactions.hanging().await?;
+    if !hanging.is_empty() {
+        let described = transactions.describe(UNUSED_NAME).await;
+        ensure!(
+            !described.is_err_and(|it| it.is_forbidden()),
+            "cannot tell open transactions from hanging ones: the user needs Describe on all transactional ids"
+        );
+    }
+    Ok(hanging)
+}
+
+async fn list_hanging(client: &Client, json: bool) -> Result<()> {
+    print::hanging(&find_hanging(&client.transactions()).await?, json)?;
+    let described = client.admin().describe_topic(UNUSED_NAME).await;
+    ensure!(
+        !described.is_err_and(|it| it.is_forbidden()),
+        "the list can lack hanging transactions: the user needs Describe on all topics"
+    );
+    Ok(())
 }
