@@ -267,7 +267,7 @@ def test_stream_command_must_not_separate_a_read_from_its_trim(connect, key):
     script = ("EVAL", "return redis.call('LRANGE', KEYS[1], 0, 0)", 1, key)
     for commands in (
         [read, add, trim],
-        [add, read, trim],
+        [add, read, ("GET", "k" * 2000), trim],
         [add, read, add, trim],
         [add, read, *[("LLEN", key)] * 512, trim],
         [add, read, ("DEL", "audit"), trim],
@@ -280,6 +280,7 @@ def test_stream_command_must_not_separate_a_read_from_its_trim(connect, key):
     assert wire.pipeline([("MULTI",), read, trim, add, ("EXEC",)])[-1][0] == [b"a"]
     assert wire.pipeline([("MULTI",), add, ("LPOP", key, 1), ("EXEC",)])[-1][1] == [b"b"]
     assert wire.pipeline([("MULTI",), read, add, ("RPUSH", key, "c"), ("EXEC",)])[-1][2] == 1
+    assert wire.pipeline([("MULTI",), add, read, trim, ("EXEC",)])[-1][1:] == [[b"c"], "+OK"]
 
 
 def test_jobs_find_a_key_although_others_have_another_type(server, connect, key):

@@ -76,7 +76,10 @@ def test_entry_stays_pending_after_a_write_that_was_given_up(server, wire, key, 
     acknowledge = ("XACK", stream, "g", entry)
     rest = [("MULTI",), acknowledge, ("EXEC",)] if in_transaction else [acknowledge]
     send_and_leave(server, ("EVAL", "redis.call('RPUSH', KEYS[1], 'payload')", 1, key), *rest, seconds=FAILURE_SECONDS)
-    assert wire.call("XPENDING", stream, "g")[0] == 1
+    # A node that is cut off closes its connections.
+    server.cluster.wait_until_healthy()
+    with contextlib.closing(Raw(server.ports[1])) as later:
+        assert later.call("XPENDING", stream, "g")[0] == 1
 
 
 def test_all_commands_of_a_client_that_has_left_run_except_its_pops(server, wire, key):
@@ -86,9 +89,9 @@ def test_all_commands_of_a_client_that_has_left_run_except_its_pops(server, wire
 
 
 def test_idle_client_does_not_delay_a_stop():
-    with servers.quipu(1) as alone, contextlib.closing(Raw(alone.ports[1])) as idle:
+    with servers.quipu(3) as own, contextlib.closing(Raw(own.ports[1])) as idle:
         assert idle.pipeline([("RPUSH", "q", "." * 500_000), ("RPOP", "q")])[0] == 1
-        node = alone.cluster.nodes[1]
+        node = own.cluster.nodes[1]
         node.process.terminate()
         assert node.process.wait(60) == 0
         assert "unfinished commands" not in (node.data / "log").read_text()

@@ -6,6 +6,7 @@ import os
 import re
 import socket
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -346,3 +347,10 @@ def test_large_values_and_messages_pass_through_each_node(connect):
             subscriber.call("SUBSCRIBE", port)
             assert client.pipeline([("MULTI",), ("LPUSH", "q", value), ("PUBLISH", port, value), ("EXEC",)])[-1] == [1, 1]
             assert subscriber.read()[2] == value and client.call("BRPOP", "q", 1)[1] == value
+
+
+def test_large_transactions_of_one_host_take_turns(server, connect):
+    commands = [("MULTI",), ("SET", "a", b"v" * (16 << 20)), ("SET", "b", b"v" * (16 << 20)), ("EXEC",)]
+    with ThreadPoolExecutor(4) as pool:
+        assert list(pool.map(lambda it: it.pipeline(commands)[-1], [connect(server.ports[1]) for _ in range(4)])) == [["+OK"] * 2] * 4
+    assert connect(server.ports[1]).call("DEL", "a", "b") == 2

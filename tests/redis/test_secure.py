@@ -116,6 +116,11 @@ def test_forbidden_command_discards_its_transaction(owner, user, forbidden):
     assert not shop.exists("shop")
 
 
+def test_transaction_needs_its_rights_in_the_database_that_it_selects(user):
+    with user("--read --write --topic key2:only").pipeline() as transaction:
+        assert transaction.execute_command("SELECT", 2).rpush("only", 1).execute()[1] == 1
+
+
 def test_lists_omit_what_the_user_may_not_describe(owner, user):
     owner.xgroup_create("listed", "hidden", 0, mkstream=True)
     owner.xadd("unlisted", {"a": 1})

@@ -26,6 +26,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time in which a cut-off node still starts the rest of a dismissed pipeline.
 const REST_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMORY_STEP: usize = 256 << 10;
+/// Beyond this, a connection first takes a place for the largest request that it can send. Several
+/// could otherwise hold a part of their memory, and wait for the rest until they all fail.
+const MAX_UNANNOUNCED_BYTES: usize = 4 << 20;
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Connection {
@@ -35,6 +38,8 @@ struct Connection {
     address: std::net::IpAddr,
     /// The memory of a large command or a large transaction, with its size.
     reserved: (MemoryPermit, usize),
+    /// Whether `reserved` includes the place of a large request.
+    is_admitted: bool,
     /// The time by which the client must have logged in, or used the reserved memory.
     deadline: Option<Instant>,
     /// The time at which an ending connection first went on with its pipeline.
@@ -52,6 +57,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         slot: None,
         address,
         reserved: Default::default(),
+        is_admitted: false,
         deadline: Some(Instant::now() + LOGIN_TIMEOUT),
         ending_since: None,
     };
@@ -91,6 +97,10 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         pipeline.reply(Err(error));
     }
     pipeline.socket.close(hold, api.stopping()).await;
+}
+
+fn no_memory() -> Error {
+    Error("OOM the node has no memory for this command or transaction: send smaller ones, or raise --memory".into())
 }
 
 impl Connection {
@@ -176,15 +186,9 @@ impl Connection {
     }
 
     fn decode(&mut self, commands: &mut Vec<Result<Command, Error>>) -> Result<(), ProtocolError> {
+        let sizes = self.pipeline.client.shared.api.redis_limits();
         let limits = match self.slot {
-            Some(_) => Limits::client(
-                self.pipeline
-                    .client
-                    .shared
-                    .api
-                    .redis_limits()
-                    .command_bytes(),
-            ),
+            Some(_) => Limits::client(sizes.command_bytes()),
             None => Limits::STRANGER,
         };
         while let Some(request) = self
@@ -192,11 +196,7 @@ impl Connection {
             .decode(&mut self.pipeline.socket.input, limits)?
         {
             commands.push(match request.is_skipped() {
-                true => Err(Error(format!(
-                    "OOM the command exceeds {} MiB or {} arguments: send a smaller one, or raise quipu.keyspace.max.value.bytes",
-                    limits.bytes >> 20,
-                    limits.words
-                ))),
+                true => Err(sizes.long_command(limits.words).into()),
                 false => Command::new(request),
             });
             // The next command may have the limits of a known client.
@@ -216,20 +216,38 @@ impl Connection {
             return Ok(());
         };
         if self.reserved.1 > 0 && has_served && self.pipeline.queued_bytes() == 0 {
-            (self.reserved, self.deadline) = Default::default();
+            (self.reserved, self.is_admitted, self.deadline) = Default::default();
             // The buffer of a large command would stay with an idle connection.
             self.pipeline.socket.input = self.pipeline.socket.input[..].into();
         }
+        if wanted > user.memory.max_request_bytes() {
+            return Err(no_memory());
+        }
         while self.reserved.1 < wanted {
             let reserving = async {
-                self.reserved
-                    .0
-                    .merge(user.memory.admit_request(MEMORY_STEP).await);
+                if wanted <= MAX_UNANNOUNCED_BYTES {
+                    self.reserved
+                        .0
+                        .merge(user.memory.admit_request(MEMORY_STEP).await);
+                } else if !std::mem::replace(&mut self.is_admitted, true) {
+                    let limits = self.pipeline.client.shared.api.redis_limits();
+                    let bytes = match self.pipeline.has_transaction() {
+                        true => limits.transaction_bytes(),
+                        false => limits.command_bytes(),
+                    };
+                    let bytes = bytes.min(user.memory.max_request_bytes());
+                    self.reserved
+                        .0
+                        .merge(user.memory.admit_request(bytes).await);
+                    self.reserved
+                        .0
+                        .merge(user.memory.admit_large_request(bytes).await?);
+                }
                 user.memory.reserve_for_request(MEMORY_STEP).await
             };
-            let permit = Box::pin(timeout(MEMORY_TIMEOUT, reserving)).await.map_err(|_| {
-                Error("OOM the node has no memory for this command or transaction: send smaller ones, or raise --memory".into())
-            })??;
+            let permit = Box::pin(timeout(MEMORY_TIMEOUT, reserving))
+                .await
+                .map_err(|_| no_memory())??;
             self.reserved.0.merge(permit);
             self.reserved.1 += MEMORY_STEP;
             self.deadline

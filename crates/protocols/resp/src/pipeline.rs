@@ -187,7 +187,10 @@ impl Pipeline {
             (Kind::Watch, None) => Box::pin(self.watch(&command)).await,
             (Kind::Multi, None) => {
                 let limits = self.client.shared.api.redis_limits();
-                self.transaction = Some(Transaction::new(limits.transaction_bytes()));
+                self.transaction = Some(Transaction::new(
+                    limits.transaction_bytes(),
+                    self.client.database,
+                ));
                 Ok(Value::OK)
             }
             (_, None) => Err(Error::new(format!("{} without MULTI", name.to_uppercase()))),
@@ -204,7 +207,7 @@ impl Pipeline {
             (_, Some(open)) => {
                 let context = self.client.context(false)?;
                 let checked = match context.calls().has_acls() {
-                    true => Box::pin(rights::check(context, &command)).await,
+                    true => Box::pin(rights::check(context, open.database, &command)).await,
                     false => Ok(()),
                 };
                 open.queue(checked.map(|()| command))

@@ -52,8 +52,20 @@ impl Executor<'_> {
         let (mut replies, mut bytes) = (Vec::new(), 0);
         for command in step.commands() {
             let reply = self.run(command)?;
+            // A script or a flush finds its missing right only when it runs.
+            if let (Step::Transaction(..), Reply::Error(text)) = (step, &reply)
+                && text.starts_with("NOPERM")
+            {
+                return Err(Abort(Error(text.clone())));
+            }
             bytes += reply.size();
-            if bytes > self.event.limits.reply_bytes() + self.event.progress.written_bytes {
+            let limit = self.event.limits.reply_bytes() + self.event.progress.written_bytes;
+            // A value from the time of a higher limit must not block its list.
+            let is_one_value = || {
+                let largest = reply.leaves().map(Reply::size).max().unwrap_or(0);
+                largest > self.event.limits.value_bytes + (1 << 10) && bytes - largest <= limit
+            };
+            if bytes > limit && !is_one_value() {
                 return Err(Abort(self.event.limits.long_reply()));
             }
             replies.push(reply);

@@ -62,6 +62,15 @@ impl Limits {
         ))
     }
 
+    /// Returns the error for a command that exceeds [`Limits::command_bytes`], or has too many words.
+    pub fn long_command(self, max_words: usize) -> Error {
+        Error::limit(format_args!(
+            "the command exceeds {} MiB or {max_words} arguments: send a smaller one, or {}",
+            self.command_bytes() >> 20,
+            self.advice("quipu.keyspace.max.value.bytes")
+        ))
+    }
+
     fn advice(self, setting: &str) -> String {
         match self == Self::ONE_BATCH {
             true => "finish the upgrade to feature level 12".to_owned(),

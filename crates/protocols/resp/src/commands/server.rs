@@ -7,7 +7,7 @@ use crate::{
     client::Client,
     error::{Error, Reply},
     table::{COMMANDS, Command, Spec, find},
-    wire::Value,
+    wire::{Request, Value},
 };
 
 const CLIENT: [(&str, i8); 5] = [
@@ -25,15 +25,20 @@ const COMMAND: [(&str, i8); 5] = [
     ("help", 2),
 ];
 
+/// Returns the database that a `SELECT` names.
+pub(crate) fn selected(request: &Request) -> Result<u8, Error> {
+    let number = u8::try_from(Arguments::from(request, 1).integer()?).ok();
+    let known = number.filter(|it| *it < DATABASES);
+    known.ok_or_else(|| Error::new("DB index is out of range"))
+}
+
 pub(crate) fn perform(client: &mut Client, command: &Command) -> Reply {
     let request = &command.request;
     match (command.spec.name, request.count()) {
         ("ping", 1) => Ok(Value::Status("PONG")),
         ("ping" | "echo", 2) => Ok(Value::Bulk(request.share(request.word(1)))),
         ("select", _) => {
-            let number = u8::try_from(Arguments::from(request, 1).integer()?).ok();
-            let known = number.filter(|it| *it < DATABASES);
-            client.database = known.ok_or_else(|| Error::new("DB index is out of range"))?;
+            client.database = selected(request)?;
             Ok(Value::OK)
         }
         ("unwatch", _) => {

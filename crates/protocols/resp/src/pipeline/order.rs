@@ -100,12 +100,11 @@ pub(super) fn check_takes(
         }
         read.extend(found);
         let run = &later[..keys_in_run(context, later)];
-        // Such a command ends its run once the stream exists.
-        let names_new = |it: &Command| {
-            let keys = keys_of(it);
-            keys.into_iter().any(|it| streams.contains(it))
+        // An invalid command ends its run, and so does one for a stream that is new by then.
+        let ends_run = |it: &Command| {
+            convert(0, it).is_err() || keys_of(it).into_iter().any(|it| streams.contains(it))
         };
-        let length = run.iter().position(names_new).unwrap_or(run.len());
+        let length = run.iter().position(ends_run).unwrap_or(run.len());
         (step, later) = later.split_at(length.max(1));
     }
 }

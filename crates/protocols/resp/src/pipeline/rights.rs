@@ -17,23 +17,34 @@ use crate::{
 };
 
 /// Returns only the error of a missing right. A command reports the others when it runs.
-pub(super) async fn check(context: Context<'_>, command: &Command) -> Result<(), Error> {
-    match check_all(context, command).await.map_err(Error::from) {
+pub(super) async fn check(
+    context: Context<'_>,
+    database: u8,
+    command: &Command,
+) -> Result<(), Error> {
+    match check_all(context, database, command)
+        .await
+        .map_err(Error::from)
+    {
         Err(error) if error.0.starts_with("NOPERM") => Err(error),
         _ => Ok(()),
     }
 }
 
-async fn check_all(context: Context<'_>, command: &Command) -> Result<(), StreamError> {
+async fn check_all(
+    context: Context<'_>,
+    database: u8,
+    command: &Command,
+) -> Result<(), StreamError> {
     let (calls, Command { spec, request }) = (context.calls(), command);
     let (key, second) = (request.word(1), request.word(2));
     let has = |name: &[u8]| request.words(1).any(|it| it.eq_ignore_ascii_case(name));
-    let on_keys = || match convert(context.client.database, command) {
+    let on_keys = || match convert(database, command) {
         Ok(command) => calls.check_command(&command).map_err(StreamError::from),
         Err(_) => Ok(()),
     };
     match spec.kind {
-        Kind::AnyKey(_) => {
+        Kind::AnyKey(_) if database == 0 => {
             let removes = Spec::find(spec.name.as_bytes()).is_some_and(Spec::writes);
             let on_stream = |key: &[u8]| match removes {
                 true => calls.check_operation::<ExpireStream>(key, &[]),

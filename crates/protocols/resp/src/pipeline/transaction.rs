@@ -27,6 +27,8 @@ pub(super) struct Transaction {
     commands: Vec<Command>,
     pub(super) bytes: usize,
     max_bytes: usize,
+    /// The database of the next command.
+    pub(super) database: u8,
     is_aborted: bool,
 }
 
@@ -47,9 +49,10 @@ fn watched_bytes(watches: &[Watch]) -> usize {
 }
 
 impl Transaction {
-    pub(super) fn new(max_bytes: usize) -> Self {
+    pub(super) fn new(max_bytes: usize, database: u8) -> Self {
         Self {
             max_bytes,
+            database,
             ..Self::default()
         }
     }
@@ -65,9 +68,12 @@ impl Transaction {
         let command = command.inspect_err(|_| {
             *self = Self {
                 is_aborted: true,
-                ..Self::new(self.max_bytes)
+                ..Self::new(self.max_bytes, self.database)
             }
         })?;
+        if command.spec.name == "select" {
+            self.database = server::selected(&command.request).unwrap_or(self.database);
+        }
         if !self.is_aborted {
             self.bytes += command.request.memory();
             self.commands.push(command);

@@ -265,7 +265,7 @@ impl Keyspace {
         progress: &Progress,
         sizes: (usize, usize),
         due: DueJobs,
-        Context { request, .. }: Context<'_>,
+        Context { request, now, .. }: Context<'_>,
     ) -> Result<(), Error> {
         if matches!(request.origin, Origin::Token(_))
             && !progress.entries.iter().all(Entry::is_compatible)
@@ -275,7 +275,7 @@ impl Keyspace {
                 Step::Transaction(..) => "exec",
             }));
         }
-        self.find_room(step, progress, sizes, (request.is_worker, due))
+        self.find_room(step, progress, sizes, (request.is_worker, due), now.elapsed)
     }
 
     /// Logs the changes of a step, and tells watchers, waiters and subscribers.

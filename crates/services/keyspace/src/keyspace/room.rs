@@ -3,6 +3,8 @@
 //! A producer learns of a refusal. A worker that cannot store a job that it has taken drops it. So
 //! new jobs are refused first, and taken ones last. A step that needs no memory always runs.
 
+use std::time::Duration;
+
 use super::Keyspace;
 use crate::{due::DueJobs, event::Progress, reply::Error, request::Step};
 
@@ -24,6 +26,7 @@ impl Keyspace {
         progress: &Progress,
         (before, copied): (usize, usize),
         (is_worker, due): (bool, DueJobs),
+        now: Duration,
     ) -> Result<(), Error> {
         let (after, used, commands) = (self.store.bytes(), self.used_bytes(), step.commands());
         if used - after + before <= self.ceiling(Share::NewJob) {
@@ -45,7 +48,7 @@ impl Keyspace {
             || copied > 0
             || due.cover(progress)
             || commands.iter().all(|it| self.returns.is_return(it))
-            || sets.any(|it| self.credit.spend(it, running, is_worker))
+            || sets.any(|it| self.credit.spend(it, running, is_worker, now))
         {
             share = Share::TakenJob;
         }

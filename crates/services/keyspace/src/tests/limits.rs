@@ -174,6 +174,29 @@ fn failed_jobs_keep_their_room_beside_new_and_scheduled_ones() {
 }
 
 #[test]
+fn flood_of_scheduled_jobs_leaves_the_reserve_to_failed_ones() {
+    let mut leader = Leader::new();
+    leader.limit_to(500_000);
+    for job in 0..fill(&mut leader, "lpush q <400>") {
+        leader.skip(100);
+        assert!(leader.run("brpop q 0").starts_with("q x"));
+        for attempt in 0..2 {
+            leader.run(&format!("zadd schedule 1 {job}-{attempt:0400}"));
+        }
+        assert_eq!(leader.run(&format!("zadd retry 1 {job:0600}")), ":1");
+    }
+}
+
+#[test]
+fn job_can_be_popped_after_the_limit_for_values_was_lowered() {
+    let mut leader = Leader::new();
+    leader.keyspace.set_limits(Limits::new(20 << 20, 0));
+    leader.run("rpush q <20000000>");
+    leader.keyspace.set_limits(Limits::new(1 << 20, 0));
+    assert!(leader.perform(step(0, "blpop q 0")).size() > 20_000_000);
+}
+
+#[test]
 fn nothing_grows_beyond_twice_the_limit_and_pops_always_run() {
     let mut leader = Leader::new();
     leader.limit_to(500_000);
@@ -451,6 +474,7 @@ fn no_command_reaches_a_key_without_the_right() {
     let refused = "type secret | memory usage secret | watch secret | mset a 1 secret 2 | flushall \
         | zunionstore a 2 b inbox | zrangestore a inbox 0 1 | rename inbox a | blpop a inbox 0 \
         | bzmpop 0 2 a inbox min | set inbox 1 get | zadd inbox incr 0 a | publish secret a \
+        | incr a; flushall | incr a; eval return~redis.call('del','secret') 0 \
         | incr a; del secret | eval return~redis.call('zcard','sec'..'ret') 0";
     for line in refused.split('|') {
         assert!(leader.run(line).starts_with("-NOPERM"), "{line}");

@@ -66,6 +66,11 @@ pub struct ClientMemory {
 }
 
 impl ClientMemory {
+    /// Returns the size of the largest request that can get its memory.
+    pub fn max_request_bytes(&self) -> usize {
+        self.budgets.large_requests.total()
+    }
+
     /// Waits until the client's address may send a request of this size. The permit holds a part of
     /// the address's share, but no memory. The caller keeps it until the request is answered.
     pub async fn admit_request(&self, bytes: usize) -> MemoryPermit {
