@@ -7,12 +7,12 @@ use bytes::Bytes;
 use crate::{
     call::{Call, parse_integer},
     commands::pops,
+    expiry::Expiry,
     host::{Need, Right},
     limits::Limits,
     reply::{Error, Reply, require, shown},
     store::{DATABASES, Key, MAX_KEY_BYTES},
     table::{Keys, READS, Run, STORES, Spec},
-    unreturned::Expiry,
 };
 
 /// A command with a known name, the right number of words, and no oversized key.

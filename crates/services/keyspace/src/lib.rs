@@ -15,6 +15,7 @@ mod credit;
 mod due;
 mod event;
 mod executor;
+mod expiry;
 mod host;
 mod keyspace;
 mod limits;
@@ -39,6 +40,7 @@ pub use self::{
     command::Command,
     commands::pops::MAX_PUSHES_FOR_POP,
     due::DueJobs,
+    expiry::Expiry,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},
     limits::Limits,
@@ -50,6 +52,6 @@ pub use self::{
     request::{Origin, Outcome, Request, Step},
     store::{DATABASES, MAX_KEY_BYTES, scan_position},
     table::Spec,
-    unreturned::{Expiry, Removal},
+    unreturned::Removal,
     watches::Watch,
 };

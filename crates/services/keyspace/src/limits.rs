@@ -62,7 +62,8 @@ impl Limits {
         ))
     }
 
-    /// Returns the error for a command that exceeds [`Limits::command_bytes`], or has too many words.
+    /// Returns the error for a command that exceeds [`Limits::command_bytes`], or has too many
+    /// words.
     pub fn long_command(self, max_words: usize) -> Error {
         Error::limit(format_args!(
             "the command exceeds {} MiB or {max_words} arguments: send a smaller one, or {}",

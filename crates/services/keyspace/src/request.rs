@@ -7,10 +7,11 @@ use bytes::Bytes;
 use crate::{
     command::Command,
     due::DueJobs,
+    expiry::Expiry,
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::Reply,
-    unreturned::{Expiry, Removal},
+    unreturned::Removal,
     watches::Watch,
 };
 

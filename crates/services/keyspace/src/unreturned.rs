@@ -6,6 +6,7 @@ use crate::{
     command::Command,
     commands::pops::{split_push, string_of},
     event::Event,
+    expiry::Expiry,
     limits::Limits,
     packing::{Packer, Unpacker},
     record::unpack_database,
@@ -14,35 +15,6 @@ use crate::{
 };
 
 const REPLIES_SUFFIX: &str = ":unreturned-replies";
-
-/// The expiry of a key from which a step has removed elements. What a node stores for its client
-/// ends at that time too.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Expiry {
-    /// The position of the step in its request.
-    pub step: usize,
-    pub(crate) key: Key,
-    pub(crate) at_ms: i64,
-}
-
-impl Expiry {
-    pub(crate) fn of(key: &Key, all: &[Self]) -> Option<i64> {
-        all.iter().find(|it| it.key == *key).map(|it| it.at_ms)
-    }
-
-    pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
-        out.number(self.step as u64).byte(self.key.database);
-        out.bytes(&self.key.name).number(self.at_ms as u64)
-    }
-
-    pub(crate) fn unpack(input: &mut Unpacker<'_>) -> Option<Self> {
-        Some(Self {
-            step: input.number()?.try_into().ok()?,
-            key: Key::new(unpack_database(input)?, input.bytes()?),
-            at_ms: input.number()? as i64,
-        })
-    }
-}
 
 /// A step that has removed elements, and cannot be undone. Its reply can be their only copy.
 #[derive(Clone, Debug, PartialEq)]

@@ -28,8 +28,8 @@ pub(crate) type Unsent = HashMap<GroupId, (Forwarding, Shipment)>;
 const PAUSE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LedQueue<'_> {
-    /// Forwards one batch of each group, and scans backlogs. Without work, returns what to wait for.
-    /// New records count for the limits of AMQP queues once they are below `settled`.
+    /// Forwards one batch of each group, and scans backlogs. Without work, returns what to wait
+    /// for. New records count for the limits of AMQP queues once they are below `settled`.
     pub(crate) async fn forward(
         &self,
         settled: &mut Offset,

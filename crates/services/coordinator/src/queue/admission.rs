@@ -4,27 +4,11 @@ use quipu_model::Offset;
 
 use super::{
     coordinator::{Effects, QueueCoordinator, QueueNotification},
+    full::{FullAt, Lack},
     group::Group,
     message_ids::MessageIds,
     settings::{GroupSettings, Overflow},
 };
-use crate::group::GroupId;
-
-/// The high watermark from which a partition must refuse records.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct FullAt {
-    pub offset: Offset,
-    pub group: GroupId,
-    pub lack: Lack,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lack {
-    /// The group has its maximum length.
-    Length,
-    /// The group could not keep the ids or the delivery times of further records.
-    Memory,
-}
 
 impl Group {
     fn full_by_length(&self, settings: &GroupSettings) -> Option<Offset> {

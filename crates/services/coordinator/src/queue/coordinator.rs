@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration}
 use quipu_model::{Offset, TimestampMs};
 
 use super::{
-    admission::FullAt,
     change::Change,
     error::QueueError,
+    full::FullAt,
     group::Group,
     locks::Tenths,
     range::{OffsetRange, sort_ranges},

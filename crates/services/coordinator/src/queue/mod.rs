@@ -34,6 +34,7 @@ mod error;
 mod fields;
 mod former_holders;
 mod forward;
+mod full;
 mod group;
 mod last_attempts;
 mod locks;
@@ -60,11 +61,11 @@ pub use self::{
         AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement, Stamp,
     },
     acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
-    admission::{FullAt, Lack},
     change::Forwarding,
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
     forward::{Outbox, Outgoing},
+    full::{FullAt, Lack},
     group::{DropReason, Outcomes},
     memory::{KeptState, QueueMemory},
     message_ids::MessageId,

@@ -86,7 +86,8 @@ pub struct PartitionProgress {
     pub unread: Offset,
     /// The timestamp of that record, if it is known.
     pub oldest: Option<TimestampMs>,
-    /// Set if the timestamp could not be read. `oldest` then keeps the age that it had at this time.
+    /// Set if the timestamp could not be read. `oldest` then keeps the age that it had at this
+    /// time.
     pub unread_since: Option<Instant>,
     pub retention_ratio: f32,
     /// Whether that record may still be aborted or compacted.

@@ -11,6 +11,7 @@ use crate::{
     due::DueJobs,
     event::{Event, Progress},
     executor::{Abort, Executor, needs_upgrade},
+    expiry::Expiry,
     host::Host,
     limits::Limits,
     record::Entry,
@@ -18,7 +19,7 @@ use crate::{
     request::{Origin, Outcome, Request, Step},
     store::{Change, Key},
     table::{QUICK, SLOW},
-    unreturned::{Expiry, Removal},
+    unreturned::Removal,
 };
 
 /// A request starts no further step after this many bytes of records and replies.

@@ -5,7 +5,8 @@
 //! log must not be compacted.
 
 use bytes::{Buf, BufMut, Bytes};
-use quipu_coordinator::DecodeError;
+use quipu_coordinator::{DecodeError, StateMachine, StoredRecord};
+use quipu_model::batch::Record;
 
 const PART_BYTES: usize = 2 << 20;
 const MARK: u8 = 0xff;
@@ -54,11 +55,30 @@ pub(super) struct Joiner {
 }
 
 impl Joiner {
+    /// Applies the next record of a log.
+    pub(super) fn replay<S: StateMachine>(
+        &mut self,
+        state_machine: &mut S,
+        record: &Record,
+    ) -> Result<(), DecodeError> {
+        let mut replay = |key: Option<&[u8]>, value: Option<&[u8]>| {
+            if let Some(stored) = S::Record::decode(key, value)? {
+                state_machine.replay_from(record.timestamp, stored);
+            }
+            Ok(())
+        };
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        match S::HAS_LARGE_EVENTS {
+            true => self.read((key, value), replay),
+            false => replay(key, value),
+        }
+    }
+
     /// Passes on a record, or the records of the event that it completes.
     ///
     /// A write can fail between two parts, a restore can end there, and a trimmed log can start
     /// there. Such an event has no effect, or a later record repeats it.
-    pub(super) fn read(
+    fn read(
         &mut self,
         (key, value): (Option<&[u8]>, Option<&[u8]>),
         mut replay: impl FnMut(Option<&[u8]>, Option<&[u8]>) -> Result<(), DecodeError>,

@@ -13,9 +13,7 @@ use futures::{
     channel::mpsc,
     future::{BoxFuture, OptionFuture},
 };
-use quipu_coordinator::{
-    DecodeError, Effects, EffectsOf, Now, StateMachine, StoredRecord, TopicsView,
-};
+use quipu_coordinator::{DecodeError, Effects, EffectsOf, Now, StateMachine, TopicsView};
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{
     LeaderEpoch, NodeId,
@@ -248,17 +246,7 @@ impl<S: StateMachine> Runtime<S> {
                     .map_err(|error| StopReason::Batch(key(), error))?;
                 for record in records {
                     let record = record.map_err(|error| StopReason::Batch(key(), error))?;
-                    let mut replay = |key: Option<&[u8]>, value: Option<&[u8]>| {
-                        if let Some(stored) = S::Record::decode(key, value)? {
-                            state_machine.replay_from(record.timestamp, stored);
-                        }
-                        Ok(())
-                    };
-                    let fields = (record.key.as_deref(), record.value.as_deref());
-                    let replayed = match S::HAS_LARGE_EVENTS {
-                        true => joiner.read(fields, replay),
-                        false => replay(fields.0, fields.1),
-                    };
+                    let replayed = joiner.replay(&mut state_machine, &record);
                     replayed.map_err(|error| StopReason::Record(key(), error))?;
                 }
             }

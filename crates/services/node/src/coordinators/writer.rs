@@ -66,7 +66,8 @@ impl fmt::Debug for Writer {
 impl Writer {
     /// The size at which a batch is full, in bytes.
     const TARGET_BATCH_BYTES: usize = 512 << 10;
-    /// A larger event is stored in parts. Version 0.5.0 cannot read those, and writes none as large.
+    /// A larger event is stored in parts. Version 0.5.0 cannot read those, and writes none as
+    /// large.
     const MAX_EVENT_BYTES: usize = 15 << 20;
     const MAX_HOLD: Duration = Duration::from_millis(1);
     const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
