@@ -357,8 +357,7 @@ fn crash_during_repair_leaves_it_undone_or_done() {
             let (store, _) = try_open(&disk).unwrap();
             let log = store.partition(key(0)).unwrap();
             assert!(values(&log).is_err());
-            disk.fail_sync_at(failing);
-            let outcome = repair(&log, &[&donor]);
+            let is_complete = has_fewer_syncs(&disk, failing, || repair(&log, &[&donor]));
             drop(store);
             let crashed = disk.fork(failing + 1);
             crashed.crash();
@@ -370,7 +369,7 @@ fn crash_during_repair_leaves_it_undone_or_done() {
                 Err(_) => drop(repair(&log, &[&donor]).unwrap()),
             }
             assert_whole(store, &crashed, &expected, &what);
-            if outcome.is_ok() {
+            if is_complete {
                 assert!(failing > 2);
                 break;
             }

@@ -137,8 +137,7 @@ fn crash_during_replacement_leaves_old_or_new_log() {
         disk.flip_bit(file(&disk, 0, "log"), 300, 1);
         disk.flip_bit(file(&disk, 3, "log"), 300, 1);
         let (store, log) = open_corrupt(&disk);
-        disk.fail_sync_at(failing);
-        let outcome = replace(&log, &other);
+        let is_complete = has_fewer_syncs(&disk, failing, || replace(&log, &other));
         drop((store, log));
         let crashed = disk.fork(failing + 1);
         crashed.crash();
@@ -151,7 +150,7 @@ fn crash_during_replacement_leaves_old_or_new_log() {
         }
         drop(log);
         assert_replaced(store, &crashed, &other, &what);
-        if outcome.is_ok() {
+        if is_complete {
             assert!(failing > 3);
             break;
         }

@@ -65,6 +65,24 @@ pub(crate) fn open(disk: &FaultyDisk) -> Store {
     store
 }
 
+/// Runs `work` while the sync with the number `failing` fails. Returns whether the work has ended
+/// before that sync. Its success does not show this, because a thread of the store can take the
+/// failure.
+pub(crate) fn has_fewer_syncs<T, E: std::fmt::Debug>(
+    disk: &FaultyDisk,
+    failing: u64,
+    work: impl FnOnce() -> Result<T, E>,
+) -> bool {
+    let before = disk.syncs();
+    disk.fail_sync_at(failing);
+    let outcome = work();
+    let has_fewer = disk.syncs() < before + failing;
+    if has_fewer {
+        outcome.unwrap();
+    }
+    has_fewer
+}
+
 /// Creates a batch with one record.
 pub(crate) fn batch(value: &[u8]) -> RecordBatch {
     batch_with_timestamp(value, NOW)
