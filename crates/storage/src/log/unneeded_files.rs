@@ -4,6 +4,7 @@ use std::{collections::HashSet, io, path::PathBuf};
 
 use super::{
     Inner,
+    compact::PROGRESS_FILE,
     core::{LogCore, SPARE_FILE},
     damage::DAMAGE_MARKER_FILE,
     segment::EXTENSIONS,
@@ -34,6 +35,7 @@ pub(super) fn orphaned_files(core: &LogCore) -> io::Result<Vec<PathBuf>> {
     kept.insert(core.dir.join(DAMAGE_MARKER_FILE));
     kept.insert(core.dir.join(INCOMING_DIR));
     kept.insert(core.dir.join(SUMMARY_FILE));
+    kept.insert(core.dir.join(PROGRESS_FILE));
     let is_copy_of_kept = |path: &PathBuf| {
         segment_repair::is_damaged_copy(path) && kept.contains(&path.with_extension(""))
     };

@@ -10,7 +10,7 @@
 //! before it replaces them in memory. A checkpoint makes the change durable atomically, and only
 //! then are the old files removed. A crash at any point leaves either the old or the new segments.
 //! The checkpoint also records when each segment was compacted, so a tombstone is never removed
-//! before the records that it deletes.
+//! before the records that it deletes. An interrupted pass continues from its [`progress`].
 //!
 //! Compaction stops at the last stable offset. Aborted records are removed and replace no other
 //! record. A marker that is no longer needed ([`markers`]) is treated like a tombstone.
@@ -23,10 +23,12 @@ mod markers;
 mod offset_map;
 mod pass;
 mod plan;
+mod progress;
 mod reader;
 mod turn;
 mod writer;
 
+pub(super) use self::progress::PROGRESS_FILE;
 pub use self::turn::RewriteTurn;
 pub(crate) use self::{
     pass::{CompactionError, CompactionPass},

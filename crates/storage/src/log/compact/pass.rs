@@ -9,6 +9,7 @@ use super::{
     markers::NeededMarkers,
     offset_map::OffsetMap,
     plan::CompactionPlan,
+    progress::ProgressFile,
     reader::SegmentReader,
     turn::RewriteTurn,
     writer::SegmentWriter,
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// The reason why a pass ended early. Segments that it has replaced stay replaced, and the next
-/// pass starts from the beginning.
+/// pass continues after them.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CompactionError {
     /// The log was replaced or removed during the pass, or a copy has begun.
@@ -93,33 +94,44 @@ pub(crate) struct CompactionPass {
     offset_map_end: Offset,
     /// The producer state at the end of the plan, if it is known.
     producers: Option<ProducerTable>,
+    progress: ProgressFile,
     phase: Phase,
 }
 
 impl CompactionPass {
     /// Starts a pass. `memory_bytes` limits the size of the key table. In addition, a pass needs
     /// several buffers of 256 KiB, or the uncompressed size of its largest batch.
-    pub(crate) fn begin(turn: RewriteTurn, plan: CompactionPlan, memory_bytes: usize) -> Self {
+    pub(crate) fn begin(turn: RewriteTurn, mut plan: CompactionPlan, memory_bytes: usize) -> Self {
         let log = Arc::clone(turn.log());
-        let end = plan
+        let (disk, dir) = (&*log.context.disk, log.inner.lock().core.dir.clone());
+        let mut end = plan
             .segments
             .last()
             .map_or(plan.first_dirty_offset, |last| last.next_offset());
+        let (progress, remainder) =
+            ProgressFile::open(disk, &dir, plan.first_dirty_offset, &plan.segments);
+        if let Some(remainder) = remainder {
+            // A key replaces only earlier records, so those of finished segments are not needed.
+            plan.segments.drain(..remainder.finished_segments);
+            end = end.min(remainder.keys_end);
+        }
         let first_dirty = plan
             .segments
             .partition_point(|segment| segment.next_offset() <= plan.first_dirty_offset);
         let begin = plan
             .segments
             .get(first_dirty)
-            .map_or(end, |segment| segment.base.max(plan.first_dirty_offset));
+            .map_or(end, |segment| segment.base.max(plan.first_dirty_offset))
+            .min(end);
         let known = plan
             .segments
             .last()
-            .and_then(|last| load_producer_snapshot(&*log.context.disk, last));
+            .and_then(|last| load_producer_snapshot(disk, last));
         Self {
             offset_map: OffsetMap::new(begin, end.since(begin), memory_bytes),
             offset_map_end: end,
             producers: known,
+            progress,
             phase: Phase::Mapping(first_dirty, SegmentReader::default()),
             log,
             _turn: turn,
@@ -221,7 +233,8 @@ impl CompactionPass {
                 if let Some(key) = record.key
                     && record.offset >= first_dirty_offset
                     && full.is_none()
-                    && !self.offset_map.insert(key, record.offset)
+                    && (record.offset >= self.offset_map_end
+                        || !self.offset_map.insert(key, record.offset))
                 {
                     full = Some(record.offset);
                 }
@@ -234,7 +247,7 @@ impl CompactionPass {
             }
         }
         if let Some(full) = full {
-            self.offset_map_end = full;
+            self.offset_map_end = self.offset_map_end.min(full);
             self.phase = Phase::Cleaning(self.take_groups());
         }
         Ok(Progress {
@@ -399,7 +412,7 @@ impl CompactionPass {
         let Some(mut group) = groups.pop_front() else {
             return Ok(Progress::default());
         };
-        let members = &group.members;
+        let (members, is_last) = (&group.members, groups.is_empty());
         let (Some(first), Some(last)) = (members.first(), members.last()) else {
             return Ok(Progress::default());
         };
@@ -416,7 +429,7 @@ impl CompactionPass {
                 self.log
                     .mark_compacted(self.plan.install_count, first, compacted)?;
             }
-            return Ok(Progress::default());
+            return self.note_finished(first, is_last);
         };
         let (disk, files) = (&*self.log.context.disk, writer.files());
         let producers = read_file(disk, &last.path.with_extension("producers")).ok();
@@ -433,14 +446,29 @@ impl CompactionPass {
                 segment.set_compacted(compacted);
                 segment.set_scrubbed_at(self.log.context.clock.monotonic());
                 self.log
-                    .replace_segments(self.plan.install_count, members, segment)
+                    .replace_segments(self.plan.install_count, members, Arc::clone(&segment))
+                    .map(|()| segment)
             });
-        if let Err(error) = finished {
-            self.log.context.remove_files_now(&files);
-            return Err(error);
-        }
+        let segment = finished.inspect_err(|_| self.log.context.remove_files_now(&files))?;
         // The replaced files stay until a checkpoint.
         self.log.context.share_checkpoint(Box::new(drop));
+        self.note_finished(&segment, is_last)
+    }
+
+    /// A pass of one group, as most are, writes no file.
+    fn note_finished(
+        &mut self,
+        segment: &Segment,
+        is_last: bool,
+    ) -> Result<Progress, CompactionError> {
+        let disk = &*self.log.context.disk;
+        if !is_last
+            && let Err(error) = self.progress.add(disk, self.offset_map_end, segment)
+            && !is_disk_full(&error)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(write_failed(&self.log, error));
+        }
         Ok(Progress::default())
     }
 }

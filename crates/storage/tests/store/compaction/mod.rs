@@ -3,6 +3,7 @@
 mod crash_points;
 mod guarantees;
 mod harness;
+mod interruptions;
 mod manual_compactor;
 mod property;
 mod repair;
