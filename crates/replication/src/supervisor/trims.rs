@@ -59,7 +59,9 @@ impl TrimRequests {
             replica.trimmed.set(before);
         }
         while self.sealed.has_changed(alarm) {
-            if replica.log.transfer_purge_point(keep_bytes).is_some() {
+            let log = &replica.log;
+            if log.transfer_purge_point(keep_bytes).is_some() || log.upload_purge_point().is_some()
+            {
                 self.sealed.mark_changed();
                 return true;
             }
@@ -119,8 +121,7 @@ impl<'a> Trims<'a> {
                 self.trimming = trim_or_warn(self.inner.clone(), raft.clone(), before).boxed().fuse();
             }
             _ = requests.sealed.changed(), if is_free => {
-                let point = self.inner.replica.log.transfer_purge_point(self.keep_bytes);
-                self.trimming = purge_or_warn(self.inner.clone(), raft.clone(), point).boxed().fuse();
+                self.trimming = purge_old(self.inner.clone(), raft.clone(), self.keep_bytes).boxed().fuse();
             }
             _ = requests.purge.changed(), if is_free => {
                 let point = *requests.purge.borrow_and_update();
@@ -173,6 +174,20 @@ async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> 
         Some(point) => purge(inner, raft, point).await,
         None => Ok(()),
     }
+}
+
+/// Purges the entries that so many bytes or uploads follow that followers can copy segments.
+async fn purge_old(inner: Opaque<Inner>, raft: Arc<Raft>, keep_bytes: u64) {
+    let log = Arc::clone(&inner.replica.log);
+    let mut point = log.transfer_purge_point(keep_bytes);
+    if let Some(last) = log.upload_purge_point() {
+        // After a failed read, the next checkpoint tries again.
+        let finding = blocking(&inner.replica.store, move || {
+            offset_after(&log, Some(last)).ok()
+        });
+        point = point.max(finding.await.ok().flatten().map(|next| (last, next)));
+    }
+    purge_or_warn(inner, raft, point).await;
 }
 
 /// Purges entries from Raft's log, so that followers copy their segments or compaction rewrites

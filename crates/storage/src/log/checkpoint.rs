@@ -103,7 +103,7 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         inner.obsolete.retain(|path| !removed.contains(path));
         let start = inner.core.start_offset;
-        inner.checkpointed_applied = captured.applied;
+        let applied = std::mem::replace(&mut inner.checkpointed_applied, captured.applied);
         inner.replayed_segment_bytes = captured.segment_bytes;
         inner.removed_entries.finish_checkpoint();
         let sealed_to = std::mem::replace(&mut inner.checkpointed_sealed_to, captured.sealed_to);
@@ -111,7 +111,8 @@ impl PartitionLog {
         for path in &captured.obsolete {
             self.remove_obsolete(path, start);
         }
-        if sealed_to != captured.sealed_to
+        let has_uploads = applied != captured.applied && self.upload_purge_point().is_some();
+        if (sealed_to != captured.sealed_to || has_uploads)
             && let Some(SealedHook(callback)) = self.on_sealed.get()
         {
             callback();
@@ -160,7 +161,8 @@ impl PartitionLog {
     }
 
     /// Sets a function that is called after a checkpoint if more segments are sealed than
-    /// before. It runs on the thread of the checkpoint and must not block.
+    /// before, or if the entries of uploads can be purged. It runs on the thread of the checkpoint
+    /// and must not block.
     pub fn on_sealed(&self, f: Box<dyn Fn() + Send + Sync>) {
         // Only the first function is kept.
         drop(self.on_sealed.set(SealedHook(f)));

@@ -503,7 +503,9 @@ impl LogCore {
         let purged = self.last_purged.map_or(RaftIndex::default(), |id| id.index);
         let first_known_index =
             first_known_index(purged, self.segments().map(|segment| segment.first_index));
-        Arc::make_mut(&mut self.raft).prune_before(first_known_index);
+        let raft = Arc::make_mut(&mut self.raft);
+        raft.prune_before(first_known_index);
+        raft.blank_uploads(purged);
     }
 }
 

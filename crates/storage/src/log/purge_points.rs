@@ -2,9 +2,34 @@
 
 use quipu_model::{LogId, Offset, RaftIndex};
 
-use super::{PartitionLog, raft_metadata::MAX_SEGMENT_CONTROLS};
+use super::{ControlKind, PartitionLog, core::LogCore, raft_metadata::MAX_SEGMENT_CONTROLS};
+
+/// Raft keeps the entries of this many uploads for followers, and purges at twice as many.
+const KEPT_UPLOADS: usize = 16;
+
+impl LogCore {
+    /// Returns the entry up to which a log with many uploads up to `applied` can be purged.
+    pub(super) fn upload_purge_point(&self, applied: RaftIndex) -> Option<LogId> {
+        let purged = self.last_purged.map_or(RaftIndex::default(), |id| id.index);
+        let controls = self.raft.controls_between(purged, applied).iter().rev();
+        let uploads = controls.filter(|(_, control)| control.kind == ControlKind::Remote);
+        let mut older = uploads.skip(KEPT_UPLOADS);
+        let index = older.next()?.0;
+        older.nth(KEPT_UPLOADS - 2)?;
+        let term = self.raft.term_of(index)?;
+        Some(LogId { term, index })
+    }
+}
 
 impl PartitionLog {
+    /// Returns an entry up to which the Raft log can be purged because many uploads follow it. The
+    /// last checkpoint shows that the entry was applied.
+    pub fn upload_purge_point(&self) -> Option<LogId> {
+        let inner = self.inner.lock();
+        let applied = inner.checkpointed_applied?;
+        inner.core.upload_purge_point(applied.index)
+    }
+
     /// Returns an entry up to which the Raft log can be purged, and the offset after that entry.
     /// Followers may still lack purged entries. They then copy segments instead.
     ///

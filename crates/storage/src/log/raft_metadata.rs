@@ -11,9 +11,9 @@ use quipu_model::{LogId, RaftIndex, Term};
 use super::types::{Control, ControlKind};
 
 /// The number of control entries at which a segment is closed, and at which earlier segments are
-/// purged. An entry stays in memory until then, and a quiet partition gets one for each restore
-/// point.
-pub(super) const MAX_SEGMENT_CONTROLS: usize = 64;
+/// purged. The index of an entry stays in memory until then, and a quiet partition gets an entry
+/// for each restore point.
+pub(super) const MAX_SEGMENT_CONTROLS: usize = 128;
 
 /// The part of a partition's Raft log that is not stored in its segments.
 #[derive(Clone, Debug, Default)]
@@ -142,6 +142,16 @@ impl RaftMetadata {
         let (index, control) = before.find(|(_, control)| control.kind == kind)?;
         let (term, index) = (self.term_of(*index)?, *index);
         Some((LogId { term, index }, control.bytes.clone()))
+    }
+
+    /// Makes the applied entries of uploads up to `last` blank. Scans only count them.
+    pub(super) fn blank_uploads(&mut self, last: RaftIndex) {
+        let purged = self.count_through(last);
+        for (_, control) in &mut self.controls[..purged] {
+            if control.kind == ControlKind::Remote {
+                *control = Control::copied(ControlKind::Blank, &[]);
+            }
+        }
     }
 
     /// Removes everything before `index`, except the term of `index` itself and the newest

@@ -100,5 +100,9 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         inner.core.apply_remote(last);
         inner.is_captured = false;
+        if inner.core.upload_purge_point(last).is_some() {
+            // The purge needs a checkpoint, and a quiet node has no other ones.
+            self.context.share_checkpoint(Box::new(drop));
+        }
     }
 }

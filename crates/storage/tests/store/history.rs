@@ -6,7 +6,7 @@ use std::{
 };
 
 use quipu_model::{
-    ProducerEpoch, ProducerId, Sequence, TopicConfig,
+    Offset, ProducerEpoch, ProducerId, Sequence, TopicConfig,
     batch::{BatchBuilder, Compression},
 };
 use quipu_storage::{
@@ -17,7 +17,7 @@ use quipu_storage::{
 use super::support::*;
 
 fn write_point(log: &PartitionLog, point: u64) {
-    let (kind, bytes) = (ControlKind::Blank, value(point, 79).into());
+    let (kind, bytes) = (ControlKind::Remote, value(point, 79).into());
     let (id, payload) = (next_id(log, 1), Payload::Control(Control { kind, bytes }));
     log.append(vec![LogEntry { id, payload }], Box::new(drop))
         .unwrap();
@@ -33,11 +33,11 @@ fn checkpoint_bytes_after(points: u64) -> usize {
     let log = log.unwrap();
     for point in 1..=points {
         write_point(&log, point);
-        if point % 100 == 0 {
+        if point % 33 == 0 {
             store.checkpoint().unwrap();
-            if let Some((last, next)) = log.transfer_purge_point(64 << 20) {
-                log.purge(last, next).unwrap();
-            }
+            let last = log.upload_purge_point().unwrap();
+            log.purge(last, Offset::new(point - 17)).unwrap();
+            assert_eq!(log.upload_purge_point(), None);
         }
     }
     store.close().unwrap();
@@ -52,10 +52,10 @@ fn checkpoint_bytes_after(points: u64) -> usize {
 }
 
 #[test]
-fn a_quiet_partition_keeps_the_control_entries_of_two_segments() {
+fn a_quiet_partition_keeps_the_entries_of_few_uploads() {
     for points in [200, 2000] {
         let bytes = checkpoint_bytes_after(points);
-        assert!(bytes < 13_000 + 2 * points as usize, "{bytes} bytes");
+        assert!(bytes < 5000 + points as usize / 2, "{bytes} bytes");
     }
 }
 
@@ -125,6 +125,6 @@ fn a_segment_that_control_entries_have_closed_is_sealed_unasked() {
     let log = store.create_partition(key(0), TopicConfig::default());
     let (log, (sender, sealed)) = (log.unwrap(), mpsc::channel());
     log.on_sealed(Box::new(move || sender.send(()).unwrap_or_default()));
-    (0..=64).for_each(|point| write_point(&log, point));
+    (0..=128).for_each(|point| write_point(&log, point));
     sealed.recv_timeout(Duration::from_secs(60)).unwrap();
 }

@@ -104,7 +104,9 @@ fn a_continued_pass_leaves_later_keys_to_the_next_one() {
     for _ in 0..3 {
         harness.compact();
         harness.check();
-        harness.clock.advance(Duration::from_millis(RETENTION_MS as u64));
+        harness
+            .clock
+            .advance(Duration::from_millis(RETENTION_MS as u64));
     }
     harness.check_compact();
 }

@@ -75,3 +75,43 @@ async fn a_list_from_the_past_takes_the_merged_object_of_a_restore_point() {
     assert_eq!(bytes_from(leader, 0).await, all);
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn past_uploads_are_purged_inside_a_segment_and_an_absent_follower_returns() {
+    let (mut cluster, bucket) = start().await;
+    for member in cluster.members.values() {
+        member.partition.set_config(TopicConfig::default());
+    }
+    let [behind, _] = cluster.followers().await;
+    cluster.cut_off(behind);
+    for number in (0..80).step_by(2) {
+        cluster.fill(number, number + 2).await;
+        upload(&cluster).await;
+    }
+    let (leading, leader) = cluster.leader().await;
+    let log = leader.log();
+    let purging = async {
+        while log.state().last_purged.is_none() {
+            // The clock of the store stands still, so its shared checkpoints do not begin.
+            cluster.members[&leading]
+                .store
+                .checkpoint()
+                .unwrap();
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, purging).await.unwrap();
+    let list = log.remote();
+    cluster.heal();
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 80).await;
+    for crashing in [1, 2, 3].map(node) {
+        cluster.crash(crashing).await;
+    }
+    attach(&cluster, &bucket);
+    cluster.fill(80, 82).await;
+    cluster.assert_replicas_equal(&[1, 2, 3], 0, 82).await;
+    for member in cluster.members.values() {
+        assert_eq!(member.partition.log().remote().objects(), list.objects());
+    }
+    cluster.stop().await;
+}
