@@ -15,6 +15,8 @@ pub struct StoreConfig {
     /// A checkpoint adds to the summary of an active segment only if that lacks more than this many
     /// bytes. A start reads the bytes that the summary lacks.
     pub min_summarized_bytes: u64,
+    /// A checkpoint moves a larger table of producers from the heap to a mapped file.
+    pub max_heap_producer_bytes: usize,
     /// Appends are delayed when this many bytes wait for a checkpoint.
     pub wal_max_bytes: u64,
     /// A flush syncs batches in their segments, instead of writing them to the write-ahead log, if
@@ -64,6 +66,7 @@ impl Default for StoreConfig {
             checkpoint_bytes: 256 << 20,
             min_split_state_bytes: 256 << 10,
             min_summarized_bytes: 16 << 10,
+            max_heap_producer_bytes: 128 << 10,
             wal_max_bytes: 1 << 30,
             min_referenced_bytes: 512 << 10,
             tail_bytes: 64 << 20,

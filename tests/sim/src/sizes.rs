@@ -33,6 +33,8 @@ impl Sizes {
             wal_file_bytes: (64 << 10) / self.divisor,
             checkpoint_bytes: (160 << 10) / self.divisor,
             min_split_state_bytes: 0,
+            // Tables of a few producers are mapped.
+            max_heap_producer_bytes: 256,
             // A start finds batches with and without a summary.
             min_summarized_bytes: 4096 / self.divisor,
             // A follower's largest request of 1 MiB must fit beside the bytes that start no

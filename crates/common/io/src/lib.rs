@@ -28,7 +28,7 @@ pub use concurrent::overlapped;
 pub use faulty::FaultyDisk;
 pub use pace::Pace;
 pub use real::{RealDisk, SystemClock};
-pub use small_files::{read_file, replace_file, write_file};
+pub use small_files::{create_file, read_file, replace_file, write_file};
 pub use supervised::Supervised;
 pub use supervised::panic_message;
 pub use threads::Threads;

@@ -29,7 +29,8 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()
     disk.sync_dir(path.parent().unwrap_or(Path::new("")))
 }
 
-fn create_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
+/// Like [`write_file`], but returns the open file.
+pub fn create_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<Arc<dyn DiskFile>> {
     if disk.exists(path) {
         disk.remove_file(path)?;
     }

@@ -45,14 +45,9 @@ pub(crate) struct CapturedPartition {
 impl PartitionLog {
     /// Returns the partition's state for a checkpoint. Returns `None` if the partition was removed.
     pub(crate) fn capture(&self) -> Option<CapturedPartition> {
-        let now = self.context.clock.confirmed();
         let mut inner = self.inner.lock();
         if inner.removed {
             return None;
-        }
-        if let Some(now) = now {
-            let expiry_ms = inner.core.config.producer_expiry_ms;
-            inner.core.producers.expire_if_due(now, expiry_ms);
         }
         if std::mem::replace(&mut inner.is_captured, true) {
             return Some(CapturedPartition {

@@ -234,7 +234,8 @@ impl PartitionLog {
         let now = self.context.clock.now();
         let known = |at| {
             let table = producer_snapshots.at(at, now);
-            let table = table.map_err(|(segment, error)| self.read_error(&segment, error))?;
+            let mut table = table.map_err(|(segment, error)| self.read_error(&segment, error))?;
+            table.expire(None);
             Ok::<_, ReadError>(Bytes::from(table.encode()))
         };
         Ok(Manifest {

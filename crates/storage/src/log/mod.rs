@@ -21,6 +21,7 @@ mod eviction;
 mod index;
 mod install;
 mod manifest;
+mod mapped_producers;
 mod marker_index;
 mod old_entries;
 mod own_segments;
@@ -167,6 +168,8 @@ struct Inner {
     /// Whether the last checkpoint has the current state.
     is_captured: bool,
     summary: SummaryFile,
+    /// The tables of producers that are not on the heap.
+    mapped_producers: Vec<Bytes>,
     /// The lowest `segment.bytes` that a replay can find. See [`recover`].
     replayed_segment_bytes: u64,
     removed_entries: RemovedEntries,

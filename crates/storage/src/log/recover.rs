@@ -542,6 +542,7 @@ impl RecoveringLog {
             lsn: self.lsn,
             is_captured: false,
             summary,
+            mapped_producers: Vec::new(),
             removed_entries: RemovedEntries::MayBeReplayed,
             stop_reason: None,
             removed: false,

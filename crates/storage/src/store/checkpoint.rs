@@ -84,6 +84,7 @@ fn write(context: &Context, partitions: &Partitions, target: Target<'_>) -> Step
     logs.sort_unstable_by_key(|log| log.key());
     let outcome = seal(&logs)
         .and_then(|()| summarize(&logs))
+        .and_then(|()| retire_producers(&logs))
         .and_then(|()| write_states(context, reflected, &logs, target));
     if outcome.is_err() {
         logs.iter().for_each(|log| log.discard_capture());
@@ -109,6 +110,11 @@ fn seal(logs: &[Arc<PartitionLog>]) -> Step<()> {
 fn summarize(logs: &[Arc<PartitionLog>]) -> Step<()> {
     let summarized = logs.iter().try_for_each(|log| log.summarize());
     summarized.map_err(|(path, error)| ("write", path, error))
+}
+
+fn retire_producers(logs: &[Arc<PartitionLog>]) -> Step<()> {
+    let retired = logs.iter().try_for_each(|log| log.retire_producers());
+    retired.map_err(|(path, error)| ("write", path, error))
 }
 
 fn write_states(

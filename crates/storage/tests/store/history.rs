@@ -10,8 +10,8 @@ use quipu_model::{
     batch::{BatchBuilder, Compression},
 };
 use quipu_storage::{
-    Control, ControlKind, LogEntry, PartitionLog, Payload, Store, UnrecoveredStore,
-    io::{FaultyDisk, ManualClock},
+    Control, ControlKind, LogEntry, PartitionLog, Payload, Store, StoreConfig, UnrecoveredStore,
+    io::{Disk, FaultyDisk, ManualClock},
 };
 
 use super::support::*;
@@ -127,4 +127,39 @@ fn a_segment_that_control_entries_have_closed_is_sealed_unasked() {
     log.on_sealed(Box::new(move || sender.send(()).unwrap_or_default()));
     (0..=128).for_each(|point| write_point(&log, point));
     sealed.recv_timeout(Duration::from_secs(60)).unwrap();
+}
+
+#[test]
+fn mapped_producers_outlast_retention_a_full_disk_and_a_power_cut() {
+    let disk = FaultyDisk::new(1);
+    let config = StoreConfig {
+        max_heap_producer_bytes: 0,
+        ..small_store()
+    };
+    let clock = Arc::new(ManualClock::new(NOW));
+    let store = UnrecoveredStore::open(Arc::new(disk.clone()), clock, config);
+    let (store, _) = store.unwrap().recover().unwrap();
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    let offsets = |log: &PartitionLog| -> Vec<u64> {
+        let producers = log.producers().into_iter();
+        producers
+            .map(|it| it.1.batches[0].base_offset.get())
+            .collect()
+    };
+    for end in [300, 600, 900] {
+        (end - 300..end).for_each(|producer| write_as(&log, producer as i64, 10));
+        log.trim(Offset::new(end - 10)).unwrap();
+        for capacity in [0, u64::MAX] {
+            disk.set_capacity(capacity);
+            store.checkpoint().unwrap();
+            assert!(offsets(&log).into_iter().eq(0..end));
+        }
+        assert!(!disk.exists(format!("{}/producers.tmp", dir(0)).as_ref()));
+        let crashed = disk.fork(end);
+        crashed.crash();
+        assert_eq!(
+            offsets(&open(&crashed).partition(key(0)).unwrap()),
+            offsets(&log)
+        );
+    }
 }

@@ -29,13 +29,13 @@ const SEARCHES_PER_EXPIRY: i64 = 8;
 /// uses its own clock until it has compared it with others, and a jump must not expire producers.
 const MAX_TIME_STEP_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// The maximum number of producers that are kept when a segment is closed. The most recent ones
-/// stay. Between two closes, there can be at most twice as many.
-const MAX_PRODUCERS: usize = 50_000;
+/// The maximum size of a stored table. The most recent producers stay, and a table in use can be
+/// half as large again. The manifest of a copy has two tables, and must fit into one message.
+const MAX_TABLE_BYTES: usize = 8 << 20;
 
 /// The maximum number of open transactions. Their producers are never removed, so they must leave
 /// room for others.
-pub(super) const MAX_OPEN_TRANSACTIONS: usize = MAX_PRODUCERS / 2;
+pub(super) const MAX_OPEN_TRANSACTIONS: usize = 25_000;
 
 /// A table packs its producers once this many are new, or an eighth of them if that is more.
 const MIN_PACKED: usize = 256;
@@ -62,6 +62,8 @@ pub(crate) struct ProducerTable {
     last_append_time: TimestampMs,
     /// The time of the last search for expired producers. It is not stored.
     expired_at: TimestampMs,
+    /// Whether producers were removed before their time since [`Self::take_overflow`].
+    has_overflowed: bool,
     unstable: UnstableTransactions,
 }
 
@@ -112,11 +114,19 @@ impl ProducerTable {
     /// Only new producers count, so a steady set of them stays in the map.
     fn pack_if_due(&mut self) {
         let packed = self.packed.as_ref().map_or(0, |packed| packed.count);
-        if packed + self.unpacked as usize > 2 * MAX_PRODUCERS {
-            self.expire(None);
-        } else if self.unpacked as usize > MIN_PACKED.max(packed / 8) {
-            self.replace_all(self.sorted());
+        if self.unpacked as usize > MIN_PACKED.max(packed / 8) {
+            self.keep_newest(self.sorted(), MAX_TABLE_BYTES / 2 * 3);
         }
+    }
+
+    /// Returns the stored form of the packed producers.
+    pub(super) fn packed_bytes(&mut self) -> Option<&mut Bytes> {
+        self.packed.as_mut().map(|packed| &mut packed.bytes)
+    }
+
+    /// Returns whether producers were removed before their time since the last call.
+    pub(super) fn take_overflow(&mut self) -> bool {
+        std::mem::take(&mut self.has_overflowed)
     }
 
     fn sorted(&self) -> Sorted {
@@ -249,12 +259,28 @@ impl ProducerTable {
         }
         let mut all = self.sorted();
         all.retain(|(_, state)| state.is_open() || state.last_timestamp.get() >= oldest);
-        if let Some(excess) = all.len().checked_sub(MAX_PRODUCERS + 1) {
+        self.keep_newest(all, MAX_TABLE_BYTES);
+    }
+
+    /// Replaces the producers by the newest of `all` whose stored form fits into `max_bytes`.
+    fn keep_newest(&mut self, mut all: Sorted, max_bytes: usize) {
+        let is_plain = all.iter().all(|it| it.1.is_plain());
+        let mut bytes: usize = all.iter().map(|it| it.1.encoded_len(is_plain)).sum();
+        if bytes > max_bytes {
             let closed = all.iter().filter(|(_, state)| !state.is_open());
-            let mut ages: Vec<_> = closed.map(|(id, it)| (it.last_timestamp, *id)).collect();
+            let mut ages: Vec<_> = closed
+                .map(|(id, it)| ((it.last_timestamp, *id), it.encoded_len(is_plain)))
+                .collect();
             ages.sort_unstable();
-            let last_removed = ages.get(excess).or(ages.last()).copied();
+            let mut last_removed = None;
+            for (age, len) in ages {
+                if bytes <= max_bytes {
+                    break;
+                }
+                (bytes, last_removed) = (bytes - len, Some(age));
+            }
             all.retain(|(id, it)| it.is_open() || Some((it.last_timestamp, *id)) > last_removed);
+            self.has_overflowed = true;
         }
         self.replace_all(all);
     }

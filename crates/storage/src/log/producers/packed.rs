@@ -11,13 +11,20 @@ const RUN: usize = 16;
 #[derive(Clone, Debug)]
 pub(super) struct PackedProducers {
     /// The producers as in a `.producers` file, in the order of their ids.
-    bytes: Bytes,
+    pub(super) bytes: Bytes,
     is_plain: bool,
-    /// The first id and the position of each run.
-    runs: Box<[(ProducerId, u32)]>,
+    runs: Box<[Run]>,
     pub(super) count: usize,
     /// No batch of these producers begins at this offset or later.
     pub(super) written_to: Offset,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Run {
+    first: ProducerId,
+    end: u32,
+    /// The bytes can come from the disk. See [`crate::log::mapped_producers`].
+    crc: u32,
 }
 
 impl PackedProducers {
@@ -30,17 +37,22 @@ impl PackedProducers {
     ) -> Option<Self> {
         let (mut rest, mut runs) = (&bytes[..], Vec::new());
         let (mut previous, mut written_to) = (None, Offset::ZERO);
-        for number in 0..count {
-            let position = (bytes.len() - rest.len()) as u32;
-            let (id, state) = ProducerState::decode(&mut rest, is_plain)?;
-            if previous.replace(id) >= Some(id) {
-                return None;
+        for taken in (0..count).step_by(RUN) {
+            let (start, mut first) = (rest, None);
+            for _ in 0..RUN.min(count - taken) {
+                let (id, state) = ProducerState::decode(&mut rest, is_plain)?;
+                if previous.replace(id) >= Some(id) {
+                    return None;
+                }
+                first.get_or_insert(id);
+                written_to = written_to.max(state.written_to());
+                visit(id, &state);
             }
-            if number % RUN == 0 {
-                runs.push((id, position));
-            }
-            written_to = written_to.max(state.written_to());
-            visit(id, &state);
+            runs.push(Run {
+                first: first?,
+                end: (bytes.len() - rest.len()) as u32,
+                crc: crc32fast::hash(&start[..start.len() - rest.len()]),
+            });
         }
         let len = bytes.len() - rest.len();
         Some(Self {
@@ -63,17 +75,22 @@ impl PackedProducers {
     }
 
     pub(super) fn get(&self, id: ProducerId) -> Option<ProducerState> {
-        let run = self.runs.partition_point(|it| it.0 <= id).checked_sub(1)?;
-        let found = self.iter_from(self.runs[run].1).find(|it| it.0 >= id)?;
+        let after = self.runs.partition_point(|it| it.first <= id);
+        let found = self.run(after.checked_sub(1)?).find(|it| it.0 >= id)?;
         (found.0 == id).then_some(found.1)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ProducerId, ProducerState)> {
-        self.iter_from(0)
+        (0..self.runs.len()).flat_map(|at| self.run(at))
     }
 
-    fn iter_from(&self, position: u32) -> impl Iterator<Item = (ProducerId, ProducerState)> {
-        let mut rest = &self.bytes[position as usize..];
+    fn run(&self, at: usize) -> impl Iterator<Item = (ProducerId, ProducerState)> {
+        let start = at.checked_sub(1).map_or(0, |before| self.runs[before].end);
+        let mut rest = &self.bytes[start as usize..self.runs[at].end as usize];
+        assert!(
+            crc32fast::hash(rest) == self.runs[at].crc,
+            "a temporary table of producers is corrupt: start the node again, and check its disk"
+        );
         std::iter::from_fn(move || ProducerState::decode(&mut rest, self.is_plain))
     }
 }

@@ -85,6 +85,10 @@ impl ProducerState {
         }
     }
 
+    pub(super) fn encoded_len(&self, is_plain: bool) -> usize {
+        19 + 16 * self.batches.len() + if is_plain { 0 } else { 24 }
+    }
+
     pub(super) fn decode(rest: &mut &[u8], is_plain: bool) -> Option<(ProducerId, Self)> {
         let id = ProducerId::new(rest.try_get_i64_le().ok()?);
         let epoch = ProducerEpoch::new(rest.try_get_i16_le().ok()?);

@@ -80,3 +80,35 @@ fn the_changes_end_the_transaction_of_a_producer_that_has_expired() {
     before.apply_changes(later.changed_from(Offset::new(1), &HashSet::from([id])));
     assert_eq!(before.unstable().first_offset(), None);
 }
+
+#[test]
+fn a_full_table_keeps_the_newest_producers_and_the_open_ones() {
+    let mut table = ProducerTable::default();
+    for id in 0..1000 {
+        let now = TimestampMs::new(NOW.get() + id);
+        table.record_batch(&header_of(999 - id), None, Offset::new(id as u64), now);
+    }
+    let oldest = table.state_mut(ProducerId::new(999), NOW).0;
+    oldest.transaction.open_since = Some(Offset::ZERO);
+    assert!(!table.take_overflow());
+    let empty = ProducerTable::default().encode().len();
+    table.keep_newest(table.sorted(), 300 * 59);
+    let ids = table.entries().into_iter().map(|it| it.0.get());
+    assert!(ids.eq((0..299).chain([999])));
+    assert!(table.encode().len().abs_diff(empty + 300 * 59) <= 4);
+    assert!(table.take_overflow());
+}
+
+#[test]
+#[should_panic(expected = "a temporary table of producers is corrupt")]
+fn corrupt_packed_producers_are_never_used() {
+    let mut table = ProducerTable::default();
+    for id in 0..300 {
+        table.record_batch(&header_of(id), None, Offset::new(id as u64), NOW);
+    }
+    let bytes = table.packed_bytes().unwrap();
+    let mut flipped = bytes.to_vec();
+    flipped[20] ^= 1;
+    *bytes = flipped.into();
+    table.entry(ProducerId::new(0));
+}

@@ -22,9 +22,16 @@ fn open_transactions_are_limited_and_never_evicted() {
     replica.write([data(0, 0, &[1], 1)]);
     assert!(!replica.log().can_open_transaction());
     replica.write((25_000..50_010).map(|id| marker(id, 0, 1, Commit)));
-    // The trim closes the segment, which evicts producers.
+    // The trim closes the segment, and the checkpoint maps the table.
     replica.trim(Offset::new(1));
-    assert_eq!(replica.log().producers().len(), 50_000);
+    replica
+        .harness
+        .store
+        .as_ref()
+        .unwrap()
+        .checkpoint()
+        .unwrap();
+    assert_eq!(replica.log().producers().len(), 50_010);
     assert_eq!(replica.log().open_transactions().len(), 25_000);
     replica.write([marker(0, 0, 1, Abort)]);
     assert!(replica.log().can_open_transaction());
