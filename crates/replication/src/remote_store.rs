@@ -14,7 +14,7 @@ use quipu_model::TimestampMs;
 use quipu_remote::{Bucket, BucketError, Object};
 use tokio::{sync::Semaphore, time::Instant};
 
-use self::{cache::Cache, draft::Draft, spill::Spill};
+use self::{cache::Cache, draft::Drafts, spill::Spill};
 
 /// The mebibytes that the concurrent uploads of a node may map.
 const UPLOAD_MIB: usize = 512;
@@ -76,7 +76,7 @@ impl RemoteStore {
 #[derive(Debug, Default)]
 pub(crate) struct Uploads {
     /// Held by an upload, a sweep or a restore. A sweep would delete the objects of the others.
-    pub(crate) turn: tokio::sync::Mutex<Draft>,
+    pub(crate) turn: tokio::sync::Mutex<Drafts>,
     /// Orders trims and uploads, because the first upload states the log start offset.
     pub(crate) start_lock: tokio::sync::Mutex<()>,
     /// Whether an upload may have left an object that no entry names.

@@ -10,6 +10,7 @@ mod hold;
 mod lookup;
 mod pacing;
 mod read;
+mod replacement;
 mod restore;
 mod run;
 mod sweep;

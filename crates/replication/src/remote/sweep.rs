@@ -32,7 +32,7 @@ impl Partition {
     pub fn sweep(&self, plan: SweepPlan) -> BoxFuture<'_, Result<(), RemoteError>> {
         Box::pin(async move {
             let uploads = self.inner().uploads();
-            let mut draft = uploads.turn.lock().await;
+            let mut drafts = uploads.turn.lock().await;
             self.leading()?;
             let (mut leading, place) = (self.leading_with_list()?, self.place()?);
             let (SweepPlan { now, before, .. }, list) = (plan, self.log().remote());
@@ -51,7 +51,7 @@ impl Partition {
             if !deletes {
                 return Ok(());
             }
-            let spared = draft.spare();
+            let spared = [drafts.upload.spare(), drafts.replacement.spare()].concat();
             for directory in list.origins().chain([&*place.directory]) {
                 let is_own = directory == place.directory;
                 let stored = place.bucket.list(directory).await?.objects;

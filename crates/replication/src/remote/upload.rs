@@ -49,7 +49,7 @@ impl Partition {
     /// Returns an error if this replica does not lead, or if the log or the bucket fails.
     pub fn upload(&self) -> BoxFuture<'_, Result<Arc<RemoteLog>, RemoteError>> {
         Box::pin(async move {
-            let mut draft = self.inner().uploads().turn.lock().await;
+            let draft = &mut self.inner().uploads().turn.lock().await.upload;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
@@ -66,7 +66,7 @@ impl Partition {
                 }
                 let (_awake, leading) = self.wake_in(leading).await?;
                 match self
-                    .upload_next(&mut draft, leading, &place, goal.1.max(list.end()))
+                    .upload_next(draft, leading, &place, goal.1.max(list.end()))
                     .await
                 {
                     // A trim or an eviction has removed the start of the upload.
@@ -95,10 +95,10 @@ impl Partition {
         let (uploaded, damaged) = (log.remote().end(), self.replaceable_damage());
         let (start, _turn) = log.upload_start(stable, damaged, place.bucket.object_bytes());
         let mut stored = self.reusable(place, start, sent).await?;
-        let (mut objects, mut epochs, mut next) = (Vec::new(), Vec::new(), start.offset);
+        let (mut pieces, mut next) = (Vec::new(), start.offset);
         let had_garbage = uploads.has_garbage.swap(true, Relaxed);
         let until = uploaded.max(start.until);
-        while next < stable && (objects.is_empty() || next < until || stored.contains_key(&next)) {
+        while next < stable && (pieces.is_empty() || next < until || stored.contains_key(&next)) {
             let piece = match stored.remove(&next) {
                 Some(piece) => piece,
                 None => {
@@ -108,16 +108,28 @@ impl Partition {
                 }
             };
             next = piece.object.next;
-            objects.push(piece.object);
-            epochs.extend(piece.epochs);
+            pieces.push(piece);
         }
         draft.clear();
         // Objects from before and after a compaction could have a record without its tombstone.
         if start.offset < uploaded && log.compaction_mark() != mark {
             return Err(postponed("compaction has changed the records of an upload").into());
         }
-        let _in_order = uploads.start_lock.lock().await;
-        let log_start = self.applied_start();
+        self.commit_objects(leading, pieces).await?;
+        uploads.has_garbage.store(had_garbage, Relaxed);
+        Ok(())
+    }
+
+    /// Adds objects to the list, where they replace all from their first offset on.
+    pub(super) async fn commit_objects(
+        &self,
+        leading: Term,
+        pieces: Vec<Piece>,
+    ) -> Result<(), RemoteError> {
+        let objects: Vec<_> = pieces.iter().map(|it| it.object).collect();
+        let epochs = pieces.into_iter().flat_map(|it| it.epochs).collect();
+        let _in_order = self.inner().uploads().start_lock.lock().await;
+        let (log, log_start) = (self.log(), self.applied_start());
         let first = objects.first().copied();
         self.change_list(
             leading,
@@ -131,7 +143,6 @@ impl Partition {
         if first.is_some_and(|first| log.remote().named().all(|it| *it != first)) {
             return Err(postponed("a deletion of records has overtaken an upload").into());
         }
-        uploads.has_garbage.store(had_garbage, Relaxed);
         Ok(())
     }
 
@@ -216,6 +227,6 @@ impl Partition {
     }
 }
 
-fn postponed(reason: &str) -> BucketError {
+pub(super) fn postponed(reason: &str) -> BucketError {
     BucketError::new(BucketErrorKind::Unavailable, reason)
 }

@@ -15,6 +15,13 @@ pub(crate) struct Piece {
 pub(crate) type Sending = Shared<BoxFuture<'static, Result<(), BucketError>>>;
 
 #[derive(Debug, Default)]
+pub(crate) struct Drafts {
+    pub(crate) upload: Draft,
+    /// The smaller objects of a compacted log.
+    pub(crate) replacement: Draft,
+}
+
+#[derive(Debug, Default)]
 pub(crate) struct Draft {
     /// The term and the compaction mark of the log from which the objects were built.
     source: Option<(Term, (u32, u64))>,

@@ -105,7 +105,8 @@ impl Tiering {
         let overdue = self.overdue.lock();
         led.retain(|(topic, partition)| {
             let is_due = partition.is_restoring()
-                || topic.config.remote.is_uploaded && partition.is_upload_due();
+                || topic.config.remote.is_uploaded
+                    && (partition.is_upload_due() || partition.is_replacement_due());
             if is_due {
                 agenda.keep(partition.key());
             }
@@ -124,7 +125,10 @@ impl Tiering {
         self.overdue.lock().remove(&partition.key());
         let result = match partition.is_restoring() {
             true => self.fill(&topic, &partition).await,
-            false => partition.upload().await.map(drop),
+            false => match partition.upload().await {
+                Ok(_) => partition.replace_objects().await,
+                Err(error) => Err(error),
+            },
         };
         let has_failed = result.is_err();
         self.note_partition(Work::Partition(partition.key()), result);

@@ -1,6 +1,9 @@
 //! Selects and reads the batches of the next object.
 
-use std::sync::Arc;
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use quipu_model::{LeaderEpoch, Offset, TimestampMs};
 use quipu_remote::{BuiltObject, ObjectBuilder};
@@ -73,6 +76,32 @@ impl PartitionLog {
         }
     }
 
+    /// Returns whether [`Self::replacement`] has work and can get its turn.
+    pub fn is_replacement_due(&self) -> bool {
+        !self.is_turn_taken.load(Relaxed) && self.replacement().is_some()
+    }
+
+    /// Returns the offsets whose objects a new upload should replace, because compaction has halved
+    /// their records. The caller needs [a turn](Self::take_turn).
+    pub fn replacement(&self) -> Option<Range<Offset>> {
+        let core = &self.inner.lock().core;
+        if !core.config.cleanup.compact || !core.config.remote.is_uploaded {
+            return None;
+        }
+        let (list, start) = (&core.remote, core.local_start());
+        // A log with evicted records has all its tombstones, so it can replace a part.
+        let has_all = core.log_start() == start;
+        let objects = list.objects();
+        let on_disk = &objects[objects.partition_point(|it| !has_all && it.base < start)..];
+        let bytes: u64 = on_disk.iter().map(|it| u64::from(it.data_bytes)).sum();
+        let from = on_disk.first()?.base.max(start);
+        let unchanged_from = core.unchanged_from();
+        let kept = on_disk.iter().find(|it| it.base >= unchanged_from);
+        let to = kept.map_or(list.end(), |it| it.base);
+        let is_possible = list.adopted_end() <= from && from < to && unchanged_from <= to;
+        (is_possible && bytes > 2 * core.size_bytes()).then_some(from..to)
+    }
+
     /// Returns a number that changes whenever compaction rewrites a segment.
     pub fn compaction_mark(&self) -> (u32, u64) {
         let core = &self.inner.lock().core;
@@ -113,6 +142,16 @@ impl PartitionLog {
 }
 
 impl LogCore {
+    /// Returns the end of the rewritten segments. Compaction may have removed a tombstone whose key
+    /// an earlier object still has. Only an upload of all of them may therefore replace objects.
+    fn unchanged_from(&self) -> Offset {
+        let is_compacted = self.config.cleanup.compact;
+        let rewritten = self
+            .segments()
+            .rfind(|it| is_compacted && it.generation() > 0);
+        rewritten.map_or(Offset::ZERO, |it| it.next_offset())
+    }
+
     fn upload_start(
         &self,
         stable: Offset,
@@ -122,20 +161,8 @@ impl LogCore {
     ) -> UploadStart {
         let (list, start) = (&self.remote, self.local_start());
         let has_all = self.log_start() == start;
-        // Compaction may have removed a tombstone whose key an earlier object still has. Only an
-        // upload of the whole log may therefore replace compacted records.
-        let is_compacted = self.config.cleanup.compact;
-        let rewritten = self
-            .segments()
-            .rfind(|it| is_compacted && it.generation() > 0);
-        let unchanged_from = rewritten.map_or(Offset::ZERO, |it| it.next_offset());
+        let unchanged_from = self.unchanged_from();
         let is_local = |base: Offset| (base >= start || has_all) && base >= unchanged_from;
-        let on_disk = list
-            .objects()
-            .iter()
-            .filter(|it| has_all || it.base >= start);
-        let bytes = on_disk.clone().map(|it| u64::from(it.data_bytes));
-        let is_bloated = may_replace && is_compacted && bytes.sum::<u64>() > 2 * self.size_bytes();
         let replacing_all = |offset| UploadStart {
             offset,
             keeps_later: false,
@@ -144,11 +171,7 @@ impl LogCore {
         // Compaction does not wait for uploads while they are switched off.
         let has_passed_list = list.end() < unchanged_from;
         match damaged {
-            _ if (is_bloated || has_passed_list) && has_all => return replacing_all(start),
-            // A log with evicted records has all its tombstones.
-            None if is_bloated => {
-                return replacing_all(on_disk.map(|it| it.base).min().unwrap_or(start));
-            }
+            _ if has_passed_list && has_all => return replacing_all(start),
             Some(base) if has_all && !is_local(base) => return replacing_all(start),
             Some(base) => {
                 // In a rewritten segment, a batch can span the end of an object.

@@ -469,6 +469,7 @@ async fn compaction_covers_the_disk_and_keeps_the_tombstones_of_evicted_records(
         while leader.tiers().remote.data_bytes() >= 40 << 10 {
             write(b"key", Some(&value), 1).await;
             leader.prepare_compaction(NOW).await.unwrap();
+            leader.replace_objects().await.unwrap();
         }
     };
     let replaced = tokio::time::timeout(TEST_TIMEOUT, replacing).await;

@@ -13,7 +13,7 @@ pub struct RewriteTurn(Arc<PartitionLog>);
 
 impl PartitionLog {
     /// Returns `None` if a pass or an upload has the turn.
-    pub(crate) fn take_turn(self: &Arc<Self>) -> Option<RewriteTurn> {
+    pub fn take_turn(self: &Arc<Self>) -> Option<RewriteTurn> {
         let is_free = !self.is_turn_taken.swap(true, Ordering::AcqRel);
         is_free.then(|| RewriteTurn(Arc::clone(self)))
     }

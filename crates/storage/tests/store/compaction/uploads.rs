@@ -47,6 +47,8 @@ fn upload(harness: &mut Harness) {
 #[test]
 fn objects_are_replaced_between_passes_and_new_records_are_added_meanwhile() {
     let mut harness = Harness::new(1, 1 << 20);
+    harness.config.remote.is_uploaded = true;
+    harness.log.set_config(harness.config.clone());
     write(&mut harness, 20);
     upload(&mut harness);
     let (uploaded, size) = (harness.log.remote().end(), harness.log.state().size_bytes);
@@ -55,11 +57,13 @@ fn objects_are_replaced_between_passes_and_new_records_are_added_meanwhile() {
     }
     write(&mut harness, 1);
     assert_eq!(next_upload(&harness).0, uploaded, "the pass still runs");
+    assert!(!harness.log.is_replacement_due());
     upload(&mut harness);
     harness.manual_compactor.finish();
 
-    let (start, turn) = next_upload(&harness);
-    assert_eq!(start, Offset::ZERO);
+    assert!(harness.log.is_replacement_due());
+    assert_eq!(harness.log.replacement(), Some(Offset::ZERO..uploaded));
+    let turn = harness.log.take_turn();
     write(&mut harness, 2);
     harness.purge();
     let mark = harness.log.compaction_mark();

@@ -115,3 +115,71 @@ async fn past_uploads_are_purged_inside_a_segment_and_an_absent_follower_returns
     }
     cluster.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn new_records_and_sweeps_pass_the_replacement_of_a_compacted_log() {
+    let (cluster, bucket) = start().await;
+    let (_, leader) = cluster.leader().await;
+    *bucket.object_bytes.lock() = Some(2000);
+    let mut config = TopicConfig {
+        segment_bytes: 4096,
+        ..TopicConfig::default()
+    };
+    config.remote.is_uploaded = true;
+    leader.set_config(config.clone());
+    for number in 0..100_u32 {
+        write_everywhere(&cluster, &(number % 20).to_be_bytes(), Some(&[7; 1000])).await;
+    }
+    upload(&cluster).await;
+    (config.cleanup.compact, config.cleanup.delete) = (true, false);
+    leader.set_config(config);
+    let compacting = async {
+        while !leader.is_replacement_due() {
+            leader.prepare_compaction(NOW).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, compacting)
+        .await
+        .unwrap();
+    let (before, written) = (leader.log().remote(), bucket.written.lock().len());
+
+    let gate = bucket.gate.lock().await;
+    write_everywhere(&cluster, b"new", Some(b"value")).await;
+    let plan = SweepPlan {
+        now: NOW,
+        before: NOW,
+        interval: Duration::ZERO,
+    };
+    let others = async {
+        // The replacement waits in the write of its first object.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        drop(gate);
+        let list = leader.upload().await.unwrap();
+        assert_eq!(
+            (list.objects()[0], list.end()),
+            (before.objects()[0], Offset::new(101))
+        );
+        leader.sweep(plan).await.unwrap();
+    };
+    let (replaced, ()) = tokio::join!(leader.replace_objects(), others);
+    replaced.unwrap();
+
+    let list = leader.log().remote();
+    assert!(list.data_bytes() < before.data_bytes() / 2, "{list:?}");
+    let new = list
+        .objects()
+        .iter()
+        .filter(|it| !before.objects().contains(it));
+    assert_eq!(new.count(), bucket.written.lock().len() - written);
+    let directory = partition_directory("cluster", leader.key());
+    let is_stored = |it: &Object| {
+        bucket
+            .objects
+            .lock()
+            .contains_key(&format!("{directory}/{}", it.name()))
+    };
+    assert!(list.objects().iter().all(is_stored));
+    assert_eq!(list.end(), Offset::new(101));
+    cluster.stop().await;
+}
