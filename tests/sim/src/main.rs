@@ -125,6 +125,10 @@ struct Options {
     /// mutants of the bucket instead of the others.
     #[arg(long, requires = "brokers")]
     bucket: bool,
+    /// Instead of random faults, crash the leader of the keyspace inside a large step, and restore
+    /// a point from inside another one.
+    #[arg(long, requires = "bucket", conflicts_with = "mutants")]
+    large_steps: bool,
     /// Give the brokers the clients of this front. With `--mutants`, run its mutants instead of the
     /// others.
     #[arg(long, value_enum, requires = "brokers", conflicts_with = "bucket")]
@@ -212,6 +216,7 @@ impl Options {
                 _ => operator::Scenario::RandomSteps,
             },
             bucket: self.bucket || self.mutant.is_some_and(Mutant::needs_bucket),
+            large_steps: self.large_steps,
             front: self.front.or(self.mutant.and_then(Mutant::front)),
             queues,
             transactions,

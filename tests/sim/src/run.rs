@@ -84,6 +84,8 @@ pub(crate) struct Plan {
     pub(crate) scenario: operator::Scenario,
     /// Whether the brokers have a bucket.
     pub(crate) bucket: bool,
+    /// Whether crashes and restores inside large steps of the keyspace replace the random faults.
+    pub(crate) large_steps: bool,
     /// The front whose clients run on the brokers instead of the others.
     pub(crate) front: Option<Front>,
     pub(crate) workloads: Vec<workloads::Kind>,
@@ -173,6 +175,7 @@ async fn simulate(plan: Plan, trace_sender: &mpsc::Sender<Trace>) -> Outcome {
         sizes: match (plan.transactions, plan.copies) {
             (true, _) => Sizes::TINY,
             (_, true) => Sizes::LONG,
+            _ if plan.large_steps => Sizes::WIDE,
             _ => Sizes::NORMAL,
         },
         compacts: plan.compacts,
@@ -233,6 +236,10 @@ impl Simulation {
         }
         let mut load = brokers::Load::new(cluster, seed, &self.plan.workloads);
         load.start().await?;
+        if self.plan.large_steps {
+            load.interrupt_large_steps().await?;
+            return load.finish().await;
+        }
         let restores = self
             .plan
             .mutant

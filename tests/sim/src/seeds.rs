@@ -118,6 +118,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.transactions.then(|| "--transactions".to_owned()));
     arguments.extend(options.brokers.then(|| "--brokers".to_owned()));
     arguments.extend(options.bucket.then(|| "--bucket".to_owned()));
+    arguments.extend(options.large_steps.then(|| "--large-steps".to_owned()));
     arguments.extend(options.operator.then(|| "--operator".to_owned()));
     arguments.extend(options.crowd.then(|| "--crowd".to_owned()));
     arguments.extend(options.plain.then(|| "--plain".to_owned()));

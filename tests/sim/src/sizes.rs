@@ -6,16 +6,24 @@ use std::time::Duration;
 use quipu_model::{CleanupPolicy, TopicConfig};
 use quipu_storage::StoreConfig;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sizes {
     divisor: u64,
     retained_records: u64,
+    wal_max_bytes: u64,
 }
 
 impl Sizes {
     pub(crate) const NORMAL: Self = Self {
         divisor: 1,
         retained_records: 300,
+        // A follower's largest request of 1 MiB must fit beside the bytes that start no checkpoint.
+        wal_max_bytes: 3 << 19,
+    };
+    /// The write-ahead log takes the parts of a large step of the keyspace.
+    pub(crate) const WIDE: Self = Self {
+        wal_max_bytes: 8 << 20,
+        ..Self::NORMAL
     };
     /// For short runs that write few records.
     pub(crate) const TINY: Self = Self {
@@ -37,9 +45,7 @@ impl Sizes {
             max_heap_producer_bytes: 256,
             // A start finds batches with and without a summary.
             min_summarized_bytes: 4096 / self.divisor,
-            // A follower's largest request of 1 MiB must fit beside the bytes that start no
-            // checkpoint.
-            wal_max_bytes: 3 << 19,
+            wal_max_bytes: self.wal_max_bytes,
             // Both ways to make a batch durable are common.
             min_referenced_bytes: 1024 / self.divisor,
             // Reads from memory and from the disk are both common.

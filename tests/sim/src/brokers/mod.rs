@@ -45,7 +45,11 @@ use quipu_model::NodeId;
 use tokio::task::JoinSet;
 
 use self::{
-    bucket::BucketLoad, client::Client, operator::Operator, queues::Jobs, transactions::Ledger,
+    bucket::{BucketLoad, large_steps},
+    client::Client,
+    operator::Operator,
+    queues::Jobs,
+    transactions::Ledger,
 };
 use crate::{
     cluster::Cluster,
@@ -204,6 +208,19 @@ impl Load {
         let doom = bucket.prepare_loss(&mut self.client).await?;
         bucket.recover(&mut self.client, &doom).await?;
         self.restore(doom.point).await
+    }
+
+    /// Interrupts one large step of the keyspace by a crash, and another one by a restore.
+    pub(crate) async fn interrupt_large_steps(&mut self) -> Check {
+        let client = &mut self.client;
+        let step = client.until("progress", large_steps::crash_inside).await?;
+        step.check_undone(client).await?;
+        let Some(bucket) = &mut self.bucket else {
+            return Ok(());
+        };
+        let (point, step) = bucket.lose_all_inside(client).await?;
+        self.restore(point).await?;
+        step.check_undone(&mut self.client).await
     }
 
     async fn restore(&mut self, point: PointName) -> Check {

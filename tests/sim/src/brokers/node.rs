@@ -22,6 +22,7 @@ use super::{bucket::Access, calls::SimDialer, sockets};
 use crate::{
     cluster::Cluster,
     network::Link,
+    sizes::Sizes,
     trace::{Trace, note},
     workloads::mirror::Sources,
 };
@@ -92,7 +93,8 @@ impl Broker {
             security: None,
         };
         let mut config = config(node);
-        if cluster.uses_bucket {
+        // A large step needs three times its size.
+        if cluster.uses_bucket && cluster.sizes != Sizes::WIDE {
             config.memory_bytes = BUCKET_MEMORY_BYTES;
         }
         let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;

@@ -45,7 +45,7 @@ pub(in crate::brokers) struct Doom {
     pub(in crate::brokers) point: PointName,
 }
 
-async fn switch_off(cluster: &Cluster) {
+pub(super) async fn switch_off(cluster: &Cluster) {
     note!(cluster.trace, "DISASTER: all nodes lose their power");
     cluster.nodes.iter().for_each(|it| cluster.switch_off(*it));
     sleep(OUTAGE).await;
@@ -59,7 +59,7 @@ async fn switch_on(cluster: &Cluster) {
 
 impl BucketLoad {
     /// Returns the complete points of this cluster, the oldest first.
-    fn complete_points(&self, cluster: &Cluster) -> Vec<PointName> {
+    pub(super) fn complete_points(&self, cluster: &Cluster) -> Vec<PointName> {
         let contents = cluster.bucket.contents();
         let points = contents.valid_points().filter(|(name, point)| {
             name.partitions_behind == 0 && point.times.is_some_and(|it| Some(it.began) > self.since)

@@ -32,6 +32,7 @@
 mod contents;
 mod disasters;
 mod history;
+pub(super) mod large_steps;
 mod lists;
 mod losses;
 mod operator;

@@ -39,8 +39,6 @@ const COMMANDS: usize = 3;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A rewrite needs a log of more than 1 MiB.
 const BALLAST_BYTES: usize = 60_000;
-/// A transaction with this value spans several batches.
-const LARGE_BYTES: usize = 16 << 20;
 const MOVE_SCRIPT: &str = "local\tjob=redis.call('LPOP',KEYS[1])\
                            if(job)then\tredis.call('RPUSH',KEYS[2],job)end;return(job)";
 
@@ -155,11 +153,6 @@ impl Burst {
                     "SET ballast {element}{} PX 5000",
                     "x".repeat(BALLAST_BYTES)
                 ));
-                if guest.rng.per_mille(20) {
-                    note!(guest.cluster.trace, "keyspace: a large step begins");
-                    lines.insert(2, format!("SET large {}", "x".repeat(LARGE_BYTES)));
-                    lines.push("DEL large".to_owned());
-                }
             }
             self.send(
                 &mut guest,
