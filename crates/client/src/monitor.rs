@@ -15,7 +15,7 @@ pub use quipu_proto::v1::{
     PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
-use quipu_proto::v1::{Node, ReadEventsRequest, ReadQueueConsumersRequest};
+use quipu_proto::v1::{Node, ProgressKind, ReadEventsRequest, ReadGroupHistoryRequest, ReadHistoryResponse, ReadQueueConsumersRequest};
 use tokio::time::Instant;
 
 pub use self::{
@@ -200,7 +200,34 @@ impl Monitor {
     /// Returns an error if no node responds, or if the query is invalid.
     pub async fn history(&self, node: Option<u64>, query: &HistoryQuery) -> Result<History> {
         let read = rpc::monitor::READ_HISTORY.with(query);
-        let Responses { received, missing } = self.ask(node, &read).await?;
+        self.merged_history(node, query, &read).await
+    }
+
+    /// Like [`Monitor::history`] for the whole cluster, but the lag covers only the groups of one
+    /// kind. A node before 0.6 counts as one that does not respond.
+    ///
+    /// # Errors
+    /// Returns an error if no node responds, or if the query is invalid.
+    pub async fn group_history(&self, kind: GroupKind, query: &HistoryQuery) -> Result<History> {
+        let kind = match kind {
+            GroupKind::Consumers => ProgressKind::Consumers,
+            GroupKind::Queue => ProgressKind::Queue,
+            GroupKind::Stream => ProgressKind::Stream,
+        };
+        let read = rpc::monitor::READ_GROUP_HISTORY.with(&ReadGroupHistoryRequest {
+            query: Some(query.clone()),
+            kind: kind.into(),
+        });
+        self.merged_history(None, query, &read).await
+    }
+
+    async fn merged_history(
+        &self,
+        node: Option<u64>,
+        query: &HistoryQuery,
+        read: &Call<ReadHistoryResponse>,
+    ) -> Result<History> {
+        let Responses { received, missing } = self.ask(node, read).await?;
         let mut history = merge::history(query.series(), &received);
         history.incomplete |= !missing.is_empty();
         Ok(history)

@@ -327,6 +327,13 @@ async fn history_records_nodes_topics_and_groups() -> Result<()> {
             (10_000, 0)
         );
         assert!(history.columns[0][0].is_nan() && !history.incomplete);
+        if !group.is_empty() {
+            let monitor = client.monitor();
+            let of_group = monitor.group_history(GroupKind::Consumers, &query).await?;
+            let of_namesake = monitor.group_history(GroupKind::Queue, &query).await?;
+            assert!(of_group.columns[0].iter().any(|it| *it >= minimum));
+            assert!(of_namesake.columns[0].iter().all(|it| it.is_nan()));
+        }
     }
     Ok(())
 }

@@ -85,6 +85,7 @@ services! {
     monitor = "Monitor" {
         READ_STATISTICS = "ReadStatistics"(ReadStatisticsRequest) -> NodeStatistics;
         READ_HISTORY = "ReadHistory"(ReadHistoryRequest) -> ReadHistoryResponse;
+        READ_GROUP_HISTORY = "ReadGroupHistory"(ReadGroupHistoryRequest) -> ReadHistoryResponse;
         READ_QUEUE_CONSUMERS = "ReadQueueConsumers"(ReadQueueConsumersRequest) -> ReadQueueConsumersResponse;
         READ_EVENTS = "ReadEvents"(ReadEventsRequest) -> ReadEventsResponse;
     }

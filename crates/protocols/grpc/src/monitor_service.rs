@@ -2,7 +2,7 @@
 
 use quipu_broker::api::{
     ClientStatistics, GroupStatistics, HistoryQuery, HistoryRange, NodeUsage, ProgressKind,
-    Selection, Series, Throughput, TopicStatistics,
+    Selection, Series, Session, Throughput, TopicStatistics,
 };
 use quipu_proto::v1::{self, monitor_server::Monitor};
 use tonic::{Request, Response, Status};
@@ -59,32 +59,22 @@ impl Monitor for MonitorService {
         request: Request<v1::ReadHistoryRequest>,
     ) -> Result<Response<v1::ReadHistoryResponse>, Status> {
         let (session, request) = accept(request)?;
-        if request.series.len() > MAX_SERIES {
-            let message = format!("the request has too many series: use at most {MAX_SERIES}");
-            return Err(invalid_request_error(message).into());
-        }
-        let unknown = |field| {
-            invalid_request_error(format!(
-                "the request has an unknown {field}: see monitor.proto"
-            ))
+        filtered(&session, history(&session, &request, None)?)
+    }
+
+    async fn read_group_history(
+        &self,
+        request: Request<v1::ReadGroupHistoryRequest>,
+    ) -> Result<Response<v1::ReadHistoryResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let kind = match request.kind.try_into().map_err(|_| unknown("kind"))? {
+            v1::ProgressKind::Unspecified => None,
+            v1::ProgressKind::Consumers => Some(ProgressKind::Consumers),
+            v1::ProgressKind::Queue => Some(ProgressKind::Queue),
+            v1::ProgressKind::Stream => Some(ProgressKind::Stream),
         };
-        let all: Option<Vec<_>> = request.series.iter().copied().map(series).collect();
-        let history = session.monitor().statistics_history(HistoryQuery {
-            series: &all.ok_or_else(|| unknown("series"))?,
-            range: match request.range.try_into().map_err(|_| unknown("range"))? {
-                v1::HistoryRange::Hour => HistoryRange::Hour,
-                v1::HistoryRange::Day => HistoryRange::Day,
-            },
-            selection: selection(&request.topic, &request.group),
-        });
-        let columns = history.columns.into_iter();
-        let response = v1::ReadHistoryResponse {
-            start_ms: history.start.get(),
-            interval_ms: history.interval_ms,
-            columns: columns.map(|values| v1::HistoryColumn { values }).collect(),
-            incomplete: history.is_incomplete,
-        };
-        filtered(&session, response)
+        let query = request.query.unwrap_or_default();
+        filtered(&session, history(&session, &query, kind)?)
     }
 
     async fn read_queue_consumers(
@@ -136,6 +126,38 @@ impl Monitor for MonitorService {
 fn selection<'a>(topic: &'a str, group: &'a str) -> Selection<'a> {
     let [topic, group] = [topic, group].map(|name| Some(name).filter(|name| !name.is_empty()));
     Selection { topic, group }
+}
+
+fn unknown(field: &str) -> Status {
+    invalid_request_error(format!("the request has an unknown {field}: see monitor.proto")).into()
+}
+
+fn history(
+    session: &Session,
+    request: &v1::ReadHistoryRequest,
+    kind: Option<ProgressKind>,
+) -> Result<v1::ReadHistoryResponse, Status> {
+        if request.series.len() > MAX_SERIES {
+            let message = format!("the request has too many series: use at most {MAX_SERIES}");
+            return Err(invalid_request_error(message).into());
+        }
+        let all: Option<Vec<_>> = request.series.iter().copied().map(series).collect();
+        let history = session.monitor().statistics_history(HistoryQuery {
+            series: &all.ok_or_else(|| unknown("series"))?,
+            range: match request.range.try_into().map_err(|_| unknown("range"))? {
+                v1::HistoryRange::Hour => HistoryRange::Hour,
+                v1::HistoryRange::Day => HistoryRange::Day,
+            },
+            selection: selection(&request.topic, &request.group),
+            kind,
+        });
+        let columns = history.columns.into_iter();
+        Ok(v1::ReadHistoryResponse {
+            start_ms: history.start.get(),
+            interval_ms: history.interval_ms,
+            columns: columns.map(|values| v1::HistoryColumn { values }).collect(),
+            incomplete: history.is_incomplete,
+        })
 }
 
 fn series(number: i32) -> Option<Series> {

@@ -7381,6 +7381,14 @@ pub struct ReadHistoryRequest {
     #[prost(string, tag = "4")]
     pub group: ::prost::alloc::string::String,
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadGroupHistoryRequest {
+    #[prost(message, optional, tag = "1")]
+    pub query: ::core::option::Option<ReadHistoryRequest>,
+    /// Without it, the lag covers all kinds.
+    #[prost(enumeration = "ProgressKind", tag = "2")]
+    pub kind: i32,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadHistoryResponse {
     /// The time of the first value, in milliseconds since the Unix epoch. It is a multiple of
@@ -7718,6 +7726,31 @@ pub mod monitor_client {
                 .insert(GrpcMethod::new("quipu.v1.Monitor", "ReadHistory"));
             self.inner.unary(req, path, codec).await
         }
+        /// Like ReadHistory, but the lag covers only the groups of one kind.
+        pub async fn read_group_history(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadGroupHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadHistoryResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Monitor/ReadGroupHistory",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Monitor", "ReadGroupHistory"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the node's most recent warnings and errors.
         pub async fn read_events(
             &mut self,
@@ -7793,6 +7826,14 @@ pub mod monitor_server {
         async fn read_history(
             &self,
             request: tonic::Request<super::ReadHistoryRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadHistoryResponse>,
+            tonic::Status,
+        >;
+        /// Like ReadHistory, but the lag covers only the groups of one kind.
+        async fn read_group_history(
+            &self,
+            request: tonic::Request<super::ReadGroupHistoryRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ReadHistoryResponse>,
             tonic::Status,
@@ -7971,6 +8012,51 @@ pub mod monitor_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadHistorySvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Monitor/ReadGroupHistory" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadGroupHistorySvc<T: Monitor>(pub Arc<T>);
+                    impl<
+                        T: Monitor,
+                    > tonic::server::UnaryService<super::ReadGroupHistoryRequest>
+                    for ReadGroupHistorySvc<T> {
+                        type Response = super::ReadHistoryResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadGroupHistoryRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Monitor>::read_group_history(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadGroupHistorySvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

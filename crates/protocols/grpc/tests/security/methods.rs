@@ -454,6 +454,7 @@ fn access_methods() -> Vec<Method> {
 fn monitor_methods() -> Vec<Method> {
     vec![
         method("Monitor/ReadStatistics", &[], ()),
+        method("Monitor/ReadGroupHistory", &[], ()),
         method("Monitor/ReadHistory", &[], ()),
         method("Monitor/ReadQueueConsumers", &[], ()),
         method("Monitor/ReadEvents", &[], ()),

@@ -9,7 +9,10 @@ use quipu_model::{TimestampMs, TopicName};
 use quipu_queues::QueueName;
 
 use self::track::{DAY_SLOTS, DAY_VALUES, HOUR_VALUES, Rings, SLOTS_PER_DAY_VALUE, Track};
-use super::report::{NodeStatistics, Selection, Throughput};
+use super::{
+    GroupKind,
+    report::{NodeStatistics, Selection, Throughput},
+};
 
 /// The time between two samples.
 pub const SAMPLE_INTERVAL_MS: u64 = 10_000;
@@ -53,6 +56,8 @@ pub struct HistoryQuery<'a> {
     pub range: HistoryRange,
     /// The lag covers all selected groups. Other series describe the topic, or else the node.
     pub selection: Selection<'a>,
+    /// Selects only the groups of this kind.
+    pub kind: Option<GroupKind>,
 }
 
 /// The result of a [`HistoryQuery`].
@@ -71,7 +76,7 @@ pub struct HistoryColumns {
 enum Subject {
     Node,
     Topic(TopicName),
-    Group(QueueName),
+    Group(QueueName, GroupKind),
 }
 
 /// One track for each of [`Subject::series`].
@@ -92,7 +97,7 @@ impl Subject {
                 DiskFreeBytes,
             ],
             Self::Topic(_) => &[RecordsIn, BytesIn, BytesOut, SizeBytes],
-            Self::Group(_) => &[Lag, LagSeconds],
+            Self::Group(..) => &[Lag, LagSeconds],
         }
     }
 
@@ -100,13 +105,13 @@ impl Subject {
         match self {
             Self::Node => (None, None),
             Self::Topic(topic) => (Some(topic), None),
-            Self::Group(name) => (Some(&name.topic), Some(&name.group)),
+            Self::Group(name, _) => (Some(&name.topic), Some(&name.group)),
         }
     }
 
-    fn is_selected(&self, selection: Selection<'_>) -> bool {
+    fn is_selected(&self, HistoryQuery { selection, kind, .. }: HistoryQuery<'_>) -> bool {
         match self {
-            Self::Group(name) => selection.contains(name),
+            Self::Group(name, own) => selection.contains(name) && kind.is_none_or(|it| it == *own),
             _ => {
                 selection.group.is_none()
                     && selection.topic == self.names().0.map(TopicName::as_str)
@@ -150,10 +155,8 @@ fn values(report: &NodeStatistics) -> BTreeMap<Subject, Vec<f64>> {
         } else {
             it.lag_seconds
         };
-        // A query names no kind, so it covers all groups with its names.
-        all.entry(Subject::Group(QueueName { topic, group }))
-            .and_modify(|sum| *sum = vec![sum[0] + it.lag as f64, sum[1].max(age)])
-            .or_insert_with(|| vec![it.lag as f64, age]);
+        let subject = Subject::Group(QueueName { topic, group }, it.kind);
+        all.insert(subject, vec![it.lag as f64, age]);
     }
     all
 }
@@ -244,7 +247,7 @@ impl History {
         let mut columns = vec![vec![f32::NAN; length as usize]; query.series.len()];
         let (mut is_found, mut has_dropped) = (false, false);
         for (subject, tracks) in &self.subjects {
-            if !subject.is_selected(query.selection) {
+            if !subject.is_selected(query) {
                 continue;
             }
             for (series, column) in query.series.iter().zip(&mut columns) {

@@ -1,7 +1,7 @@
 //! The routes about the cluster as a whole.
 
 use axum::response::Response;
-use quipu_client::monitor::{HistoryQuery, HistoryRange, Series};
+use quipu_client::monitor::{GroupKind, HistoryQuery, HistoryRange, Series};
 use serde_json::{Map, Value, json};
 
 use super::reply;
@@ -94,7 +94,18 @@ pub(super) async fn history(visit: Visit) -> Result<Response> {
         group: params.parse("group")?.unwrap_or_default(),
     };
     let monitor = visit.client().monitor();
-    let history = monitor.history(params.parse("node")?, &query).await?;
+    let kind = match params.get("kind") {
+        None => None,
+        Some("consumers") => Some(GroupKind::Consumers),
+        Some("queue") => Some(GroupKind::Queue),
+        Some("stream") => Some(GroupKind::Stream),
+        Some(_) => return Err(Error::invalid("kind is invalid: use consumers, queue or stream")),
+    };
+    let history = match (params.parse("node")?, kind) {
+        (node, None) => monitor.history(node, &query).await?,
+        (None, Some(kind)) => monitor.group_history(kind, &query).await?,
+        (Some(_), Some(_)) => return Err(Error::invalid("give only one of node and kind")),
+    };
     let columns = names.split(',').zip(history.columns);
     let columns = columns.map(|(name, values)| (name.to_owned(), json!(values)));
     reply(json!({

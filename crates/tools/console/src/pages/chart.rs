@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use maud::{Markup, html};
-use quipu_client::monitor::{History, HistoryQuery, HistoryRange, Series};
+use quipu_client::monitor::{GroupKind, History, HistoryQuery, HistoryRange, Series};
 
 use super::{
     format,
@@ -24,6 +24,7 @@ pub(super) struct Subject<'a> {
     pub(super) node: Option<u64>,
     pub(super) topic: &'a str,
     pub(super) group: &'a str,
+    pub(super) kind: Option<GroupKind>,
 }
 
 /// Reads and draws series. A page stays useful without its charts, so an error becomes a note.
@@ -40,7 +41,11 @@ pub(super) async fn charts(visit: &Visit, subject: Subject<'_>, series: &[Series
         topic: subject.topic.to_owned(),
         group: subject.group.to_owned(),
     };
-    let history = visit.client().monitor().history(subject.node, &query).await;
+    let monitor = visit.client().monitor();
+    let history = match subject.kind {
+        Some(kind) => monitor.group_history(kind, &query).await,
+        None => monitor.history(subject.node, &query).await,
+    };
     html! {
         div.heading {
             h2 { "History" }

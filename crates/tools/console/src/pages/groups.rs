@@ -148,23 +148,22 @@ pub(super) fn trouble(count: u64) -> Markup {
 }
 
 pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
-    let (admin, subject) = (
-        visit.admin(),
-        Subject {
-            group: &group,
-            ..Subject::default()
-        },
-    );
-    let (described, report, charts) = join!(
-        admin.describe_group(&group),
-        visit.report("", &group),
-        charts(&visit, subject, &SERIES),
-    );
+    let admin = visit.admin();
+    let (described, report) = join!(admin.describe_group(&group), visit.report("", &group));
     let report = report?;
     let statistics = &report.statistics;
     let of_kind = |kind| report.groups.iter().filter(move |it| it.kind == kind);
+    let charts_of = |kind| {
+        let subject = Subject {
+            group: &group,
+            kind: Some(kind),
+            ..Subject::default()
+        };
+        charts(&visit, subject, &SERIES)
+    };
     let described = match (described, of_kind(GroupKind::Stream).next()) {
         (Err(error), Some(stream)) if error.is(ErrorReason::UnknownGroup) => {
+            let charts = charts_of(GroupKind::Stream).await;
             return stream_page(&visit, &stream.figures, stream.details.lost, charts).await;
         }
         (described, _) => described?,
@@ -176,7 +175,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     let is_partial = own().any(|it| it.details.unmeasured_partitions > 0)
         || report.partial_groups.contains(&group);
     let figures: Vec<_> = own().map(|it| it.figures.clone()).collect();
-    let blockers = blocker_notices(&visit, &figures).await;
+    let (blockers, charts) = join!(blocker_notices(&visit, &figures), charts_of(first.unwrap_or_default()));
     let topics = || figures.iter();
     let maximum = |part: fn(&GroupStatistics) -> f64| topics().map(part).fold(0.0, f64::max);
     let state = match described.group.unwrap_or_default().state.as_str() {

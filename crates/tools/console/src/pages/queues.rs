@@ -65,6 +65,7 @@ pub(super) async fn page(
         node: None,
         topic: &topic,
         group: &group,
+        kind: Some(quipu_client::monitor::GroupKind::Queue),
     };
     let (queue, consumers, charts) = join!(
         views::queue(&visit, &topic, &group),

@@ -41,6 +41,7 @@ fn tail(history: &History, topic: Option<&str>, range: HistoryRange) -> (Vec<f32
         series: &[Series::RecordsIn],
         range,
         selection: Selection { topic, group: None },
+        kind: None,
     };
     let read = history.read(query, |_, _| true);
     let column = &read.columns[0];
