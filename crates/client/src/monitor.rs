@@ -15,7 +15,10 @@ pub use quipu_proto::v1::{
     PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
-use quipu_proto::v1::{Node, ProgressKind, ReadEventsRequest, ReadGroupHistoryRequest, ReadHistoryResponse, ReadQueueConsumersRequest};
+use quipu_proto::v1::{
+    Node, ProgressKind, ReadEventsRequest, ReadGroupHistoryRequest, ReadHistoryResponse,
+    ReadQueueConsumersRequest,
+};
 use tokio::time::Instant;
 
 pub use self::{

@@ -59,6 +59,10 @@ pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Resu
     if let Some(label) = owners.label(topic_of(&queue)) {
         writeln!(stdout(), "\nowner: {}", table::escape(label))?;
     }
+    if queue.settings.is_empty() {
+        let note = "the settings are hidden: they need DescribeConfigs on the queue's group";
+        return Ok(writeln!(stdout(), "\n{note}")?);
+    }
     let mut settings: Vec<[String; 2]> = queue.settings.into_iter().map(Into::into).collect();
     settings.sort();
     writeln!(stdout())?;

@@ -129,7 +129,10 @@ fn selection<'a>(topic: &'a str, group: &'a str) -> Selection<'a> {
 }
 
 fn unknown(field: &str) -> Status {
-    invalid_request_error(format!("the request has an unknown {field}: see monitor.proto")).into()
+    invalid_request_error(format!(
+        "the request has an unknown {field}: see monitor.proto"
+    ))
+    .into()
 }
 
 fn history(
@@ -137,27 +140,27 @@ fn history(
     request: &v1::ReadHistoryRequest,
     kind: Option<ProgressKind>,
 ) -> Result<v1::ReadHistoryResponse, Status> {
-        if request.series.len() > MAX_SERIES {
-            let message = format!("the request has too many series: use at most {MAX_SERIES}");
-            return Err(invalid_request_error(message).into());
-        }
-        let all: Option<Vec<_>> = request.series.iter().copied().map(series).collect();
-        let history = session.monitor().statistics_history(HistoryQuery {
-            series: &all.ok_or_else(|| unknown("series"))?,
-            range: match request.range.try_into().map_err(|_| unknown("range"))? {
-                v1::HistoryRange::Hour => HistoryRange::Hour,
-                v1::HistoryRange::Day => HistoryRange::Day,
-            },
-            selection: selection(&request.topic, &request.group),
-            kind,
-        });
-        let columns = history.columns.into_iter();
-        Ok(v1::ReadHistoryResponse {
-            start_ms: history.start.get(),
-            interval_ms: history.interval_ms,
-            columns: columns.map(|values| v1::HistoryColumn { values }).collect(),
-            incomplete: history.is_incomplete,
-        })
+    if request.series.len() > MAX_SERIES {
+        let message = format!("the request has too many series: use at most {MAX_SERIES}");
+        return Err(invalid_request_error(message).into());
+    }
+    let all: Option<Vec<_>> = request.series.iter().copied().map(series).collect();
+    let history = session.monitor().statistics_history(HistoryQuery {
+        series: &all.ok_or_else(|| unknown("series"))?,
+        range: match request.range.try_into().map_err(|_| unknown("range"))? {
+            v1::HistoryRange::Hour => HistoryRange::Hour,
+            v1::HistoryRange::Day => HistoryRange::Day,
+        },
+        selection: selection(&request.topic, &request.group),
+        kind,
+    });
+    let columns = history.columns.into_iter();
+    Ok(v1::ReadHistoryResponse {
+        start_ms: history.start.get(),
+        interval_ms: history.interval_ms,
+        columns: columns.map(|values| v1::HistoryColumn { values }).collect(),
+        incomplete: history.is_incomplete,
+    })
 }
 
 fn series(number: i32) -> Option<Series> {

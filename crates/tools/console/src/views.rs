@@ -167,6 +167,8 @@ pub(crate) struct GroupRow {
     pub(crate) lost: u64,
     /// The partitions that the lag lacks.
     pub(crate) unmeasured_partitions: u32,
+    /// Whether the group also reads topics that the user may not describe.
+    pub(crate) has_hidden_topics: bool,
     /// Whether it is an AMQP queue without a topic.
     pub(crate) volatile: bool,
 }
@@ -212,6 +214,8 @@ pub(crate) fn group_rows(report: &Report) -> Vec<GroupRow> {
             unsent_dead_letters: details.unsent_dead_letters,
             lost: details.lost,
             unmeasured_partitions: details.unmeasured_partitions,
+            has_hidden_topics: it.kind == GroupKind::Consumers
+                && report.partial_groups.contains(&group.group),
             volatile: details.is_volatile,
         }
     };
@@ -242,6 +246,7 @@ pub(crate) async fn groups(visit: &Visit, owners: &Owners) -> Result<Listing<Gro
     listed.retain(|group| group.members > 0 && !has_figures(&group.group));
     rows.retain(|row| row.kind != GroupKind::Queue);
     rows.extend(listed.into_iter().map(|group| GroupRow {
+        has_hidden_topics: report.partial_groups.contains(&group.group),
         group: group.group,
         members: Some(group.members),
         ..GroupRow::default()

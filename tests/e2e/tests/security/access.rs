@@ -4,7 +4,7 @@ use std::fs;
 
 use anyhow::Result;
 
-use super::site::{ADMIN, NODES, Site, field, has_line};
+use super::site::{ADMIN, NODES, Site, eventually, field, has_line};
 
 const FORBIDDEN: &str = "not authorized";
 const WRONG_PASSWORD: &str = "authentication failed";
@@ -16,6 +16,7 @@ fn a_user_has_exactly_its_rights_on_every_node() -> Result<()> {
     site.run("--certs-dir certs/nodes/n1", "cluster status --wait 2m")?;
     let billing = site.create_user("billing")?;
     the_least_rights_suffice(&site, &billing)?;
+    figures_say_that_they_lack_hidden_topics(&mut site, &billing)?;
     changes_apply_when_the_command_returns(&site, &billing)?;
     metrics_need_describe_on_the_cluster(&mut site)?;
     decisions_and_changes_are_recorded(&mut site)?;
@@ -95,6 +96,28 @@ fn the_least_rights_suffice(site: &Site, billing: &str) -> Result<()> {
     )?;
     site.refused(ADMIN, "user create billing", "already")?;
     site.refused(ADMIN, "user password biling", "has no password")
+}
+
+fn figures_say_that_they_lack_hidden_topics(site: &mut Site, billing: &str) -> Result<()> {
+    site.run(ADMIN, "produce salaries")?;
+    site.run(ADMIN, "consume salaries --group billing --count 1")?;
+    let described = || site.run(billing, "group describe billing");
+    eventually(|| {
+        has_line(
+            &described()?,
+            &["at least", "may not describe all its topics"],
+        )
+    })?;
+    has_line(
+        &site.run(billing, "group list --json")?,
+        &["has_hidden_topics"],
+    )?;
+    let password = site.read("billing.password")?;
+    let login = Some(("billing", &*password));
+    let listed = site.cluster.node(1)?.get("/api/v1/groups", login)?;
+    has_line(&listed, &[r#""has_hidden_topics":true"#])?;
+    assert!(!listed.contains("salaries"), "{listed}");
+    site.refused(billing, "txn list --hanging", "Describe on all topics")
 }
 
 fn changes_apply_when_the_command_returns(site: &Site, billing: &str) -> Result<()> {

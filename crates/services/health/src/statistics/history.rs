@@ -109,7 +109,12 @@ impl Subject {
         }
     }
 
-    fn is_selected(&self, HistoryQuery { selection, kind, .. }: HistoryQuery<'_>) -> bool {
+    fn is_selected(
+        &self,
+        HistoryQuery {
+            selection, kind, ..
+        }: HistoryQuery<'_>,
+    ) -> bool {
         match self {
             Self::Group(name, own) => selection.contains(name) && kind.is_none_or(|it| it == *own),
             _ => {

@@ -99,7 +99,11 @@ pub(super) async fn history(visit: Visit) -> Result<Response> {
         Some("consumers") => Some(GroupKind::Consumers),
         Some("queue") => Some(GroupKind::Queue),
         Some("stream") => Some(GroupKind::Stream),
-        Some(_) => return Err(Error::invalid("kind is invalid: use consumers, queue or stream")),
+        Some(_) => {
+            return Err(Error::invalid(
+                "kind is invalid: use consumers, queue or stream",
+            ));
+        }
     };
     let history = match (params.parse("node")?, kind) {
         (node, None) => monitor.history(node, &query).await?,

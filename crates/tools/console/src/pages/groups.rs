@@ -175,7 +175,10 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     let is_partial = own().any(|it| it.details.unmeasured_partitions > 0)
         || report.partial_groups.contains(&group);
     let figures: Vec<_> = own().map(|it| it.figures.clone()).collect();
-    let (blockers, charts) = join!(blocker_notices(&visit, &figures), charts_of(first.unwrap_or_default()));
+    let (blockers, charts) = join!(
+        blocker_notices(&visit, &figures),
+        charts_of(first.unwrap_or_default())
+    );
     let topics = || figures.iter();
     let maximum = |part: fn(&GroupStatistics) -> f64| topics().map(part).fold(0.0, f64::max);
     let state = match described.group.unwrap_or_default().state.as_str() {
