@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use quipu_client::{Schema, SchemaFormat, SchemaReference};
-use quipu_schema::{Level, MAX_SCHEMA_BYTES};
+use quipu_schema::{Level, MAX_SCHEMA_BYTES, without_comments};
 use serde_json::Value;
 
 use crate::files;
@@ -31,28 +31,35 @@ impl SchemaFile {
                 "{path} is larger than 1 MiB, the limit of a schema: split it into schemas that refer to each other"
             );
         }
-        let format = self.format.or_else(|| guess_format(&self.file, &text));
-        let format = format.with_context(|| {
-            format!("cannot tell the format of {path}: set the format to avro, protobuf or json")
-        })?;
+        let format = self
+            .format
+            .map_or_else(|| guess_format(&self.file, &text), Ok)?;
         Ok(Schema::new(format, text).with_references(self.reference.clone()))
     }
 }
 
 /// Avro schemas often have the extension `.json`, and `{"type":"string"}` is valid in both formats.
-fn guess_format(path: &Path, text: &str) -> Option<SchemaFormat> {
+fn guess_format(path: &Path, text: &str) -> Result<SchemaFormat> {
     let extension = path.extension().unwrap_or_default().to_ascii_lowercase();
     match extension.to_str() {
-        Some("avsc" | "avro") => return Some(SchemaFormat::Avro),
-        Some("proto") => return Some(SchemaFormat::Protobuf),
+        Some("avsc" | "avro") => return Ok(SchemaFormat::Avro),
+        Some("proto") => return Ok(SchemaFormat::Protobuf),
         _ => {}
     }
-    let json: Value = serde_json::from_str(text).ok()?;
+    let (path, text) = (path.display(), without_comments(text));
+    let json = match serde_json::from_str::<Value>(&text) {
+        Err(error) if text.trim_start().starts_with(['{', '[']) => {
+            bail!("{path} is not JSON: {error}")
+        }
+        json => json.unwrap_or_default(),
+    };
     let has = |key: &str| json.get(key).is_some();
     match json["type"].as_str() {
-        Some("record" | "enum" | "fixed") => Some(SchemaFormat::Avro),
-        Some("object") => Some(SchemaFormat::Json),
-        _ => (has("$schema") || has("properties")).then_some(SchemaFormat::Json),
+        Some("record" | "enum" | "fixed") => Ok(SchemaFormat::Avro),
+        kind if kind == Some("object") || has("$schema") || has("properties") => {
+            Ok(SchemaFormat::Json)
+        }
+        _ => bail!("cannot tell the format of {path}: set the format to avro, protobuf or json"),
     }
 }
 

@@ -23,3 +23,4 @@ pub use level::Level;
 pub use proof::Incompatibility;
 pub use protobuf::{file_with_messages, link_files};
 pub use schema::{Format, InvalidSchema, Schema};
+pub use text::without_comments;

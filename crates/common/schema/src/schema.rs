@@ -112,23 +112,45 @@ impl Schema {
         references: &[Referenced<'_>],
         checks: Checks,
     ) -> Result<Self, InvalidSchema> {
-        let parse = || -> Result<Self, String> {
-            let input = Input::new(text, references, checks)?;
+        with_input(format, text, references, checks, |input| {
             let (model, forms) = match format {
-                Format::Avro => avro::parse(&input).map(|it| (Model::Avro(it.model), it.forms)),
-                Format::Json => json::parse(&input).map(|it| (Model::Json(it.model), it.forms)),
+                Format::Avro => avro::parse(input).map(|it| (Model::Avro(it.model), it.forms)),
+                Format::Json => json::parse(input).map(|it| (Model::Json(it.model), it.forms)),
                 Format::Protobuf => {
-                    protobuf::parse(&input).map(|it| (Model::Protobuf(it.model), it.forms))
+                    protobuf::parse(input).map(|it| (Model::Protobuf(it.model), it.forms))
                 }
             }?;
             // A registry can store this form, and must be able to parse it again.
             check_size("its normal form", &forms.normal)?;
             Ok(Self { model, forms })
-        };
-        parse().map_err(|problem| InvalidSchema {
-            format,
-            problem: text::shorten(&problem),
         })
+    }
+
+    /// Returns a text that is equal for the spellings that different clients give a schema.
+    ///
+    /// For Avro, it is a schema: it has the types of its references written out, and only the
+    /// attributes that Java keeps. For Protobuf, oneofs count as the last fields, and `normalize`
+    /// lets no order of fields count. JSON Schema has its normal form.
+    ///
+    /// # Errors
+    /// Returns the errors of [`parse_lenient`](Self::parse_lenient).
+    pub fn common_form(
+        format: Format,
+        text: &str,
+        references: &[Referenced<'_>],
+        normalize: bool,
+    ) -> Result<String, InvalidSchema> {
+        with_input(
+            format,
+            text,
+            references,
+            Checks::Lenient,
+            |input| match format {
+                Format::Avro => avro::resolve(input),
+                Format::Json => Ok(json::parse(input)?.forms.normal),
+                Format::Protobuf => protobuf::ordered_form(input, normalize),
+            },
+        )
     }
 
     /// Returns the language.
@@ -195,4 +217,22 @@ impl Schema {
             }],
         }
     }
+}
+
+fn with_input<T>(
+    format: Format,
+    text: &str,
+    references: &[Referenced<'_>],
+    checks: Checks,
+    parse: impl FnOnce(&Input<'_>) -> Result<T, String>,
+) -> Result<T, InvalidSchema> {
+    let text = match format {
+        Format::Avro | Format::Json => text::without_comments(text),
+        Format::Protobuf => text.into(),
+    };
+    let parsed = Input::new(&text, references, checks).and_then(|input| parse(&input));
+    parsed.map_err(|problem| InvalidSchema {
+        format,
+        problem: text::shorten(&problem),
+    })
 }

@@ -1,5 +1,7 @@
 //! Scans text without parsing it.
 
+use std::borrow::Cow;
+
 /// The size of an error or a path. Both quote the schema.
 const MAX_MESSAGE_BYTES: usize = 600;
 
@@ -32,6 +34,38 @@ pub(crate) fn compact(json: &str) -> String {
         .filter(|(character, is_quoted)| *is_quoted || !character.is_ascii_whitespace())
         .map(|(character, _)| character)
         .collect()
+}
+
+/// Replaces the comments in JSON by spaces, so that an error keeps its line and its column.
+pub fn without_comments(json: &str) -> Cow<'_, str> {
+    let (mut plain, mut copied, mut at) = (String::new(), 0, 0);
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    while let Some(&byte) = json.as_bytes().get(at) {
+        let length = match (is_quoted, byte, json.as_bytes().get(at + 1)) {
+            (false, b'/', Some(b'/')) => json[at..].find(['\n', '\r']).or(Some(json.len() - at)),
+            (false, b'/', Some(b'*')) => match json[at + 2..].find("*/") {
+                Some(end) => Some(end + 4),
+                // The parser reports the comment that does not end.
+                None => break,
+            },
+            _ => None,
+        };
+        let Some(length) = length else {
+            is_quoted ^= byte == b'"' && !is_escaped;
+            is_escaped = is_quoted && byte == b'\\' && !is_escaped;
+            at += 1;
+            continue;
+        };
+        plain.push_str(&json[copied..at]);
+        let comment = json[at..at + length].bytes();
+        plain.extend(comment.map(|it| if it == b'\n' { '\n' } else { ' ' }));
+        at += length;
+        copied = at;
+    }
+    match copied {
+        0 => json.into(),
+        _ => (plain + &json[copied..]).into(),
+    }
 }
 
 /// Returns each character, and whether it is in a string.

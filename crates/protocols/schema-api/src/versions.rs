@@ -20,6 +20,8 @@ impl Call<'_> {
             selector: Some(selector),
             include_deleted: self.flag("deleted"),
             serialized: self.parameter("format").eq_ignore_ascii_case("serialized"),
+            resolved: self.parameter("format").eq_ignore_ascii_case("resolved"),
+            normalize: self.flag("normalize"),
             with_referrers: false,
         });
         Ok(getting.await?.schema.unwrap_or_default())
@@ -30,8 +32,8 @@ impl Call<'_> {
             subject: subject.to_owned(),
             include_deleted: selector != Selector::Version(0),
             selector: Some(selector),
-            serialized: false,
             with_referrers: true,
+            ..GetSchemaRequest::default()
         });
         self.page(&getting.await?.referrers)
     }

@@ -57,7 +57,7 @@ const TOPIC_DEFAULTS: [(&str, &str); 15] = [
     ("message.max.bytes", "max.message.bytes"),
 ];
 /// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 19] = [
+const DEFAULTS: [(&str, &str); 20] = [
     ("auto.create.topics.enable", ""),
     ("default.replication.factor", ""),
     ("delete.topic.enable", "true"),
@@ -71,6 +71,7 @@ const DEFAULTS: [(&str, &str); 19] = [
     ("quipu.healing.delay.ms", "900000"),
     (ClusterConfig::KEYSPACE_BYTES, ""),
     (ClusterConfig::VALUE_BYTES, "16777216"),
+    (ClusterConfig::VALIDATES_SCHEMAS, "true"),
     (BucketConfig::URL, ""),
     (BucketConfig::READ_ONLY, "false"),
     (BucketConfig::POINT_INTERVAL, "300000"),
@@ -122,6 +123,8 @@ pub struct ClusterConfig {
     pub keyspace_bytes: Option<u64>,
     /// The limit for a value of the keyspace.
     pub value_bytes: u64,
+    /// Whether the registry refuses new schemas with the mistakes that lax registries accept.
+    pub validates_schemas: bool,
     /// The silence after which the replicas of a node are rebuilt. `None` turns healing off.
     pub(crate) healing_delay: Option<Duration>,
     pub(crate) balances: bool,
@@ -196,6 +199,7 @@ impl ClusterConfig {
     /// The highest limit for a value of the keyspace.
     pub const MAX_VALUE_BYTES: u64 = 128 << 20;
     pub(crate) const PRODUCER_EXPIRY: &'static str = "producer.id.expiration.ms";
+    pub(crate) const VALIDATES_SCHEMAS: &'static str = "schema.validate.new.schemas";
 
     pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
         for (name, value) in &given {
@@ -239,6 +243,7 @@ impl ClusterConfig {
             value_bytes: values
                 .number(Self::VALUE_BYTES, VALUE_BYTES)?
                 .unwrap_or_default(),
+            validates_schemas: values.switch(Self::VALIDATES_SCHEMAS)? == Some(true),
             healing_delay: healing_delay.transpose()?,
             balances: values.switch("quipu.balance.enable")? == Some(true),
             balance_interval: values.delay("quipu.balance.interval.ms")?,

@@ -24,6 +24,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 
 /// The level of the setting `producer.id.expiration.ms`.
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
+/// The level of the setting `schema.validate.new.schemas`.
+const LAX_SCHEMAS_LEVEL: u32 = 12;
 /// The level at which queues park records.
 pub const PARKING_LEVEL: u32 = 12;
 /// The level of values above 1 MiB in the keyspace, and of steps that span several batches.
@@ -98,6 +100,11 @@ pub fn level_of(record: &Record) -> u32 {
             if it.config.contains_key(ClusterConfig::PRODUCER_EXPIRY) =>
         {
             PRODUCER_EXPIRY_LEVEL
+        }
+        Record::ClusterConfigChanged(it)
+            if it.config.contains_key(ClusterConfig::VALIDATES_SCHEMAS) =>
+        {
+            LAX_SCHEMAS_LEVEL
         }
         Record::ClusterConfigChanged(it) if it.config.contains_key(ClusterConfig::VALUE_BYTES) => {
             LARGE_STEPS_LEVEL

@@ -16,6 +16,7 @@ mod registry;
 mod schemas;
 mod settings;
 mod source;
+mod spellings;
 #[cfg(test)]
 mod tests;
 mod validation;

@@ -57,12 +57,12 @@ impl Schemas {
                 Selector::Content(given) => {
                     self.refresh().await?;
                     self.copy.read().version(subject, LATEST, with_deleted)?;
-                    let schema = self.candidate(&given, false, true).await?.1.schema;
-                    self.copy
-                        .read()
-                        .find(subject, &schema, with_deleted)
-                        .ok_or_else(no_schema)?
-                        .clone()
+                    let (source, candidate) = self.candidate(&given, false, true).await?;
+                    let normalize =
+                        request.normalize || self.copy.read().effective(subject).normalize;
+                    let given = (&source, &candidate.schema);
+                    let finding = self.find_version(subject, given, normalize, with_deleted);
+                    finding.await?.ok_or_else(no_schema)?
                 }
             };
             let mut schema = self.copy.read().describe(&version, true)?;
@@ -71,6 +71,10 @@ impl Schemas {
                 schema.text = self
                     .compute(move || Ok(source.parse()?.serialized().unwrap_or_default()))
                     .await?;
+            }
+            if request.resolved && schema.format == Format::Avro.name() {
+                let source = Source::of_id(&self.copy.read(), version.id)?;
+                schema.text = self.compute(move || source.common_form(false)).await?;
             }
             let mut referrers = Vec::new();
             if request.with_referrers {

@@ -13,7 +13,7 @@ use quipu_proto::{
         SchemaVersion,
     },
 };
-use quipu_schema::Level;
+use quipu_schema::{InvalidSchema, Level};
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -68,18 +68,18 @@ impl Schemas {
     async fn add(&self, given: &SchemaVersion, normalize: bool) -> Result<RegisterSchemaResponse> {
         let subject = &given.subject;
         let effective = self.copy.read().effective(subject);
-        let (source, Candidate { schema, flaw }) = self
-            .candidate(given, normalize || effective.normalize, false)
-            .await?;
+        let normalize = normalize || effective.normalize;
+        let (source, Candidate { schema, flaw }) = self.candidate(given, normalize, false).await?;
         // Read first, so that a concurrent registration of this schema is found, and not compared.
         let predecessors = self.copy.read().predecessors(subject);
-        if let Some(known) = self.registered(subject, &schema) {
+        let finding = self.find_version(subject, (&source, &schema), normalize, false);
+        if let Some(known) = finding.await? {
             return Ok(RegisterSchemaResponse {
-                schema: Some(known),
+                schema: Some(self.copy.read().describe(&known, true)?),
                 is_new: false,
             });
         }
-        flaw.map_or(Ok(()), Err)?;
+        self.check_flaw(subject, flaw).await?;
         effective.mode.require(&[Mode::ReadWrite], subject)?;
         let level = effective.level;
         let problems = self
@@ -101,6 +101,27 @@ impl Schemas {
         let is_new = self.execute(Command::Add(add)).await?;
         let schema = Some(self.registered(subject, &schema).ok_or_else(outdated)?);
         Ok(RegisterSchemaResponse { schema, is_new })
+    }
+
+    /// A subject whose latest version has come from a lax registry must be able to evolve.
+    async fn check_flaw(&self, subject: &str, flaw: Option<InvalidSchema>) -> Result<()> {
+        let is_strict = self.node.metadata.image().cluster_config.validates_schemas;
+        let Some(flaw) = flaw.filter(|_| is_strict) else {
+            return Ok(());
+        };
+        let latest = {
+            let registry = self.copy.read();
+            let latest = registry.version(subject, LATEST, false);
+            latest.and_then(|it| Source::of_id(&registry, it.id)).ok()
+        };
+        if let Some(latest) = latest
+            && self
+                .compute(move || Ok(latest.candidate(false)?.flaw.is_some()))
+                .await?
+        {
+            return Ok(());
+        }
+        Err(flaw.into())
     }
 
     fn registered(&self, subject: &str, schema: &StoredSchema) -> Option<SchemaVersion> {
@@ -161,10 +182,12 @@ impl Schemas {
             check_subject(subject)?;
             self.refresh().await?;
             let (source, Candidate { schema, flaw }) = self.candidate(&given, false, false).await?;
+            let normalize = self.copy.read().effective(subject).normalize;
+            let finding = self.find_version(subject, (&source, &schema), normalize, false);
+            let is_known = finding.await?.is_some();
+            self.check_flaw(subject, flaw.filter(|_| !is_known)).await?;
             let (level, versions) = {
                 let registry = self.copy.read();
-                let is_known = registry.find(subject, &schema, false).is_some();
-                flaw.filter(|_| !is_known).map_or(Ok(()), Err)?;
                 let versions = match request.version {
                     None if is_known => Vec::new(),
                     None => registry.predecessors(subject),

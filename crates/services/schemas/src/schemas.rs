@@ -39,7 +39,7 @@ const MAX_PARSERS: usize = 2;
 /// The schema registry of a node. Its callers have checked the rights of their clients.
 #[derive(Debug)]
 pub struct Schemas {
-    node: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     store: Arc<Store>,
     pub(crate) copy: CatalogCopy<SchemaCatalog>,
     /// The start of the last catch-up that has succeeded.

@@ -187,6 +187,16 @@ impl Source {
         )?)
     }
 
+    pub(crate) fn common_form(&self, normalize: bool) -> Result<String> {
+        let (text, references) = (text(&self.text), self.referenced());
+        Ok(Schema::common_form(
+            self.format,
+            text,
+            &references,
+            normalize,
+        )?)
+    }
+
     pub(crate) fn candidate(&self, normalize: bool) -> Result<Candidate> {
         let (parsed, flaw) = match Schema::parse(self.format, text(&self.text), &self.referenced())
         {

@@ -4,3 +4,4 @@ mod api;
 mod fronts;
 mod ids;
 pub(crate) mod rest;
+mod spellings;

@@ -13526,6 +13526,12 @@ pub struct GetSchemaRequest {
     pub serialized: bool,
     #[prost(bool, tag = "8")]
     pub with_referrers: bool,
+    /// Whether Avro texts are returned with the types of their references written out.
+    #[prost(bool, tag = "9")]
+    pub resolved: bool,
+    /// With `content`: whether the order of Protobuf fields is ignored.
+    #[prost(bool, tag = "10")]
+    pub normalize: bool,
     #[prost(oneof = "get_schema_request::Selector", tags = "2, 3, 4, 5")]
     pub selector: ::core::option::Option<get_schema_request::Selector>,
 }

@@ -5,6 +5,7 @@ mod defaults;
 mod library;
 mod model;
 mod outline;
+mod resolved;
 
 use std::collections::HashSet;
 
@@ -42,6 +43,17 @@ pub(crate) fn parse(input: &Input<'_>) -> Result<Parsed<Model>, String> {
         model,
         forms: Forms { text, normal },
     })
+}
+
+/// Returns a schema that needs no references.
+pub(crate) fn resolve(input: &Input<'_>) -> Result<String, String> {
+    let (root, mut documents) = input.documents()?;
+    documents.push(root);
+    let mut outliner = Outliner::default();
+    for document in &mut documents {
+        outliner.document(document, Checks::Lenient)?;
+    }
+    Ok(resolved::resolve(&documents)?.to_string())
 }
 
 /// The library parses a list of schemas in random order, and then misses the types that are nested

@@ -12,7 +12,7 @@ use crate::{
     work::Work,
 };
 
-const PRIMITIVES: [&str; 8] = [
+pub(super) const PRIMITIVES: [&str; 8] = [
     "null", "boolean", "int", "long", "float", "double", "bytes", "string",
 ];
 /// The memory that the library needs for a type or a field.
@@ -254,7 +254,7 @@ pub(super) fn split(full_name: &str) -> (&str, &str) {
     full_name.rsplit_once('.').unwrap_or(("", full_name))
 }
 
-fn qualify(name: &str, namespace: &str) -> String {
+pub(super) fn qualify(name: &str, namespace: &str) -> String {
     match name.rsplit_once('.').unwrap_or((namespace, name)) {
         ("", name) => name.to_owned(),
         (namespace, name) => format!("{namespace}.{name}"),

@@ -104,6 +104,12 @@ impl Rules {
                 self.fields(proof, &field, &source)?;
             }
         }
+        for field in written.fields().filter(is_required) {
+            if read.get_field(field.number()).is_none() {
+                let message = self.roles.lacks(&"the required field");
+                proof.refuse(field.name(), "REQUIRED_FIELD_REMOVED", &message)?;
+            }
+        }
         self.oneofs(proof, read, written)
     }
 
@@ -127,8 +133,8 @@ impl Rules {
                 "FIELD_SCALAR_KIND_CHANGED"
             }
             (Kind::String | Kind::Bytes, _) => return Ok(()),
-            // A single number cannot be read from a packed list.
-            _ if written.is_list() && !read.is_list() => "FIELD_NUMERIC_LABEL_CHANGED",
+            // A list of numbers can be packed, which a single number never is.
+            _ if written.is_list() != read.is_list() => "FIELD_NUMERIC_LABEL_CHANGED",
             _ => return Ok(()),
         };
         let subject = format!("the type of field {}", read.number());

@@ -6,6 +6,7 @@ mod descriptor;
 mod imports;
 mod model;
 mod options;
+mod order;
 mod print;
 mod repetition;
 mod source;
@@ -31,6 +32,16 @@ pub(crate) fn parse(input: &Input<'_>) -> Result<Parsed<Model>, String> {
         Ok(parsed)
     } else {
         parse_source(&complete, input)
+    }
+}
+
+/// Returns a text that is equal for files that differ only in the order of their fields.
+pub(crate) fn ordered_form(input: &Input<'_>, by_number: bool) -> Result<String, String> {
+    let Parsed { model, forms } = parse(input)?;
+    // Only the source has the options that the linker could not resolve.
+    match to_source(&model.descriptor, model.file.parent_pool())? == forms.normal {
+        true => order::print_ordered(&model, by_number),
+        false => Ok(forms.normal),
     }
 }
 

@@ -321,7 +321,7 @@ fn range(range: Element<'_>, past_end: i32, max: i32) -> String {
 }
 
 /// An optional field of proto3 has a oneof that the source does not show.
-fn oneof_of(field: Element<'_>) -> Option<usize> {
+pub(super) fn oneof_of(field: Element<'_>) -> Option<usize> {
     let position = field
         .get("oneof_index")
         .filter(|_| !field.flag("proto3_optional"))?;

@@ -5,6 +5,7 @@ mod json;
 mod limits;
 mod proof;
 mod protobuf;
+mod spellings;
 
 use crate::{Format, Level, Referenced, Schema};
 

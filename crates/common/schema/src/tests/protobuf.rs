@@ -37,6 +37,7 @@ fn fields_keep_their_encodings() {
         M a = 1; -> N a = 1; => M.a FIELD_NAMED_TYPE_CHANGED
         repeated string a = 1; -> bytes a = 1; => ok
         repeated int32 a = 1; -> int32 a = 1; => M.a FIELD_NUMERIC_LABEL_CHANGED
+        int32 a = 1; -> repeated int32 a = 1; => M.a FIELD_NUMERIC_LABEL_CHANGED
         map<string, int32> a = 1; -> map<string, int64> b = 1; => ok
         map<string, N> a = 1; -> map<int32, N> a = 1; => M.a.key FIELD_SCALAR_KIND_CHANGED
         N a = 1; -> oneof o { N a = 1; N b = 2; } => ok
@@ -50,6 +51,7 @@ fn fields_keep_their_encodings() {
         "
         package a; -> package b; => PACKAGE_CHANGED
         message A {} message B {} -> message B {} message A {} => ok
+        message A { required bool a = 1; } -> message A {} => A.a REQUIRED_FIELD_REMOVED
         message A {} -> message A { required bool a = 1; } => A.a REQUIRED_FIELD_ADDED",
     );
 }

@@ -93,10 +93,7 @@ async fn past_uploads_are_purged_inside_a_segment_and_an_absent_follower_returns
     let purging = async {
         while log.state().last_purged.is_none() {
             // The clock of the store stands still, so its shared checkpoints do not begin.
-            cluster.members[&leading]
-                .store
-                .checkpoint()
-                .unwrap();
+            cluster.members[&leading].store.checkpoint().unwrap();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
