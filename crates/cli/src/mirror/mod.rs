@@ -5,6 +5,7 @@ mod create;
 mod source;
 mod status;
 mod switch;
+mod verified;
 mod verify;
 mod watch;
 
@@ -36,9 +37,9 @@ Examples:
     Status(status::StatusArgs),
     /// Compare all copied records with the source. Fails if they differ
     #[command(
-        after_help = "Examples:\n  quipu mirror verify old\n  quipu mirror verify old --topic orders"
+        after_help = "Examples:\n  quipu mirror verify old\n  quipu mirror verify old --topic orders\n  quipu mirror verify old --progress-file verified.json"
     )]
-    Verify(Selection),
+    Verify(verify::VerifyArgs),
     /// Stop copying for a while
     #[command(after_help = "Examples:\n  quipu mirror pause old")]
     Pause(Selection),
