@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod audit;
+mod aws_identity;
 mod claims;
 mod environment;
 mod errors;
@@ -28,11 +29,13 @@ mod secrets;
 mod store;
 
 pub use audit::find_lacking_partitions;
+pub use aws_identity::AwsIdentity;
 pub use claims::{Claims, next_claim};
 pub use environment::s3_from_env;
 pub use errors::is_refusal;
 pub use inquiry::{INQUIRY_INTERVAL, answer_inquiry, is_owner_alive};
 pub use location::{BucketOpener, ObjectStores};
+pub use object_store::aws::AwsCredential;
 pub use owner::{create_owner, read_owner, write_owner};
 pub use points::{
     PointName, append_unstable, list_points, list_topic_directories, partition_lists,

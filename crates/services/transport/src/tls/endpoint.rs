@@ -137,6 +137,30 @@ impl HttpEndpoint {
         })
     }
 
+    /// Like [`Self::post`], but returns the status and a body of at most 64 KiB.
+    ///
+    /// # Errors
+    /// Returns an error if the connection fails or the body does not arrive within `limit`.
+    pub fn ask<'a>(
+        &'a self,
+        headers: &'a HeaderMap,
+        body: &'a Bytes,
+        limit: Duration,
+    ) -> BoxFuture<'a, Result<(StatusCode, Bytes), RequestError>> {
+        let asking = async move {
+            let response = self.send(Method::POST, headers, body).await?;
+            let status = response.status();
+            let body = Limited::new(Body::from(response), MAX_RESPONSE_BYTES).collect();
+            Ok((status, body.await?.to_bytes()))
+        };
+        Box::pin(async move {
+            timeout(limit, asking)
+                .await
+                .unwrap_or_else(|_| Err(format!("no response within {limit:?}").into()))
+                .map_err(RequestError)
+        })
+    }
+
     /// Returns the head of the response.
     pub(super) async fn send(
         &self,
