@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::Args;
 use quipu_client::operations::mirrors::{
-    MirrorPlan, MirrorSpec, MirrorState, MirrorStatus, PlannedTopic,
+    MirrorOptions, MirrorPlan, MirrorSpec, MirrorStart, MirrorState, MirrorStatus, PlannedTopic,
 };
 use quipu_console::mirrors;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ use super::{
 use crate::{
     connect::ConnectArgs,
     existing::{self, IfNotExists},
-    table, units,
+    table, units, values,
 };
 
 #[derive(Debug, Args)]
@@ -39,6 +39,9 @@ pub(super) struct CreateArgs {
     /// Copy the offsets of the groups that match. '' matches none
     #[arg(long, value_name = "REGEX", default_value = ".*")]
     groups: String,
+    /// Begin at `end`, or at a time such as 2027-01-31T12:00:00Z. Compacted topics are copied whole
+    #[arg(long, value_name = "TIME", value_parser = parse_start)]
+    from: Option<MirrorStart>,
     /// Copy the ACLs too
     #[arg(long)]
     acls: bool,
@@ -91,6 +94,13 @@ impl CreateArgs {
     }
 }
 
+fn parse_start(text: &str) -> Result<MirrorStart, String> {
+    match text {
+        "end" | "latest" => Ok(MirrorStart::AtEnd(true)),
+        _ => Ok(MirrorStart::AtTimeMs(values::parse_timestamp(text)?.get())),
+    }
+}
+
 pub(super) async fn run(args: &CreateArgs) -> Result<()> {
     let (name, spec) = (&args.name, args.spec()?);
     let operations = args.connect.connect().await?.operations();
@@ -104,9 +114,13 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
         let json = args.json.then(|| json!({"name": name, "created": false}));
         return existing::report_as(&format_args!("mirror {name}"), json);
     }
+    let options = MirrorOptions {
+        access: Some(args.source.access()),
+        start: args.from,
+    };
     let plan = match args.dry_run {
-        true => operations.plan_mirror(spec).await?,
-        false => operations.create_mirror(spec).await?,
+        true => operations.plan_mirror_with(spec, options).await?,
+        false => operations.create_mirror_with(spec, options).await?,
     };
     match args.json {
         true => writeln!(stdout(), "{}", plan_json(args, &plan))?,
@@ -227,7 +241,11 @@ impl<'a> FirstCopy<'a> {
                 let goal = self
                     .goals
                     .entry((&planned.name, it.partition))
-                    .or_insert(it.source_start_offset..end);
+                    // A copy that begins at a time has nothing to do for the offsets before it.
+                    .or_insert(
+                        it.source_start_offset
+                            .max(end.saturating_sub(planned.records))..end,
+                    );
                 copied += it.end_offset.min(goal.end).saturating_sub(goal.start) as f64;
                 unfinished -= u32::from(it.end_offset >= goal.end);
             }

@@ -5,15 +5,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use quipu_auth::ExposeSecret;
-use quipu_client::operations::mirrors::{MirrorSecrets, MirrorSource};
+use quipu_client::operations::mirrors::{MirrorAccess, MirrorSecrets, MirrorSource};
 
-use crate::{files, units};
+use crate::{files, units, values};
 
 const HEADING: &str = "Source";
-const MECHANISMS: [&str; 3] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN"];
+const OAUTH: &str = "OAUTHBEARER";
+const IAM: &str = "AWS_MSK_IAM";
+const MECHANISMS: [&str; 5] = ["SCRAM-SHA-256", "SCRAM-SHA-512", "PLAIN", OAUTH, IAM];
 
 #[derive(Debug, Args)]
 #[group(requires = "source")]
@@ -27,22 +29,38 @@ pub(super) struct SourceArgs {
     /// Use TLS, and trust only the CAs in this PEM file
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     source_ca: Option<PathBuf>,
+    /// Use TLS, and trust the broker certificate with this SHA-256 fingerprint; repeatable
+    #[arg(long, value_name = "FINGERPRINT", value_delimiter = ',', help_heading = HEADING)]
+    source_pin: Vec<String>,
     /// Use TLS with the client certificate in this PEM file
     #[arg(long, value_name = "FILE", requires = "source_key", help_heading = HEADING)]
     source_cert: Option<PathBuf>,
     /// The key of the client certificate
     #[arg(long, value_name = "FILE", requires = "source_cert", help_heading = HEADING)]
     source_key: Option<PathBuf>,
-    /// Log in as this user
+    /// Log in as this user, OAuth client or access key
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     source_user: Option<String>,
     /// A file with the user's password [default: the variable QUIPU_SOURCE_PASSWORD]
     #[arg(long, value_name = "FILE", requires = "source_user", help_heading = HEADING)]
     source_password_file: Option<PathBuf>,
     /// The SASL mechanism [default: SCRAM-SHA-256]
-    #[arg(long, value_name = "NAME", requires = "source_user", help_heading = HEADING)]
+    #[arg(long, value_name = "NAME", help_heading = HEADING)]
     #[arg(value_parser = MECHANISMS, ignore_case = true)]
     source_mechanism: Option<String>,
+    /// Log in with OAUTHBEARER, and get the tokens here. The password is the client's secret
+    #[arg(long, value_name = "URL", requires = "source_user", help_heading = HEADING)]
+    source_token_url: Option<String>,
+    /// The scope of those tokens
+    #[arg(long, value_name = "SCOPE", requires = "source_token_url", help_heading = HEADING)]
+    source_scope: Option<String>,
+    /// An extension that is sent with each token, such as logicalCluster=lkc-1; repeatable
+    #[arg(long, value_name = "NAME=VALUE", requires = "source_token_url", help_heading = HEADING)]
+    #[arg(value_parser = values::parse_pair)]
+    source_extension: Vec<(String, String)>,
+    /// The region for AWS_MSK_IAM [default: that in the addresses]
+    #[arg(long, value_name = "REGION", requires = "source_mechanism", help_heading = HEADING)]
+    source_region: Option<String>,
     /// Copy the schemas of this registry too, with their ids
     #[arg(long, value_name = "URL", help_heading = HEADING)]
     source_registry: Option<String>,
@@ -60,17 +78,23 @@ impl SourceArgs {
         if self.source.is_empty() {
             return Ok(None);
         }
-        let tls = self.source_tls || self.source_ca.is_some() || self.source_cert.is_some();
-        let mechanism = match self.source_user {
-            Some(_) => self
-                .source_mechanism
-                .as_deref()
-                .unwrap_or(MECHANISMS[0])
-                .to_uppercase(),
-            None => String::new(),
-        };
+        let mechanism = self.mechanism()?;
+        let tls = self.source_tls
+            || self.source_ca.is_some()
+            || self.source_cert.is_some()
+            || !self.source_pin.is_empty()
+            || mechanism == IAM;
         if mechanism == "PLAIN" && !tls {
             eprintln!("warning: without --source-tls, PLAIN sends the password unencrypted");
+        }
+        if self
+            .source_token_url
+            .as_ref()
+            .is_some_and(|it| !tls || it.starts_with("http:"))
+        {
+            eprintln!(
+                "warning: without TLS to the brokers and for tokens, secrets travel unencrypted"
+            );
         }
         Ok(Some(MirrorSource {
             addresses: self.source.iter().map(|it| it.trim().to_owned()).collect(),
@@ -85,10 +109,38 @@ impl SourceArgs {
         }))
     }
 
+    pub(super) fn access(&self) -> MirrorAccess {
+        MirrorAccess {
+            pins: self.source_pin.clone(),
+            token_url: self.source_token_url.clone().unwrap_or_default(),
+            scope: self.source_scope.clone().unwrap_or_default(),
+            extensions: self.source_extension.iter().cloned().collect(),
+            aws_region: self.source_region.clone().unwrap_or_default(),
+        }
+    }
+
+    fn mechanism(&self) -> Result<String> {
+        let (has_user, has_url) = (self.source_user.is_some(), self.source_token_url.is_some());
+        let implied = has_url
+            .then_some(OAUTH)
+            .or(has_user.then_some(MECHANISMS[0]));
+        let name = self.source_mechanism.as_deref().or(implied);
+        let name = name.unwrap_or_default().to_uppercase();
+        ensure!(
+            has_url == (name == OAUTH),
+            "--source-token-url and --source-mechanism {OAUTH} need each other"
+        );
+        ensure!(
+            has_user || name.is_empty() || name == IAM,
+            "--source-mechanism {name} needs --source-user"
+        );
+        Ok(name)
+    }
+
     fn secrets(&self) -> Result<MirrorSecrets> {
         let mut secrets = MirrorSecrets::default();
         if let Some(path) = &self.source_key {
-            secrets.key_pem = files::read(path)?;
+            secrets.key_pem = read_pem(path)?;
         }
         if self.source_user.is_some() {
             secrets.password = password(self.source_password_file.as_deref(), "source")?;
@@ -101,13 +153,23 @@ impl SourceArgs {
     }
 }
 
+/// Java's clients have their keys and CAs in binary stores.
+fn read_pem(path: &Path) -> Result<String> {
+    quipu_model::text::decode(&files::read_bytes(path)?).map_err(|_| {
+        anyhow!(
+            "{} is not a PEM file: export a Java trust store with `keytool -list -rfc`, or convert PKCS #12 with `openssl pkcs12 -nodes`",
+            path.display()
+        )
+    })
+}
+
 /// Returns only the certificates of a file. It can contain a key too, which is a secret.
 fn certificates(path: Option<&Path>) -> Result<String> {
     let Some(path) = path else {
         return Ok(String::new());
     };
     let (begin, end) = ("-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----");
-    let text = files::read(path)?;
+    let text = read_pem(path)?;
     let bodies = text
         .split(begin)
         .skip(1)

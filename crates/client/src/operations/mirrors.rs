@@ -3,10 +3,10 @@
 //! [`Operations::create_mirror`] is the entry point.
 
 pub use quipu_proto::v1::{
-    ChangeMirrorRequest as MirrorChange, MirrorPlan, MirrorSecrets, MirrorSource, MirrorSpec,
-    MirrorState, MirrorStatus, MirroredPartitionStatus, MirroredTopicStatus, PlannedTopic,
-    SkippedOffsets, VerifyMirrorRequest, VerifyMirrorResponse,
-    change_mirror_request::Action as MirrorAction,
+    ChangeMirrorRequest as MirrorChange, MirrorAccess, MirrorOptions, MirrorPlan, MirrorSecrets,
+    MirrorSource, MirrorSpec, MirrorState, MirrorStatus, MirroredPartitionStatus,
+    MirroredTopicStatus, PlannedTopic, SkippedOffsets, VerifyMirrorRequest, VerifyMirrorResponse,
+    change_mirror_request::Action as MirrorAction, mirror_options::Start as MirrorStart,
 };
 use quipu_proto::v1::{CreateMirrorRequest, DescribeMirrorsRequest};
 
@@ -22,9 +22,22 @@ impl Operations {
     /// # Errors
     /// Returns an error if the spec is invalid, or if the source is unreachable or refuses it.
     pub async fn plan_mirror(&self, spec: MirrorSpec) -> Result<MirrorPlan> {
+        self.plan_mirror_with(spec, MirrorOptions::default()).await
+    }
+
+    /// Like [`Self::plan_mirror`], with a later start or another kind of login.
+    ///
+    /// # Errors
+    /// Like [`Self::plan_mirror`].
+    pub async fn plan_mirror_with(
+        &self,
+        spec: MirrorSpec,
+        options: MirrorOptions,
+    ) -> Result<MirrorPlan> {
         let request = CreateMirrorRequest {
             spec: Some(spec),
             dry_run: true,
+            options: Some(options),
         };
         self.cluster
             .call_long_running(&mirrors::CREATE_MIRROR.with(&request))
@@ -36,9 +49,23 @@ impl Operations {
     /// # Errors
     /// Like [`Self::plan_mirror`], and if the name is taken or a topic cannot be copied.
     pub async fn create_mirror(&self, spec: MirrorSpec) -> Result<MirrorPlan> {
+        self.create_mirror_with(spec, MirrorOptions::default())
+            .await
+    }
+
+    /// Like [`Self::create_mirror`], with a later start or another kind of login.
+    ///
+    /// # Errors
+    /// Like [`Self::create_mirror`].
+    pub async fn create_mirror_with(
+        &self,
+        spec: MirrorSpec,
+        options: MirrorOptions,
+    ) -> Result<MirrorPlan> {
         let request = CreateMirrorRequest {
             spec: Some(spec),
             dry_run: false,
+            options: Some(options),
         };
         self.cluster
             .call_non_idempotent(&mirrors::CREATE_MIRROR.with(&request))

@@ -26,6 +26,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the setting `schema.validate.new.schemas`.
 const LAX_SCHEMAS_LEVEL: u32 = 12;
+/// The level of pins and tokens for the source of a mirror.
+const MIRROR_ACCESS_LEVEL: u32 = 12;
 /// The level at which queues park records.
 pub const PARKING_LEVEL: u32 = 12;
 /// The level of values above 1 MiB in the keyspace, and of steps that span several batches.
@@ -135,6 +137,9 @@ pub fn level_of(record: &Record) -> u32 {
                 || topic.name.starts_with(TopicName::STREAM_STATE_PREFIX) =>
         {
             REDIS_LEVEL
+        }
+        Record::MirrorChanged(it) if it.mirror.as_ref().is_some_and(|it| it.access.is_some()) => {
+            MIRROR_ACCESS_LEVEL
         }
         Record::MirrorChanged(_) => MIRROR_LEVEL,
         Record::TopicRoleChanged(it)

@@ -365,7 +365,7 @@ impl PartitionCopy {
             self.trim_to = match self.topic.mirrored().is_some_and(|it| it.own_retention) {
                 true if before == Offset::ZERO => self.floor,
                 true => self.trim_to,
-                false => records.start,
+                false => records.start.max(self.floor),
             };
         }
     }

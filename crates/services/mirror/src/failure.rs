@@ -28,7 +28,7 @@ pub(crate) fn explain(failure: &MirrorFailure, mirror: &str, topic: &TopicName) 
     let again = format!("discard them with `quipu topic delete {topic}`, which starts a new copy");
     let cause = match failure.cause() {
         Cause::Malformed => format!(
-            "the source has sent what cannot be stored ({}): repair the source and run `{resume}`, or delete these records there and add --skip-deleted",
+            "the source has sent what cannot be stored ({}): repair the source and run `{resume}`, or delete these records there and add --skip-deleted. MirrorMaker can copy formats from before Kafka 0.11",
             failure.detail
         ),
         Cause::Deleted => format!(

@@ -16,7 +16,7 @@ use quipu_proto::{
     peer::v1::{
         AlterMirror, MirrorProgress, TopicProgress, alter_mirror::Step, change_request::Change,
     },
-    v1::{MirrorSource, MirrorSpec, MirrorState},
+    v1::{MirrorAccess, MirrorSource, MirrorSpec, MirrorState},
 };
 use quipu_queues::Queues;
 use quipu_replication::Replicator;
@@ -78,6 +78,18 @@ impl Known {
         }
     }
 
+    /// Returns the mirror with another address or login.
+    pub(crate) fn with_source(&self, source: MirrorSource, access: Option<MirrorAccess>) -> Self {
+        let mut stored = Mirror::clone(&self.stored);
+        (stored.spec.get_or_insert_default().source, stored.access) = (Some(source), access);
+        Self::new(&Arc::new(stored))
+    }
+
+    /// Returns whether a client of one mirror's source serves the other.
+    pub(crate) fn has_source_of(&self, other: &Self) -> bool {
+        (&self.spec.source, &self.stored.access) == (&other.spec.source, &other.stored.access)
+    }
+
     /// Returns the source if its schemas follow.
     pub(crate) fn registry(&self) -> Option<&MirrorSource> {
         let source = self.spec.source.as_ref();
@@ -127,16 +139,14 @@ impl Host {
     }
 
     /// Creates a client that reads from the leaders of the source, or from its replicas in `rack`.
-    pub(crate) fn open(
-        &self,
-        source: Option<&MirrorSource>,
-        rack: &str,
-    ) -> Result<Arc<dyn Source>, BrokerError> {
+    pub(crate) fn open(&self, mirror: &Known, rack: &str) -> Result<Arc<dyn Source>, BrokerError> {
+        let source = mirror.spec.source.as_ref();
         let source = source.ok_or_else(|| invalid("a mirror needs the address of its source"))?;
         let opener = self.opener.get();
         let opener = opener
             .ok_or_else(|| invalid("this broker was started without a client for sources"))?;
-        Ok(opener.open(source, rack)?)
+        let access = mirror.stored.access.clone().unwrap_or_default();
+        Ok(opener.open(source, &access, rack)?)
     }
 
     /// Waits for memory. A batch that exceeds the mirrors' part gets all of it.

@@ -13,9 +13,9 @@ use quipu_proto::{
         mirror_call::Call, mirrors_server,
     },
     v1::{
-        ChangeMirrorRequest, CreateMirrorRequest, MirrorPlan, MirrorSource, MirrorSpec,
-        MirrorState, MirrorStatus, VerifyMirrorRequest, VerifyMirrorResponse,
-        change_mirror_request::Action,
+        ChangeMirrorRequest, CreateMirrorRequest, MirrorAccess, MirrorOptions, MirrorPlan,
+        MirrorSource, MirrorSpec, MirrorState, MirrorStatus, VerifyMirrorRequest,
+        VerifyMirrorResponse, change_mirror_request::Action,
     },
 };
 use tokio::time::{sleep, timeout};
@@ -137,12 +137,14 @@ impl Mirrors {
     ) -> BoxFuture<'a, Result<MirrorPlan, BrokerError>> {
         Box::pin(async move {
             let (host, spec) = (&*self.0, request.spec.unwrap_or_default());
+            let MirrorOptions { access, start } = request.options.unwrap_or_default();
             check_spec(&spec)?;
             let (name, id) = (spec.name.clone(), rand::random());
             let mut stored = Mirror {
                 id,
                 spec: Some(spec),
                 state: MirrorState::Mirroring.into(),
+                access: access.filter(|it| *it != MirrorAccess::default()),
                 ..Mirror::default()
             };
             let (mirror, step) = (
@@ -154,7 +156,7 @@ impl Mirrors {
                 &host.node.metadata.image(),
                 Change::AlterMirror(AlterMirror { name, id, step }),
             )?;
-            let (mut plan, topics) = plan(host, &mirror).await?;
+            let (mut plan, topics) = plan(host, &mirror, start).await?;
             if request.dry_run {
                 return Ok(plan);
             }
@@ -225,7 +227,8 @@ impl Mirrors {
             let mirror = host.mirror(&request.name)?;
             if let Some(source) = &mut request.source {
                 keep_registry(source, &mirror)?;
-                mirror.catalog(&*host.open(Some(source), "")?).await?;
+                let moved = mirror.with_source(source.clone(), None);
+                mirror.catalog(&*host.open(&moved, "")?).await?;
             }
             if request.action() != Action::Delete {
                 host.alter(&mirror, Step::Command(request), author).await?;

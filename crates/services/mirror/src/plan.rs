@@ -1,19 +1,20 @@
 //! Tries all that a new mirror will ask of its source, and lists what it would copy.
 
-use std::{collections::BTreeMap, time::Duration};
+mod probe;
 
+use quipu_coordinator::group::GroupId;
 use quipu_metadata::{BrokerError, MetadataImage, validate_change};
-use quipu_model::{Offset, RemoteConfig};
+use quipu_model::{RemoteConfig, TimestampMs};
 use quipu_proto::{
     peer::v1::{CreateTopic, FollowedTopic, change_request::Change},
-    v1::{MirrorPlan, MirrorSpec, PlannedTopic},
+    v1::{MirrorPlan, MirrorSpec, PlannedTopic, mirror_options::Start},
 };
 
 use crate::{
     board::shortened,
     host::{Host, Known, invalid},
     selection::{Selection, Translated, translate},
-    source::{Fetch, FetchFrom, Source, SourceErrorKind, SourceTopic},
+    source::{MAX_BATCH_BYTES, Source, SourceTopic, since},
 };
 
 const NOT_COPIED: &str = "users, passwords, quotas and transactional ids are not copied, and neither are the queues, schedules, exchanges and Redis keys of a Quipu cluster: a queue that is declared after the promotion delivers all records that its topic still has";
@@ -22,9 +23,10 @@ const NOT_COPIED: &str = "users, passwords, quotas and transactional ids are not
 pub(crate) async fn plan(
     host: &Host,
     mirror: &Known,
+    start: Option<Start>,
 ) -> Result<(MirrorPlan, Vec<FollowedTopic>), BrokerError> {
     let (spec, image) = (&*mirror.spec, host.node.metadata.image());
-    let (selection, source) = (Selection::new(spec)?, host.open(spec.source.as_ref(), "")?);
+    let (selection, source) = (Selection::new(spec)?, host.open(mirror, "")?);
     let catalog = source.catalog().await?;
     let listed = selection.topics(&catalog);
     if listed.is_empty() {
@@ -37,7 +39,10 @@ pub(crate) async fn plan(
         source_cluster_id: catalog.cluster_id.clone(),
         ..MirrorPlan::default()
     };
-    let translated = translate(&image, spec, &*source, &listed).await?;
+    let mut translated = translate(&image, spec, &*source, &listed).await?;
+    if let Some(start) = start.filter(|it| *it != Start::AtEnd(false)) {
+        plan.notes = shortened(start_later(&*source, &listed, &mut translated, start).await?);
+    }
     let partitions: Vec<_> = listed.iter().flat_map(|it| it.partitions()).collect();
     // The sizes need a right that the copy does not.
     let mut sizes = source
@@ -45,7 +50,7 @@ pub(crate) async fn plan(
         .await
         .unwrap_or_default()
         .into_iter();
-    let mut topics = Vec::new();
+    let (mut topics, mut warnings) = (Vec::new(), Vec::new());
     for (listed, translated) in listed.iter().zip(translated) {
         let sizes: Vec<_> = listed
             .leaders
@@ -61,17 +66,17 @@ pub(crate) async fn plan(
             ..PlannedTopic::default()
         };
         match translated.and_then(|it| check_creation(&image, it)) {
-            Ok(Translated {
-                topic,
-                omitted,
-                records,
-            }) => {
+            Ok(Translated { topic, omitted }) => {
+                let lengths = topic.ends.iter().zip(&topic.starts);
+                let lengths = lengths.map(|(end, start)| end.saturating_sub(*start));
+                let records = lengths.fold(0, u64::saturating_add);
                 if omitted.contains(&format!("{}=true", RemoteConfig::ENABLE)) {
                     plan.notes.push(format!(
                         "topic {} is tiered, but this cluster has no bucket: its disks must hold all {records} records, and the size counts only those on the source's disks",
                         topic.name
                     ));
                 }
+                warnings.extend(warning_of_size(&topic));
                 (planned.records, planned.omitted_settings) = (records, omitted);
                 topics.push(topic);
             }
@@ -79,7 +84,8 @@ pub(crate) async fn plan(
         }
         plan.topics.push(planned);
     }
-    try_reading(&*source, &listed, &mut plan.topics).await?;
+    plan.notes.extend(shortened(warnings));
+    probe::read_first_batches(&*source, &listed, &topics, &mut plan).await?;
     add_groups(&*source, spec, &selection, &mut plan).await?;
     if spec.copies_acls {
         let refused = source.acls().await?.into_iter().filter_map(Result::err);
@@ -115,53 +121,54 @@ fn check_creation(
     validate_change(image, Change::CreateTopic(new)).map(|()| translated)
 }
 
-/// Only a fetch shows the right to read. A broker checks it before the offset.
-async fn try_reading(
+/// Moves the starts of the topics. Returns a line for each one that must be copied whole.
+async fn start_later(
     source: &dyn Source,
     listed: &[&SourceTopic],
-    planned: &mut [PlannedTopic],
-) -> Result<(), BrokerError> {
-    let mut by_broker = BTreeMap::<_, (Vec<_>, Vec<_>)>::new();
-    for (index, topic) in listed.iter().enumerate() {
-        if let Some((leader, partition)) = topic
-            .partitions()
-            .find_map(|it| Some((topic.leader(it.partition)?, it)))
-        {
-            let from = FetchFrom {
-                partition,
-                offset: Offset::ZERO,
-                leader_epoch: leader.epoch,
-            };
-            by_broker
-                .entry(leader.broker)
-                .or_default()
-                .extend([(index, from)]);
-        }
+    translated: &mut [Result<Translated, BrokerError>],
+    start: Start,
+) -> Result<Vec<String>, BrokerError> {
+    let partitions: Vec<_> = listed.iter().flat_map(|it| it.partitions()).collect();
+    let mut found = match start {
+        Start::AtTimeMs(time) => since(source, &partitions, TimestampMs::new(time)).await?,
+        Start::AtEnd(_) => Vec::new(),
     }
-    for (broker, (indexes, partitions)) in by_broker {
-        let fetch = Fetch {
-            partitions,
-            max_bytes: 1,
-            max_partition_bytes: 1,
-            max_wait: Duration::ZERO,
+    .into_iter();
+    let mut whole = Vec::new();
+    for (listed, translated) in listed.iter().zip(translated) {
+        let own: Vec<_> = found.by_ref().take(listed.leaders.len()).collect();
+        let Ok(Translated { topic, .. }) = translated else {
+            continue;
         };
-        let answer = match source.fetcher(broker).fetch(&fetch).await {
-            // The copy finds the partition that is at fault, and stops only that one.
-            Err(error) if error.kind == SourceErrorKind::Malformed => continue,
-            answer => answer?,
-        };
-        for fetched in answer {
-            if let Err(error) = fetched.result
-                && error.kind == SourceErrorKind::Refused
-                && let Some(topic) = indexes
-                    .get(fetched.index)
-                    .and_then(|it| planned.get_mut(*it))
-            {
-                topic.refusal = error.message;
+        let policy = topic.settings.get("cleanup.policy");
+        if policy.is_some_and(|it| it.contains("compact")) {
+            whole.push(format!(
+                "topic {} is copied whole, because it is compacted: a later start would lose keys",
+                topic.name
+            ));
+        } else if let Start::AtEnd(_) = start {
+            topic.starts.clone_from(&topic.ends);
+        } else {
+            let own = own
+                .into_iter()
+                .map(|it| it.map(|it| (it.0.get(), it.1.get())));
+            match own.collect() {
+                Ok(bounds) => (topic.starts, topic.ends) = bounds,
+                Err(error) => *translated = Err(error.into()),
             }
         }
     }
-    Ok(())
+    Ok(whole)
+}
+
+fn warning_of_size(topic: &FollowedTopic) -> Option<String> {
+    let limit: usize = topic.settings.get("max.message.bytes")?.parse().ok()?;
+    (limit > MAX_BATCH_BYTES).then(|| {
+        format!(
+            "topic {} takes batches of {limit} bytes, and its copy stops at one above {MAX_BATCH_BYTES}: lower its max.message.bytes",
+            topic.name
+        )
+    })
 }
 
 async fn add_groups(
@@ -179,11 +186,16 @@ async fn add_groups(
     groups.retain(|it| selection.groups.is_match(&it.name));
     let offsets = source.group_offsets(&groups, false).await?;
     let is_copied = |name: &String| plan.topics.binary_search_by(|it| it.name.cmp(name)).is_ok();
+    let mut refused = Vec::new();
     for (group, offsets) in groups.into_iter().zip(offsets) {
-        if offsets?.iter().any(|it| is_copied(&it.topic)) {
-            plan.groups.push(group.name);
+        let (name, offsets) = (group.name, offsets?);
+        match GroupId::new(&name) {
+            _ if !offsets.iter().any(|it| is_copied(&it.topic)) => {}
+            Ok(_) => plan.groups.push(name),
+            Err(error) => refused.push(format!("group {name:.249} cannot be copied: {error}")),
         }
     }
+    plan.notes.extend(shortened(refused));
     plan.groups.sort_unstable();
     if plan.groups.is_empty() {
         plan.notes.push("the source shows no selected group with offsets in these topics: if there are some, check the user's right to describe them".to_owned());

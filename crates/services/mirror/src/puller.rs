@@ -159,9 +159,9 @@ impl Puller {
             return;
         }
         self.image = image;
-        let before = Arc::clone(&self.mirror.spec);
+        let before = self.mirror.clone();
         self.host.refresh(&mut self.mirror);
-        if before.source != self.mirror.spec.source {
+        if !before.has_source_of(&self.mirror) {
             self.surveys.forget_source();
             copies.values_mut().for_each(PartitionCopy::lose_route);
         }

@@ -103,8 +103,6 @@ pub(crate) struct Translated {
     pub(crate) topic: FollowedTopic,
     /// The settings that are left out, as `name=value`.
     pub(crate) omitted: Vec<String>,
-    /// The number of offsets of a new topic.
-    pub(crate) records: u64,
 }
 
 /// Reads the settings of topics, and the bounds of those that are new here.
@@ -154,16 +152,9 @@ pub(crate) async fn translate(
             settings,
             has_amqp_owner,
             starts: own.iter().map(|it| it.0.get()).collect(),
+            ends: own.iter().map(|it| it.1.get()).collect(),
         };
-        let records = own
-            .iter()
-            .map(|it| it.1.since(it.0))
-            .fold(0, u64::saturating_add);
-        Ok(Translated {
-            topic,
-            omitted,
-            records,
-        })
+        Ok(Translated { topic, omitted })
     });
     Ok(each.collect())
 }

@@ -8,8 +8,8 @@ use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason, Topic};
-use quipu_model::{LeaderEpoch, Offset, PartitionId, TopicConfig, TopicId, acl::Acl};
-use quipu_proto::v1::MirrorSource;
+use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicConfig, TopicId, acl::Acl};
+use quipu_proto::v1::{MirrorAccess, MirrorSource};
 
 /// The size of the largest batch that a mirror copies, in bytes.
 pub const MAX_BATCH_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize;
@@ -34,7 +34,12 @@ pub trait SourceOpener: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns an error if an address, a certificate or the mechanism is invalid.
-    fn open(&self, source: &MirrorSource, rack: &str) -> Result<Arc<dyn Source>, SourceError>;
+    fn open(
+        &self,
+        source: &MirrorSource,
+        access: &MirrorAccess,
+        rack: &str,
+    ) -> Result<Arc<dyn Source>, SourceError>;
 }
 
 /// The client of a source. Calls can run at the same time.
@@ -79,7 +84,10 @@ pub trait Fetcher: Send + 'static {
     /// The partitions take turns if it cannot hold the records of all.
     ///
     /// A lost connection must fail the call, because the broker may have lost records. The next
-    /// call connects again, also after a cancelled call. It waits for the broker's throttle time.
+    /// call connects again, also after a cancelled call.
+    ///
+    /// A broker answers without partitions while it throttles the mirror. The call then waits and
+    /// asks again, so an empty answer always means that there is no news.
     fn fetch<'a>(&'a mut self, request: &'a Fetch) -> Answer<'a, Vec<Fetched>>;
 }
 
@@ -172,6 +180,8 @@ pub enum Bound {
     Start,
     /// The high watermark.
     End,
+    /// The first record that is not older, or the greatest number if there is none.
+    Time(TimestampMs),
 }
 
 #[derive(Clone, Debug)]
@@ -269,4 +279,19 @@ pub(crate) async fn bounds(
     let ends = source.offsets(partitions, Bound::End).await?;
     let both = starts.into_iter().zip(ends);
     Ok(both.map(|(start, end)| Ok((start?, end?))).collect())
+}
+
+/// Returns the offsets of each partition from its first record of a time on, up to its end.
+pub(crate) async fn since(
+    source: &dyn Source,
+    partitions: &[SourcePartition],
+    time: TimestampMs,
+) -> Result<Each<(Offset, Offset)>, SourceError> {
+    // A record that arrives between the two answers is beyond the end.
+    let ends = source.offsets(partitions, Bound::End).await?;
+    let firsts = source.offsets(partitions, Bound::Time(time)).await?;
+    let both = firsts.into_iter().zip(ends);
+    Ok(both
+        .map(|(first, end)| end.and_then(|end| Ok((first?.min(end), end))))
+        .collect())
 }

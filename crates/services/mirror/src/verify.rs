@@ -6,7 +6,7 @@ use quipu_metadata::BrokerError;
 use quipu_model::{Isolation, Offset, PartitionId, RecordBatch, batch::BatchError};
 use quipu_node::{LogEnds, read_stored};
 use quipu_proto::v1::{VerifyMirrorRequest, VerifyMirrorResponse};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::{
     board::Verifier,
@@ -17,6 +17,8 @@ use crate::{
 
 /// The bytes that one request reads on each side.
 const MAX_BYTES: usize = 8 << 20;
+/// A request ends in time although the source throttles the mirror.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(18);
 const VERIFIER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) async fn verify(
@@ -44,7 +46,7 @@ pub(crate) async fn verify(
         *board.verifier.lock() = Some(verifier);
         return Ok(response);
     }
-    let source = host.open(mirror.spec.source.as_ref(), "")?;
+    let source = host.open(&mirror, "")?;
     let mut verifier = Verifier {
         catalog: mirror.catalog(&*source).await?,
         source,
@@ -68,10 +70,8 @@ async fn verify_with(
     let mirrored =
         mirrored.ok_or_else(|| invalid(format!("mirror {name:?} has no topic {}", topic.name)))?;
     let ends = LogEnds::at(partition, partition.confirmed_high_watermark().await?);
-    let last = mirrored
-        .partitions
-        .get(&number.get())
-        .and_then(|it| it.last.as_ref());
+    let stored = mirrored.partitions.get(&number.get());
+    let last = stored.and_then(|it| it.last.as_ref());
     let end = last.map_or(ends.high_watermark, |it| Offset::new(it.end_offset));
 
     let (source, catalog) = (&*verifier.source, &verifier.catalog);
@@ -100,6 +100,7 @@ async fn verify_with(
         .ok_or_else(silent)??;
     let from = Offset::new(request.offset)
         .max(source_start)
+        .max(Offset::new(stored.map_or(0, |it| it.floor)))
         .max(partition.start_offset());
     if from >= end {
         return Ok(VerifyMirrorResponse::default());
@@ -122,15 +123,15 @@ async fn verify_with(
         max_partition_bytes: max_bytes,
         max_wait: Duration::from_secs(5),
     };
-    let theirs = verifier
-        .fetchers
-        .entry(leader.broker)
-        .or_insert_with(|| source.fetcher(leader.broker))
-        .fetch(&fetch)
-        .await?
-        .pop()
-        .ok_or_else(silent)?
-        .result?;
+    let fetcher = verifier.fetchers.entry(leader.broker);
+    let fetcher = fetcher.or_insert_with(|| source.fetcher(leader.broker));
+    let Ok(answer) = timeout(FETCH_TIMEOUT, fetcher.fetch(&fetch)).await else {
+        return Ok(VerifyMirrorResponse {
+            next_offset: Some(from.get()),
+            ..VerifyMirrorResponse::default()
+        });
+    };
+    let theirs = answer?.pop().ok_or_else(silent)?.result?;
     let (ours, _) =
         read_stored(partition, from, max_bytes, Isolation::ReadUncommitted, ends).await?;
     let parse = |bytes| {

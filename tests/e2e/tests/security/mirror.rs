@@ -40,7 +40,7 @@ fn a_mirror_logs_in_names_each_refusal_and_keeps_its_secrets() -> Result<()> {
     let login = format!("{CA} {LOGIN}");
     for (options, cause) in [
         ("", "--source-tls"),
-        ("--source-ca other/ca.crt", "invalid peer certificate"),
+        ("--source-ca other/ca.crt", "no trusted CA has signed it"),
         ("--source-ca ada.password", "contains no certificate"),
         (CA, "add --source-user"),
         (&*login.replace("ada.", "wrong."), "refuses the login"),

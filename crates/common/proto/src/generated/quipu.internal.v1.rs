@@ -210,6 +210,8 @@ pub struct Mirror {
     /// Whether the mirror comes from a restore point. It never calls its source then.
     #[prost(bool, tag = "7")]
     pub is_restored: bool,
+    #[prost(message, optional, tag = "8")]
+    pub access: ::core::option::Option<super::super::v1::MirrorAccess>,
 }
 /// A part of the role of a topic. It stays after the promotion, until the mirror is deleted.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -249,6 +251,9 @@ pub struct MirroredPartition {
     /// The figures at the end of the copy.
     #[prost(message, optional, tag = "4")]
     pub last: ::core::option::Option<super::super::v1::MirroredPartitionStatus>,
+    /// The end of the source when the topic was created here. The first copy lasts until there.
+    #[prost(uint64, tag = "5")]
+    pub first_end: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorFailure {

@@ -138,6 +138,9 @@ pub struct FollowedTopic {
     /// Whether an AMQP queue owns the topic in the source.
     #[prost(bool, tag = "6")]
     pub has_amqp_owner: bool,
+    /// The end of each partition in the source, if `starts` is set.
+    #[prost(uint64, repeated, tag = "7")]
+    pub ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// Each state takes effect only if it is the next one of a promotion.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -6282,7 +6282,7 @@ pub struct MirrorSource {
     /// The client certificate with its chain, as PEM.
     #[prost(string, tag = "4")]
     pub certificate_pem: ::prost::alloc::string::String,
-    /// PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512. Empty without SASL.
+    /// PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or AWS_MSK_IAM. Empty without SASL.
     #[prost(string, tag = "5")]
     pub mechanism: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
@@ -6305,6 +6305,50 @@ pub struct MirrorSecrets {
     pub key_pem: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub registry_password: ::prost::alloc::string::String,
+}
+/// The parts of a login that MirrorSource has no field for. It needs feature level 12.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MirrorAccess {
+    /// The SHA-256 fingerprints, in hex, of broker certificates that are trusted without other checks.
+    #[prost(string, repeated, tag = "1")]
+    pub pins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// For OAUTHBEARER. The user and the password are the client's id and secret.
+    #[prost(string, tag = "2")]
+    pub token_url: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub scope: ::prost::alloc::string::String,
+    #[prost(map = "string, string", tag = "4")]
+    pub extensions: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// For AWS_MSK_IAM. If it is empty, the addresses name it. The user and the password are an access
+    /// key and its secret. Without them, the nodes use their own credentials.
+    #[prost(string, tag = "5")]
+    pub aws_region: ::prost::alloc::string::String,
+}
+/// How to create a mirror, beyond its spec.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MirrorOptions {
+    #[prost(message, optional, tag = "1")]
+    pub access: ::core::option::Option<MirrorAccess>,
+    /// Where the copy of the present topics begins. Unset for their first records. Compacted topics
+    /// are always copied whole.
+    #[prost(oneof = "mirror_options::Start", tags = "2, 3")]
+    pub start: ::core::option::Option<mirror_options::Start>,
+}
+/// Nested message and enum types in `MirrorOptions`.
+pub mod mirror_options {
+    /// Where the copy of the present topics begins. Unset for their first records. Compacted topics
+    /// are always copied whole.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Start {
+        /// In milliseconds since the Unix epoch.
+        #[prost(int64, tag = "2")]
+        AtTimeMs(i64),
+        #[prost(bool, tag = "3")]
+        AtEnd(bool),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorSpec {
@@ -6332,13 +6376,15 @@ pub struct MirrorSpec {
     #[prost(uint64, tag = "9")]
     pub bytes_per_second: u64,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateMirrorRequest {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<MirrorSpec>,
     /// Whether to check and plan without a change.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
+    #[prost(message, optional, tag = "3")]
+    pub options: ::core::option::Option<MirrorOptions>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorPlan {
@@ -6558,7 +6604,8 @@ pub struct VerifyMirrorRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyMirrorResponse {
-    /// Unset at the end of the partition, and after a difference.
+    /// Unset at the end of the partition, and after a difference. It does not advance while the source
+    /// throttles the mirror.
     #[prost(uint64, optional, tag = "1")]
     pub next_offset: ::core::option::Option<u64>,
     /// The records that are equal on both sides.

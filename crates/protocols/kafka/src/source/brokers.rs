@@ -8,14 +8,14 @@ use std::{
 
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use quipu_broker::mirror::{Answer, BrokerId, MirrorSource, SourceErrorKind};
+use quipu_broker::mirror::{Answer, BrokerId, MirrorAccess, MirrorSource, SourceErrorKind};
 use tokio::time::Instant;
 
 use super::{
     codec::Request,
     connection::Connection,
     dialer::Dialer,
-    errors::{Result, malformed, refused, unavailable},
+    errors::{Result, advise, malformed, refused, unavailable},
 };
 use crate::wire::messages::metadata_response::MetadataResponseBroker;
 
@@ -36,7 +36,7 @@ pub(super) struct Brokers {
 }
 
 impl Brokers {
-    pub(super) fn new(source: &MirrorSource) -> Result<Self> {
+    pub(super) fn new(source: &MirrorSource, access: &MirrorAccess) -> Result<Self> {
         let addresses = &source.addresses;
         if !(1..=MAX_BROKERS).contains(&addresses.len())
             || !addresses.iter().all(|it| is_address(it))
@@ -47,7 +47,7 @@ impl Brokers {
             ));
         }
         Ok(Self {
-            dialer: Dialer::new(source)?,
+            dialer: Dialer::new(source, access)?,
             bootstrap: addresses.clone(),
             advertised: Mutex::default(),
             idle: Mutex::default(),
@@ -87,6 +87,20 @@ impl Brokers {
     pub(super) fn address(&self, broker: BrokerId) -> Result<String> {
         let address = self.advertised.lock().get(&broker).cloned();
         address.ok_or_else(|| unavailable(format!("broker {broker} of the source is down")))
+    }
+
+    pub(super) async fn connect(&self, address: &str) -> Result<Connection> {
+        let is_given = self.bootstrap.iter().any(|it| it == address);
+        self.dialer
+            .connect(address)
+            .await
+            .map_err(|error| match error.kind {
+                SourceErrorKind::Unavailable if !is_given => advise(
+                    error,
+                    "the source advertises this address for a broker, so each node must reach it",
+                ),
+                _ => error,
+            })
     }
 
     pub(super) async fn call<R: Request>(
@@ -137,8 +151,7 @@ impl Brokers {
                 answered => return answered,
             }
         }
-        self.call_on(self.dialer.connect(address).await?, request)
-            .await
+        self.call_on(self.connect(address).await?, request).await
     }
 
     async fn call_on<R: Request>(

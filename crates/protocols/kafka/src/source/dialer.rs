@@ -1,9 +1,9 @@
 //! Opens connections to the source: TCP, TLS and the login.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use quipu_auth::{ExposeSecret, SecretString};
-use quipu_broker::mirror::{Answer, MirrorSource, SourceError, SourceErrorKind};
+use quipu_broker::mirror::{Answer, MirrorAccess, MirrorSource, SourceErrorKind};
 use quipu_transport::tls::OutsideTls;
 use tokio::{
     net::TcpStream,
@@ -14,8 +14,8 @@ use tokio::{
 
 use super::{
     connection::{Connection, Io, broken},
-    errors::{Result, refused, unavailable},
-    login::Login,
+    errors::{Result, advise, refused, unavailable},
+    login::{Login, advice_for_port},
 };
 use crate::wire::messages::metadata_request::MetadataRequest;
 
@@ -35,21 +35,26 @@ struct Pem {
     ca: String,
     certificate: String,
     key: SecretString,
+    pins: Vec<String>,
 }
 
 impl Dialer {
-    pub(super) fn new(source: &MirrorSource) -> Result<Self> {
+    pub(super) fn new(source: &MirrorSource, access: &MirrorAccess) -> Result<Self> {
         let pem = Pem {
             ca: source.ca_pem.clone(),
             certificate: source.certificate_pem.clone(),
             key: source.secrets.as_ref().map_or("", |it| &it.key_pem).into(),
+            pins: access.pins.clone(),
         };
+        let login = Login::new(source, access)?;
         // A caller who gives a certificate does not expect plaintext.
-        let uses_tls = source.tls || !pem.ca.is_empty() || !pem.certificate.is_empty();
+        let uses_tls = source.tls
+            || !(pem.ca.is_empty() && pem.certificate.is_empty() && pem.pins.is_empty())
+            || login.as_ref().is_some_and(Login::needs_tls);
         Ok(Self {
             pem: uses_tls.then(|| Arc::new(pem)),
             tls: OnceCell::new(),
-            login: Login::new(source)?,
+            login,
         })
     }
 
@@ -89,10 +94,8 @@ impl Dialer {
             // A broker that wants a login closes the connection at the first other request.
             None => match connection.call(&MetadataRequest::default()).await {
                 Err(error) if error.kind == SourceErrorKind::Unavailable => {
-                    return Err(advise(
-                        error,
-                        "if the port needs a login, add --source-user",
-                    ));
+                    let mut again = Connection::start(self.open(address).await?, address).await?;
+                    return Err(advise(error, &advice_for_port(&mut again).await));
                 }
                 answered => drop(answered?),
             },
@@ -111,21 +114,25 @@ impl Dialer {
         };
         let tls = self.tls.get_or_try_init(|| load(Arc::clone(pem))).await?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let stream = tls.connect(host, tcp).await.map_err(|error| {
-            let advice = "check that the port uses TLS, and that --source-ca has signed a certificate for this host";
-            advise(broken(address, &error), advice)
+        let stream = tls.connect(host, tcp).await.map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => refused(format!(
+                "the certificate of {address} is not trusted, because {error}. If it has another CA, give that with --source-ca. To trust exactly this certificate, compare the fingerprint with that on the broker, and give it with --source-pin"
+            )),
+            _ => advise(broken(address, &error), "check that the port uses TLS"),
         })?;
         Ok(Box::new(stream))
     }
 }
 
 async fn load(pem: Arc<Pem>) -> Result<OutsideTls> {
-    spawn_blocking(move || OutsideTls::load(&pem.ca, &pem.certificate, pem.key.expose_secret()))
-        .await
-        .map_err(|_| unavailable("the node is stopping"))?
-        .map_err(|problem| refused(format!("cannot use TLS with the source: {problem}")))
-}
-
-fn advise(error: SourceError, advice: &str) -> SourceError {
-    SourceError::new(error.kind, format!("{error}: {advice}"))
+    spawn_blocking(move || {
+        OutsideTls::load(
+            (&pem.ca, &pem.pins),
+            &pem.certificate,
+            pem.key.expose_secret(),
+        )
+    })
+    .await
+    .map_err(|_| unavailable("the node is stopping"))?
+    .map_err(|problem| refused(format!("cannot use TLS with the source: {problem}")))
 }

@@ -58,6 +58,10 @@ pub(super) fn malformed(message: impl Into<String>) -> SourceError {
     SourceError::new(Malformed, message)
 }
 
+pub(super) fn advise(error: SourceError, advice: &str) -> SourceError {
+    SourceError::new(error.kind, format!("{error}: {advice}"))
+}
+
 /// The error for an item that a response must contain.
 pub(super) fn unanswered(kind: &str, name: &str) -> SourceError {
     unavailable(format!("the source has not answered for {kind} {name}"))

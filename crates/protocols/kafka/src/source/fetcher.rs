@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{
     brokers::Brokers,
     connection::{Connection, Limits},
-    errors::{Result, check, malformed, unanswered},
+    errors::{Result, check, malformed, unanswered, unavailable},
     topics::key,
 };
 use crate::{
@@ -45,24 +45,20 @@ pub(super) struct KafkaFetcher {
 impl Fetcher for KafkaFetcher {
     fn fetch<'a>(&'a mut self, request: &'a Fetch) -> Answer<'a, Vec<Fetched>> {
         Box::pin(async move {
-            if let Some(end) = self.throttled_until {
-                sleep_until(end).await;
+            let (began, mut max_bytes) = (Instant::now(), request.max_bytes);
+            loop {
+                if let Some(fetched) = self.attempt(request, max_bytes).await? {
+                    return Ok(fetched);
+                }
+                if began.elapsed() > MAX_THROTTLE_TIME {
+                    return Err(unavailable(format!(
+                        "broker {} of the source has throttled each fetch for {MAX_THROTTLE_TIME:?}: raise its quota for the client id quipu-mirror",
+                        self.broker
+                    )));
+                }
+                // The broker withholds each answer that would exceed the quota.
+                max_bytes = (max_bytes / 2).max(1);
             }
-            let mut connection = self.take_connection().await?;
-            let mut response = self.exchange(&mut connection, request).await?;
-            if response.error_code != ErrorCode::None.code() {
-                // The broker has evicted the session.
-                self.session.restart();
-                response = self.exchange(&mut connection, request).await?;
-            }
-            check(response.error_code, "Read", &"the mirrored topics")?;
-            let throttle_ms = u64::try_from(response.throttle_time_ms).ok();
-            self.throttled_until = throttle_ms
-                .filter(|ms| *ms > 0)
-                .map(|ms| Instant::now() + Duration::from_millis(ms).min(MAX_THROTTLE_TIME));
-            let fetched = self.session.accept(request, response)?;
-            self.connection = Some(connection);
-            Ok(fetched)
         })
     }
 }
@@ -79,20 +75,44 @@ impl KafkaFetcher {
         }
     }
 
+    /// Returns `None` if the broker has withheld its answer because of a quota (KIP-219).
+    async fn attempt(&mut self, request: &Fetch, max_bytes: usize) -> Result<Option<Vec<Fetched>>> {
+        if let Some(end) = self.throttled_until {
+            sleep_until(end).await;
+        }
+        let mut connection = self.take_connection().await?;
+        let mut response = self.exchange(&mut connection, request, max_bytes).await?;
+        if response.error_code != ErrorCode::None.code() {
+            // The broker has evicted the session.
+            self.session.restart();
+            response = self.exchange(&mut connection, request, max_bytes).await?;
+        }
+        check(response.error_code, "Read", &"the mirrored topics")?;
+        let throttle_ms = u64::try_from(response.throttle_time_ms).ok();
+        self.throttled_until = throttle_ms
+            .filter(|ms| *ms > 0)
+            .map(|ms| Instant::now() + Duration::from_millis(ms).min(MAX_THROTTLE_TIME));
+        let fetched = self.session.accept(request, response)?;
+        self.connection = Some(connection);
+        Ok(Some(fetched).filter(|it| !it.is_empty() || self.throttled_until.is_none()))
+    }
+
     async fn take_connection(&mut self) -> Result<Connection> {
-        let dialer = &self.brokers.dialer;
         if let Some(mut connection) = self.connection.take() {
-            dialer.renew(&mut connection).await?;
+            self.brokers.dialer.renew(&mut connection).await?;
             return Ok(connection);
         }
         self.session.restart();
-        dialer.connect(&self.brokers.address(self.broker)?).await
+        self.brokers
+            .connect(&self.brokers.address(self.broker)?)
+            .await
     }
 
     async fn exchange(
         &mut self,
         connection: &mut Connection,
         fetch: &Fetch,
+        max_bytes: usize,
     ) -> Result<FetchResponse> {
         let mut version = connection.version::<FetchRequest>()?;
         if fetch
@@ -105,7 +125,7 @@ impl KafkaFetcher {
         let request = FetchRequest {
             max_wait_ms: milliseconds(fetch.max_wait),
             min_bytes: 1,
-            max_bytes: i32::try_from(fetch.max_bytes).unwrap_or(i32::MAX),
+            max_bytes: i32::try_from(max_bytes).unwrap_or(i32::MAX),
             rack_id: self.rack.clone(),
             ..self
                 .session

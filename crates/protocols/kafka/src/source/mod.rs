@@ -9,6 +9,8 @@ mod errors;
 mod fetcher;
 mod groups;
 mod login;
+mod msk;
+mod oauth;
 #[cfg(test)]
 mod tests;
 mod topics;
@@ -16,8 +18,8 @@ mod topics;
 use std::sync::Arc;
 
 use quipu_broker::mirror::{
-    Answer, Bound, BrokerId, Catalog, Each, Fetcher, GroupOffset, MirrorSource, Setting, Source,
-    SourceError, SourceGroup, SourceOpener, SourcePartition,
+    Answer, Bound, BrokerId, Catalog, Each, Fetcher, GroupOffset, MirrorAccess, MirrorSource,
+    Setting, Source, SourceError, SourceGroup, SourceOpener, SourcePartition,
 };
 use quipu_model::{Offset, acl::Acl};
 
@@ -29,8 +31,13 @@ use self::{brokers::Brokers, fetcher::KafkaFetcher, groups::Groups, topics::Topi
 pub struct KafkaSources;
 
 impl SourceOpener for KafkaSources {
-    fn open(&self, source: &MirrorSource, rack: &str) -> Result<Arc<dyn Source>, SourceError> {
-        let brokers = Arc::new(Brokers::new(source)?);
+    fn open(
+        &self,
+        source: &MirrorSource,
+        access: &MirrorAccess,
+        rack: &str,
+    ) -> Result<Arc<dyn Source>, SourceError> {
+        let brokers = Arc::new(Brokers::new(source, access)?);
         Ok(Arc::new(KafkaSource {
             topics: Topics::new(Arc::clone(&brokers)),
             groups: Groups::new(Arc::clone(&brokers)),

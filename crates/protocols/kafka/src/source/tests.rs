@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_broker::mirror::{
-    Fetch, FetchFrom, Fetched, Fetcher, MirrorSource, Source, SourceErrorKind, SourceOpener,
-    SourcePartition,
+    Fetch, FetchFrom, Fetched, Fetcher, MirrorAccess, MirrorSecrets, MirrorSource, Source,
+    SourceErrorKind, SourceOpener, SourcePartition,
 };
 use quipu_model::{LeaderEpoch, Offset, PartitionId};
 use tokio::{
@@ -26,6 +26,8 @@ use crate::{
             fetch_response::{FetchResponse, FetchableTopicResponse, PartitionData},
             metadata_response::{MetadataResponse, MetadataResponseBroker},
             response_header::ResponseHeader,
+            sasl_authenticate_response::SaslAuthenticateResponse,
+            sasl_handshake_response::SaslHandshakeResponse,
         },
     },
 };
@@ -35,7 +37,7 @@ fn open(address: &str) -> Result<Arc<dyn Source>> {
         addresses: vec![address.to_owned()],
         ..MirrorSource::default()
     };
-    KafkaSources.open(&source, "")
+    KafkaSources.open(&source, &MirrorAccess::default(), "")
 }
 
 async fn listen() -> (TcpListener, Arc<dyn Source>) {
@@ -49,6 +51,12 @@ struct Peer(TcpStream);
 
 impl Peer {
     async fn accept(listener: &TcpListener) -> Self {
+        let mut peer = Self::greet(listener).await;
+        peer.advertise().await;
+        peer
+    }
+
+    async fn greet(listener: &TcpListener) -> Self {
         let mut peer = Self(listener.accept().await.unwrap().0);
         let mut versions = ApiVersionsResponse::default();
         for &(api_key, min_version, max_version) in SUPPORTED_APIS {
@@ -59,7 +67,6 @@ impl Peer {
             });
         }
         peer.answer(&|w, version| versions.encode(w, version)).await;
-        peer.advertise().await;
         peer
     }
 
@@ -189,6 +196,107 @@ async fn a_session_sends_only_changes_and_survives_its_eviction() {
     });
     assert_eq!(named(&request), (0, vec![0, 1]));
     assert_eq!(fetched.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_throttled_answer_is_not_taken_for_an_empty_one() {
+    let (_, mut peer, mut fetcher) = fetching(7).await;
+    let throttled = FetchResponse {
+        throttle_time_ms: 1,
+        ..response(7, &[])
+    };
+    let (fetched, request) = join!(fetch(&mut *fetcher, &[5, 0, 0]), async {
+        peer.serve(throttled).await;
+        peer.serve(response(7, &[2])).await
+    });
+    assert_eq!((named(&request), request.max_bytes), ((2, vec![]), 500));
+    assert_eq!(fetched.unwrap()[0].index, 2);
+}
+
+/// Answers one request for a token, and returns it.
+async fn issue(listener: &TcpListener, status: u16, body: &str) -> String {
+    let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+    while !request.ends_with(b"scope=a%20b") {
+        request.push(stream.read_u8().await.unwrap());
+    }
+    let answer = format!("HTTP/1.1 {status} X\r\nConnection: close\r\n\r\n{body}");
+    stream.write_all(answer.as_bytes()).await.unwrap();
+    String::from_utf8(request).unwrap()
+}
+
+#[tokio::test]
+async fn a_token_is_requested_and_presented_as_the_rfcs_say() {
+    let ((listener, _), (issuer, _)) = (listen().await, listen().await);
+    let source = MirrorSource {
+        addresses: vec![listener.local_addr().unwrap().to_string()],
+        mechanism: "OAUTHBEARER".to_owned(),
+        user: "a:b".to_owned(),
+        secrets: Some(MirrorSecrets {
+            password: "secret+".to_owned(),
+            ..MirrorSecrets::default()
+        }),
+        ..MirrorSource::default()
+    };
+    let access = MirrorAccess {
+        token_url: format!("http://{}/token", issuer.local_addr().unwrap()),
+        scope: "a b".to_owned(),
+        extensions: [("pool".to_owned(), "p1".to_owned())].into(),
+        ..MirrorAccess::default()
+    };
+    let source = KafkaSources.open(&source, &access, "").unwrap();
+    let greet = async || {
+        let mut peer = Peer::greet(&listener).await;
+        let accepted = SaslHandshakeResponse::default();
+        peer.answer(&|w, version| accepted.encode(w, version)).await;
+        peer
+    };
+    let reply = async |peer: &mut Peer, challenge: &'static str| {
+        let response = SaslAuthenticateResponse {
+            auth_bytes: challenge.into(),
+            ..SaslAuthenticateResponse::default()
+        };
+        match peer.answer(&|w, version| response.encode(w, version)).await {
+            Body::SaslAuthenticate(request) => request.auth_bytes,
+            other => panic!("{other:?}"),
+        }
+    };
+
+    let denial = r#"{"error":"invalid_client","error_description":"secret+"}"#;
+    let (catalog, _peer, request) = join!(source.catalog(), greet(), issue(&issuer, 401, denial));
+    let error = catalog.unwrap_err().message;
+    assert!(
+        error.contains("invalid_client") && !error.contains("secret+"),
+        "{error}"
+    );
+    // The Base64 of `a%3Ab:secret%2B`.
+    assert!(
+        request.contains("Basic YSUzQWI6c2VjcmV0JTJC\r\n"),
+        "{request}"
+    );
+    assert!(request.ends_with("\r\n\r\ngrant_type=client_credentials&scope=a%20b"));
+
+    let (catalog, ()) = join!(source.catalog(), async {
+        let mut peer = greet().await;
+        issue(&issuer, 200, r#"{"access_token":"old","expires_in":3600}"#).await;
+        reply(&mut peer, r#"{"status":"invalid_token"}"#).await;
+    });
+    assert!(catalog.unwrap_err().message.contains("refuses the token"));
+
+    let (catalog, ()) = join!(source.catalog(), async {
+        let mut peer = greet().await;
+        issue(
+            &issuer,
+            200,
+            r#"{"access_token":"new","expires_in":"3600"}"#,
+        )
+        .await;
+        assert_eq!(
+            reply(&mut peer, "").await,
+            "n,,\x01auth=Bearer new\x01pool=p1\x01\x01"
+        );
+        peer.advertise().await;
+    });
+    catalog.unwrap();
 }
 
 #[tokio::test]

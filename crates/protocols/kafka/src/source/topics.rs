@@ -216,9 +216,11 @@ impl Topics {
                 "Describe",
                 &format_args!("topic {topic}"),
             )?;
-            u64::try_from(answer.offset)
-                .map(Offset::new)
-                .map_err(|_| unanswered("topic", topic))
+            match (u64::try_from(answer.offset), bound) {
+                (Ok(offset), _) => Ok(Offset::new(offset)),
+                (Err(_), Bound::Time(_)) => Ok(Offset::new(u64::MAX)),
+                (Err(_), _) => Err(unanswered("topic", topic)),
+            }
         };
         let mut offsets = Vec::new();
         for (topic, partitions) in led {
@@ -279,6 +281,7 @@ fn offsets_request(led: &Led<'_>, bound: Bound) -> ListOffsetsRequest {
         timestamp: match bound {
             Bound::Start => EARLIEST,
             Bound::End => LATEST,
+            Bound::Time(time) => time.get().max(0),
         },
     };
     let topics = led.iter().map(|(name, partitions)| ListOffsetsTopic {

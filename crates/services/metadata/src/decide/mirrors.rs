@@ -147,12 +147,15 @@ fn add(
 ) -> Decided {
     mirrored.source_topic_id = topic.source_topic_id;
     mirrored.has_amqp_owner = topic.has_amqp_owner;
-    for (number, floor) in (0..).zip(topic.starts).filter(|it| it.1 > 0) {
+    for (number, floor) in (0..).zip(topic.starts) {
         let partition = MirroredPartition {
             floor,
+            first_end: topic.ends.get(number as usize).copied().unwrap_or_default(),
             ..MirroredPartition::default()
         };
-        mirrored.partitions.insert(number, partition);
+        if partition != MirroredPartition::default() {
+            mirrored.partitions.insert(number, partition);
+        }
     }
     let new = CreateTopic {
         name: topic.name,

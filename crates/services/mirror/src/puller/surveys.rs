@@ -78,7 +78,7 @@ impl Surveys {
         let source = self
             .source
             .take()
-            .map_or_else(|| host.open(mirror.spec.source.as_ref(), rack), Ok);
+            .map_or_else(|| host.open(mirror, rack), Ok);
         self.source = source.clone().ok();
         let unrouted = copies
             .iter()

@@ -68,10 +68,13 @@ impl<'a> Visitor<'a> {
 
     /// Returns `None` if nothing needs the source.
     pub(super) async fn visit(&mut self) -> Result<Option<Round<'_>>, BrokerError> {
-        let (host, before) = (self.host, Arc::clone(&self.mirror.spec));
+        let (host, before) = (self.host, self.mirror.clone());
         host.refresh(&mut self.mirror);
         let (Known { stored, spec }, began) = (&self.mirror, host.node.now());
-        let known = self.source.take().filter(|_| before.source == spec.source);
+        let known = self
+            .source
+            .take()
+            .filter(|_| before.has_source_of(&self.mirror));
         let is_needed = is_running(stored.state()) || self.has_topic(|it| is_running(it.state()));
         if !is_needed {
             self.board
@@ -83,7 +86,7 @@ impl<'a> Visitor<'a> {
         if stored.is_restored || !(is_needed || self.has_topic(|it| is_watched(it, began))) {
             return Ok(None);
         }
-        let source = known.map_or_else(|| host.open(spec.source.as_ref(), ""), Ok)?;
+        let source = known.map_or_else(|| host.open(&self.mirror, ""), Ok)?;
         let catalog = match self.mirror.catalog(&*source).await {
             // An operator may switch the source off after the promotion.
             Err(_) if !is_needed => return Ok(None),

@@ -8,6 +8,7 @@ mod endpoint;
 mod files;
 mod generation;
 mod outside;
+mod pins;
 mod trust;
 mod url;
 

@@ -240,7 +240,7 @@ async fn create(session: Session, name: &str) -> Result<(), BrokerError> {
         .mirrors()
         .create(CreateMirrorRequest {
             spec,
-            dry_run: false,
+            ..CreateMirrorRequest::default()
         })
         .await
         .map(drop)

@@ -8,8 +8,8 @@ use std::{cell::RefCell, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use quipu_broker::mirror::{
     Answer, Bound, BrokerId, Catalog, Each, Fetch, FetchFrom, Fetched, Fetcher, GroupOffset,
-    MirrorSource, Setting, Source, SourceError, SourceErrorKind, SourceGroup, SourceLeader,
-    SourceOpener, SourcePartition, SourceRecords, SourceTopic,
+    MirrorAccess, MirrorSource, Setting, Source, SourceError, SourceErrorKind, SourceGroup,
+    SourceLeader, SourceOpener, SourcePartition, SourceRecords, SourceTopic,
 };
 use quipu_model::{
     Decision, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity,
@@ -204,7 +204,12 @@ fn down() -> SourceError {
 pub(crate) struct Sources;
 
 impl SourceOpener for Sources {
-    fn open(&self, source: &MirrorSource, _: &str) -> Result<Arc<dyn Source>, SourceError> {
+    fn open(
+        &self,
+        source: &MirrorSource,
+        _: &MirrorAccess,
+        _: &str,
+    ) -> Result<Arc<dyn Source>, SourceError> {
         assert!(
             source.secrets.is_some(),
             "a restored mirror calls its source"

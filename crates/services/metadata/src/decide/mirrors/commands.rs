@@ -51,6 +51,8 @@ pub(super) fn decide(
         after.set_state(wanted);
     }
     if let (Action::Resume, Some(spec)) = (command.action(), &mut after.spec) {
+        // A new source replaces the whole login.
+        after.access.take_if(|_| command.source.is_some());
         spec.source = command.source.clone().or(spec.source.take());
         spec.skips_deleted = command.skips_deleted.unwrap_or(spec.skips_deleted);
         spec.bytes_per_second = command.bytes_per_second.unwrap_or(spec.bytes_per_second);

@@ -83,7 +83,12 @@ fn advanced(
             after.synced_ms = after.synced_ms.max(made.synced_ms);
             for (number, failure) in made.failures {
                 let partition = after.partitions.entry(number).or_default();
-                if skips_deleted && failure.cause() == Cause::Deleted {
+                // A busy topic is always at its limit, so its oldest records go at any time.
+                let is_first_copy = failure.offset.max(partition.floor) < partition.first_end;
+                // A repeated report must not stop a partition that has moved on.
+                let is_known = failure.source_offset <= partition.floor;
+                if (skips_deleted || is_first_copy || is_known) && failure.cause() == Cause::Deleted
+                {
                     skip(partition, &failure);
                 } else {
                     partition.failure.get_or_insert(failure);
