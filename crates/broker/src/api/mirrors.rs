@@ -6,7 +6,8 @@ use quipu_mirror::Mirrors;
 use quipu_model::acl::Operation;
 use quipu_proto::v1::{
     ChangeMirrorRequest, CreateMirrorRequest, DescribeMirrorsRequest, DescribeMirrorsResponse,
-    MirrorPlan, MirrorStatus, VerifyMirrorRequest, VerifyMirrorResponse,
+    MirrorPlan, MirrorStatus, PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest,
+    VerifyMirrorRequest, VerifyMirrorResponse,
 };
 
 use super::{GroupId, Resource, Session};
@@ -72,6 +73,32 @@ impl<'a> MirrorCalls<'a> {
                 .change(request, self.session.author());
             changing.await
         })
+    }
+
+    /// Changes what a mirror selects, or its login.
+    ///
+    /// # Errors
+    /// Returns an error if a value is invalid, or if a copy would be left out.
+    pub fn reconfigure(
+        self,
+        request: ReconfigureMirrorRequest,
+    ) -> BoxFuture<'a, Result<MirrorStatus, BrokerError>> {
+        Box::pin(async move {
+            self.authorize(Operation::Alter)?
+                .reconfigure(request, self.session.author())
+                .await
+        })
+    }
+
+    /// Lists what a promotion would break. That can name any topic, group or user of the source.
+    ///
+    /// # Errors
+    /// Returns an error if the mirror does not exist, or if its source does not answer.
+    pub fn review(
+        self,
+        request: ReviewPromotionRequest,
+    ) -> BoxFuture<'a, Result<PromotionReview, BrokerError>> {
+        Box::pin(async move { self.authorize(Operation::Alter)?.review(request).await })
     }
 
     /// Compares some records of a partition with the source.

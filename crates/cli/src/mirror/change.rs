@@ -5,7 +5,8 @@ use std::io::{Write, stdout};
 use anyhow::{Result, ensure};
 use clap::Args;
 use quipu_client::operations::mirrors::{
-    MirrorAction, MirrorChange, MirrorState, MirrorStatus, MirroredTopicStatus,
+    MirrorAccess, MirrorAction, MirrorChange, MirrorState, MirrorStatus, MirroredTopicStatus,
+    ReconfigureMirrorRequest,
 };
 use quipu_console::mirrors;
 
@@ -19,7 +20,7 @@ pub(super) struct Selection {
     pub(super) name: String,
     /// Only this topic; repeatable
     #[arg(long = "topic", value_name = "NAME")]
-    topics: Vec<String>,
+    pub(super) topics: Vec<String>,
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
@@ -104,6 +105,22 @@ pub(super) struct ResumeArgs {
     /// The most bytes per second for the whole mirror, or `none`
     #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
     rate: Option<u64>,
+    /// Replace the pattern of the topics to copy
+    #[arg(long = "topics", value_name = "REGEX")]
+    pattern: Option<String>,
+    /// Replace the pattern of the topics to leave out. '' matches none
+    #[arg(long, value_name = "REGEX")]
+    exclude_topics: Option<String>,
+    /// Delete the copies of the topics that the new patterns leave out. The source keeps its own
+    #[arg(long)]
+    delete_topics: bool,
+    /// Replace the pattern of the groups whose offsets follow
+    #[arg(long, value_name = "REGEX")]
+    groups: Option<String>,
+    /// Copy the ACLs. With --acls=false, those that were copied stay as they are
+    #[arg(long, value_name = "BOOL", num_args = 0..=1)]
+    #[arg(require_equals = true, default_missing_value = "true")]
+    acls: Option<bool>,
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
@@ -111,8 +128,29 @@ pub(super) struct ResumeArgs {
 }
 
 pub(super) async fn resume(args: &ResumeArgs) -> Result<()> {
+    let mut source = args.source.read()?;
+    let access = Some(args.source.access()).filter(|it| *it != MirrorAccess::default());
+    let request = ReconfigureMirrorRequest {
+        topics: args.pattern.clone(),
+        excluded_topics: args.exclude_topics.clone(),
+        groups: args.groups.clone(),
+        copies_acls: args.acls,
+        // A login with a password can change in a cluster that lacks this call.
+        source: source.take_if(|_| access.is_some()),
+        access,
+        ..ReconfigureMirrorRequest::default()
+    };
+    if request != ReconfigureMirrorRequest::default() {
+        let request = ReconfigureMirrorRequest {
+            name: args.selection.name.clone(),
+            deletes_topics: args.delete_topics,
+            ..request
+        };
+        let operations = args.selection.connect.connect().await?.operations();
+        operations.reconfigure_mirror(&request).await?;
+    }
     let change = MirrorChange {
-        source: args.source.read()?,
+        source,
         skips_deleted: args.skip_deleted,
         bytes_per_second: args.rate,
         ..args.selection.change(MirrorAction::Resume)

@@ -140,10 +140,15 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
         return Ok(());
     }
     let mut copy = FirstCopy::new(&plan);
-    watch::until_done(&operations, name, args.connect.timeout, &mut |it| {
-        copy.pending(it)
-    })
-    .await?;
+    let remains = format!("the cluster continues: see `quipu mirror status {name}`");
+    let copying = async {
+        let limit = (args.connect.timeout, &*remains);
+        let pending = &mut |it: &MirrorStatus| copy.pending(it);
+        watch::until_done(&operations, name, limit, pending)
+            .await
+            .map(drop)
+    };
+    watch::interruptible(copying, &remains).await?;
     let records = copy.planned_records();
     args.say(&format!(
         "copied {records} records: the first copy is complete, and the mirror follows the source"

@@ -2,6 +2,7 @@
 
 mod change;
 mod create;
+mod review;
 mod source;
 mod status;
 mod switch;
@@ -43,18 +44,19 @@ Examples:
     /// Stop copying for a while
     #[command(after_help = "Examples:\n  quipu mirror pause old")]
     Pause(Selection),
-    /// Continue after a pause or a failure, cancel a waiting promotion, or change the login or the
-    /// rate
+    /// Continue after a pause or a failure, cancel a waiting promotion, or change the selection,
+    /// the login or the rate
     #[command(after_help = "\
 Examples:
   quipu mirror resume old
-  quipu mirror resume old --skip-deleted --rate none")]
+  quipu mirror resume old --skip-deleted --rate none
+  quipu mirror resume old --exclude-topics 'audit|scratch.*' --delete-topics")]
     Resume(change::ResumeArgs),
     /// Make the topics writable once the source is quiet and nothing is missing
     #[command(
-        after_help = "Examples:\n  quipu mirror promote old\n  quipu mirror promote old --topic orders"
+        after_help = "Examples:\n  quipu mirror promote old --dry-run\n  quipu mirror promote old\n  quipu mirror promote old --topic orders"
     )]
-    Promote(switch::SwitchArgs),
+    Promote(switch::PromoteArgs),
     /// Make the topics writable at once, without the source. The newest records can be missing
     #[command(
         after_help = "Examples:\n  quipu mirror failover east --dry-run\n  quipu mirror failover east --yes"

@@ -4,12 +4,13 @@ use anyhow::{Result, bail};
 use clap::Args;
 use quipu_client::operations::{
     Operations,
-    mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus},
+    mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus, PromotionReview},
 };
 use quipu_console::mirrors::{self, Lag};
 
 use super::{
     change::Selection,
+    review,
     watch::{self, Pending},
 };
 use crate::{confirm::ApproveArgs, table, units};
@@ -18,7 +19,16 @@ use crate::{confirm::ApproveArgs, table, units};
 const MIN_LAG_SECONDS: f64 = 2.0;
 
 #[derive(Debug, Args)]
-pub(super) struct SwitchArgs {
+pub(super) struct PromoteArgs {
+    /// Only list what will not continue as it was. Fails if something blocks the promotion
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    switch: SwitchArgs,
+}
+
+#[derive(Debug, Args)]
+struct SwitchArgs {
     /// Do not wait until the topics are writable
     #[arg(long)]
     no_wait: bool,
@@ -34,9 +44,27 @@ pub(super) struct FailoverArgs {
     switch: SwitchArgs,
 }
 
-pub(super) async fn promote(args: &SwitchArgs) -> Result<()> {
-    let operations = args.selection.connect.connect().await?.operations();
-    switch(&operations, args, MirrorAction::Promote).await
+pub(super) async fn promote(args: &PromoteArgs) -> Result<()> {
+    let selection = &args.switch.selection;
+    let operations = selection.connect.connect().await?.operations();
+    if args.dry_run {
+        return review::dry_run(&operations, selection).await;
+    }
+    let before = review::show(&operations, selection, &PromotionReview::default()).await;
+    let mut cancel = format!("quipu mirror resume {}", selection.name);
+    cancel.extend(selection.topics.iter().map(|it| format!(" --topic {it}")));
+    let remains = format!(
+        "the promotion stays armed, and takes effect for good once the source is quiet: cancel it with `{cancel}`"
+    );
+    let switching = async {
+        switch(&operations, &args.switch, MirrorAction::Promote, &remains).await?;
+        // The promotion can have waited for long.
+        if !args.switch.no_wait {
+            review::show(&operations, selection, &before).await;
+        }
+        Ok(())
+    };
+    watch::interruptible(switching, &remains).await
 }
 
 pub(super) async fn failover(args: &FailoverArgs) -> Result<()> {
@@ -58,22 +86,37 @@ pub(super) async fn failover(args: &FailoverArgs) -> Result<()> {
         "End the copy of {} for good?",
         selection.subject()
     ))?;
-    switch(&operations, &args.switch, MirrorAction::Failover).await
+    let remains = format!(
+        "the failover continues, and cannot be cancelled: see `quipu mirror status {}`",
+        selection.name
+    );
+    let switching = switch(&operations, &args.switch, MirrorAction::Failover, &remains);
+    watch::interruptible(switching, &remains).await
 }
 
-async fn switch(operations: &Operations, args: &SwitchArgs, action: MirrorAction) -> Result<()> {
+async fn switch(
+    operations: &Operations,
+    args: &SwitchArgs,
+    action: MirrorAction,
+    remains: &str,
+) -> Result<()> {
     let selection = &args.selection;
     let (name, subject) = (&selection.name, selection.subject());
     let mirror = operations.change_mirror(&selection.change(action)).await?;
     if args.no_wait {
+        if action == MirrorAction::Promote && !selection.json {
+            eprintln!("{remains}");
+        }
         return selection.report(
             &mirror,
             &format!("started: see `quipu mirror status {name}`"),
         );
     }
     let limit = selection.connect.timeout;
-    let mirror =
-        watch::until_done(operations, name, limit, &mut |it| pending(selection, it)).await?;
+    let mirror = watch::until_done(operations, name, (limit, remains), &mut |it| {
+        pending(selection, it)
+    })
+    .await?;
     let mut failed_over = selection.topics(&mirror)?;
     failed_over.retain(|it| it.is_failover);
     let mut lines = vec![format!(

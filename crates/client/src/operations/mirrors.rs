@@ -5,7 +5,8 @@
 pub use quipu_proto::v1::{
     ChangeMirrorRequest as MirrorChange, MirrorAccess, MirrorOptions, MirrorPlan, MirrorSecrets,
     MirrorSource, MirrorSpec, MirrorState, MirrorStatus, MirroredPartitionStatus,
-    MirroredTopicStatus, PlannedTopic, SkippedOffsets, VerifyMirrorRequest, VerifyMirrorResponse,
+    MirroredTopicStatus, PlannedTopic, PromotionConcern, PromotionReview, ReconfigureMirrorRequest,
+    ReviewPromotionRequest, SkippedOffsets, VerifyMirrorRequest, VerifyMirrorResponse,
     change_mirror_request::Action as MirrorAction, mirror_options::Start as MirrorStart,
 };
 use quipu_proto::v1::{CreateMirrorRequest, DescribeMirrorsRequest};
@@ -107,6 +108,32 @@ impl Operations {
     pub async fn change_mirror(&self, change: &MirrorChange) -> Result<MirrorStatus> {
         self.cluster
             .call_long_running(&mirrors::CHANGE_MIRROR.with(change))
+            .await
+    }
+
+    /// Changes the topics, the groups, the ACLs or the login of a mirror. Its state stays.
+    ///
+    /// # Errors
+    /// Returns an error if a value is invalid, or if a copy would be left out.
+    pub async fn reconfigure_mirror(
+        &self,
+        request: &ReconfigureMirrorRequest,
+    ) -> Result<MirrorStatus> {
+        self.cluster
+            .call_long_running(&mirrors::RECONFIGURE_MIRROR.with(request))
+            .await
+    }
+
+    /// Lists what will not continue after a promotion as it was, and changes nothing.
+    ///
+    /// # Errors
+    /// Returns an error if the mirror does not exist, or if its source does not answer.
+    pub async fn review_promotion(
+        &self,
+        request: &ReviewPromotionRequest,
+    ) -> Result<PromotionReview> {
+        self.cluster
+            .call_long_running(&mirrors::REVIEW_PROMOTION.with(request))
             .await
     }
 

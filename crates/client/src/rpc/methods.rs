@@ -80,6 +80,8 @@ services! {
         CREATE_MIRROR = "CreateMirror"(CreateMirrorRequest) -> MirrorPlan;
         DESCRIBE_MIRRORS = "DescribeMirrors"(DescribeMirrorsRequest) -> DescribeMirrorsResponse;
         CHANGE_MIRROR = "ChangeMirror"(ChangeMirrorRequest) -> MirrorStatus;
+        RECONFIGURE_MIRROR = "ReconfigureMirror"(ReconfigureMirrorRequest) -> MirrorStatus;
+        REVIEW_PROMOTION = "ReviewPromotion"(ReviewPromotionRequest) -> PromotionReview;
         VERIFY_MIRROR = "VerifyMirror"(VerifyMirrorRequest) -> VerifyMirrorResponse;
     }
     monitor = "Monitor" {

@@ -2,7 +2,8 @@
 
 use quipu_proto::v1::{
     ChangeMirrorRequest, CreateMirrorRequest, DescribeMirrorsRequest, DescribeMirrorsResponse,
-    MirrorPlan, MirrorStatus, VerifyMirrorRequest, VerifyMirrorResponse, mirrors_server::Mirrors,
+    MirrorPlan, MirrorStatus, PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest,
+    VerifyMirrorRequest, VerifyMirrorResponse, mirrors_server::Mirrors,
 };
 use tonic::{Request, Response, Status};
 
@@ -34,6 +35,22 @@ impl Mirrors for MirrorsService {
     ) -> Result<Response<MirrorStatus>, Status> {
         let (session, request) = accept(request)?;
         Ok(Response::new(session.mirrors().change(request).await?))
+    }
+
+    async fn reconfigure_mirror(
+        &self,
+        request: Request<ReconfigureMirrorRequest>,
+    ) -> Result<Response<MirrorStatus>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.mirrors().reconfigure(request).await?))
+    }
+
+    async fn review_promotion(
+        &self,
+        request: Request<ReviewPromotionRequest>,
+    ) -> Result<Response<PromotionReview>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.mirrors().review(request).await?))
     }
 
     async fn verify_mirror(

@@ -5,12 +5,15 @@ use anyhow::{Context, Result, bail};
 use crate::schema::{Field, Kind, Message, Struct, Type, Versions};
 
 /// The requests that a mirror sends to its source.
-const SENT_BY_MIRRORS: [&str; 12] = [
+const SENT_BY_MIRRORS: [&str; 15] = [
     "ApiVersions",
     "DescribeAcls",
+    "DescribeClientQuotas",
     "DescribeConfigs",
+    "DescribeGroups",
     "DescribeLogDirs",
     "DescribeShareGroupOffsets",
+    "DescribeUserScramCredentials",
     "Fetch",
     "ListGroups",
     "ListOffsets",

@@ -80,7 +80,8 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::ProvideTopic(wanted) => provision::provide_topic(image, wanted, down),
         Change::CloseUnclaimed(close) => Ok(provision::close_unclaimed(image, &close)),
         Change::BeginDeletion(_) | Change::EndDeletion(_) | Change::DeleteOwnedTopic(_) => {
-            Removal::of(image, &change)?.into_records(image)
+            let records = Removal::of(image, &change)?.into_records(image)?;
+            Ok(mirrors::await_again(image, records))
         }
         Change::RegisterNode(node) => register_node(image, &node, down),
         Change::ReserveProducerIds(wanted) => Ok(vec![reserve_producer_ids(image, &wanted)]),
@@ -234,7 +235,18 @@ fn create_topic(image: &MetadataImage, new: CreateTopic, id: TopicId, down: &[No
     Ok([created].into_iter().chain(role).collect())
 }
 
+/// Returns the record for a topic that a client wants.
 fn new_topic(
+    image: &MetadataImage,
+    new: CreateTopic,
+    id: TopicId,
+    down: &[NodeId],
+) -> Result<TopicCreated, BrokerError> {
+    mirrors::check_unawaited(image, &TopicName::new(&new.name)?)?;
+    placed_topic(image, new, id, down)
+}
+
+fn placed_topic(
     image: &MetadataImage,
     new: CreateTopic,
     id: TopicId,

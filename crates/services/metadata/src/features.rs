@@ -26,8 +26,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the setting `schema.validate.new.schemas`.
 const LAX_SCHEMAS_LEVEL: u32 = 12;
-/// The level of pins and tokens for the source of a mirror.
-const MIRROR_ACCESS_LEVEL: u32 = 12;
+/// The level at which mirrors have pins and tokens, change their selection, and reserve names.
+pub const CUTOVER_LEVEL: u32 = 12;
 /// The level at which queues park records.
 pub const PARKING_LEVEL: u32 = 12;
 /// The level of values above 1 MiB in the keyspace, and of steps that span several batches.
@@ -139,7 +139,7 @@ pub fn level_of(record: &Record) -> u32 {
             REDIS_LEVEL
         }
         Record::MirrorChanged(it) if it.mirror.as_ref().is_some_and(|it| it.access.is_some()) => {
-            MIRROR_ACCESS_LEVEL
+            CUTOVER_LEVEL
         }
         Record::MirrorChanged(_) => MIRROR_LEVEL,
         Record::TopicRoleChanged(it)

@@ -50,10 +50,11 @@ pub use decide::{
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
-    AMQP_LEVEL, AUTO_DELETE_LEVEL, CLAIMS_LEVEL, FEATURE_LEVEL, IDENTITY_LEVEL, KEYSPACE_LEVEL,
-    LARGE_STEPS_LEVEL, LIFECYCLE_LEVEL, MIRROR_LEVEL, MIXED_LETTERS_LEVEL, OPERATIONS_LEVEL,
-    PARKING_LEVEL, RECORDS_LEVEL, REDIS_LEVEL, ROLES_LEVEL, SCHEMAS_LEVEL, SIGNED_USERS_LEVEL,
-    STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE, USAGE_QUOTAS_LEVEL, level_of,
+    AMQP_LEVEL, AUTO_DELETE_LEVEL, CLAIMS_LEVEL, CUTOVER_LEVEL, FEATURE_LEVEL, IDENTITY_LEVEL,
+    KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, LIFECYCLE_LEVEL, MIRROR_LEVEL, MIXED_LETTERS_LEVEL,
+    OPERATIONS_LEVEL, PARKING_LEVEL, RECORDS_LEVEL, REDIS_LEVEL, ROLES_LEVEL, SCHEMAS_LEVEL,
+    SIGNED_USERS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
+    USAGE_QUOTAS_LEVEL, level_of,
 };
 pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
@@ -68,7 +69,7 @@ pub use image::{
     METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note, resembles_amqp,
 };
 pub use migration::{ambiguity_note, lacks_role, plan_roles};
-pub use mirrors::{detach_from_source, is_followed_setting};
+pub use mirrors::{detach_from_source, is_followed_setting, reconfigured};
 pub use new_topic::NewTopic;
 pub use node_state::NodeState;
 pub use quorum::QuorumLost;

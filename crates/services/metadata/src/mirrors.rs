@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_model::{REDIS_STREAM, TopicConfig};
 use quipu_proto::{
     internal::v1::{Mirror, MirrorChanged, MirroredTopic},
-    v1::MirrorState,
+    v1::{MirrorAccess, MirrorState, ReconfigureMirrorRequest},
 };
 
 use crate::{BrokerError, MetadataImage, Reason, Topic};
@@ -25,6 +25,25 @@ pub fn detach_from_source(changed: &mut MirrorChanged) {
             source.secrets = None;
         }
     }
+}
+
+/// Returns a mirror with the values of a request.
+pub fn reconfigured(mirror: &Mirror, request: ReconfigureMirrorRequest) -> Mirror {
+    let mut after = mirror.clone();
+    let spec = after.spec.get_or_insert_default();
+    for (pattern, new) in [
+        (&mut spec.topics, request.topics),
+        (&mut spec.excluded_topics, request.excluded_topics),
+        (&mut spec.groups, request.groups),
+    ] {
+        *pattern = new.unwrap_or_else(|| pattern.clone());
+    }
+    spec.copies_acls = request.copies_acls.unwrap_or(spec.copies_acls);
+    if request.source.is_some() {
+        spec.source = request.source;
+        after.access = request.access.filter(|it| *it != MirrorAccess::default());
+    }
+    after
 }
 
 impl Topic {

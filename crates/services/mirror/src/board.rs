@@ -56,6 +56,7 @@ pub(crate) struct Notes {
     pub(crate) waits_for: Vec<String>,
     pub(crate) groups: Vec<String>,
     pub(crate) groups_copied_ms: i64,
+    pub(crate) kept_groups: Vec<String>,
 }
 
 impl Notes {
@@ -65,6 +66,7 @@ impl Notes {
             problems: self.problems.values().flatten().cloned().collect(),
             groups: self.groups.clone(),
             groups_copied_ms: self.groups_copied_ms,
+            kept_groups: self.kept_groups.clone(),
         }
     }
 }

@@ -41,7 +41,7 @@ pub(crate) fn explain(failure: &MirrorFailure, mirror: &str, topic: &TopicName) 
             "the source was truncated, and has other records at offset {other}: {keep}, or {again}"
         ),
         Cause::TopicMissing => format!(
-            "the source has deleted the topic, or hides it: give the user its rights and run `{resume}`, or {keep}"
+            "the source has deleted the topic, or hides it. If it is hidden, give the user its rights and run `{resume}`. Otherwise {keep}, or remove the copy with `quipu topic delete {topic}`"
         ),
         Cause::OtherTopic => {
             format!("the source has deleted and recreated the topic: {keep}, or {again}")

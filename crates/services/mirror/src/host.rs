@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_metadata::{Author, BrokerError, METADATA_KEY, Reason};
+use quipu_metadata::{Author, BrokerError, METADATA_KEY, Reason, reconfigured, validate_change};
 use quipu_model::{PartitionId, PartitionKey, TopicId};
 use quipu_node::{Groups, MemoryBudget, MemoryPermit, Node};
 use quipu_proto::{
@@ -16,7 +16,7 @@ use quipu_proto::{
     peer::v1::{
         AlterMirror, MirrorProgress, TopicProgress, alter_mirror::Step, change_request::Change,
     },
-    v1::{MirrorAccess, MirrorSource, MirrorSpec, MirrorState},
+    v1::{MirrorSource, MirrorSpec, MirrorState, ReconfigureMirrorRequest},
 };
 use quipu_queues::Queues;
 use quipu_replication::Replicator;
@@ -78,11 +78,8 @@ impl Known {
         }
     }
 
-    /// Returns the mirror with another address or login.
-    pub(crate) fn with_source(&self, source: MirrorSource, access: Option<MirrorAccess>) -> Self {
-        let mut stored = Mirror::clone(&self.stored);
-        (stored.spec.get_or_insert_default().source, stored.access) = (Some(source), access);
-        Self::new(&Arc::new(stored))
+    pub(crate) fn reconfigured(&self, request: &ReconfigureMirrorRequest) -> Self {
+        Self::new(&Arc::new(reconfigured(&self.stored, request.clone())))
     }
 
     /// Returns whether a client of one mirror's source serves the other.
@@ -140,6 +137,12 @@ impl Host {
 
     /// Creates a client that reads from the leaders of the source, or from its replicas in `rack`.
     pub(crate) fn open(&self, mirror: &Known, rack: &str) -> Result<Arc<dyn Source>, BrokerError> {
+        if mirror.stored.is_restored {
+            return Err(invalid(format!(
+                "mirror {:?} comes from a restore point, and does not call its source",
+                mirror.spec.name
+            )));
+        }
         let source = mirror.spec.source.as_ref();
         let source = source.ok_or_else(|| invalid("a mirror needs the address of its source"))?;
         let opener = self.opener.get();
@@ -224,6 +227,15 @@ impl Host {
             self.parts.schemas.set_following(false).await?;
         }
         Ok(())
+    }
+
+    /// An older node would not know the request that follows.
+    pub(crate) fn check_level(&self, level: u32) -> Result<(), BrokerError> {
+        let image = self.node.metadata.image();
+        match image.supports(level) {
+            true => Ok(()),
+            false => validate_change(&image, Change::UseFeatureLevel(level)),
+        }
     }
 
     pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<(), BrokerError>> {

@@ -18,10 +18,12 @@ mod offsets;
 mod peer;
 mod plan;
 mod puller;
+mod review;
 mod selection;
 pub mod source;
 mod status;
 mod steward;
+mod translation;
 mod verify;
 
 pub use host::{MirrorParts, SchemaImport};

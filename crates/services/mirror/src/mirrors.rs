@@ -4,17 +4,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
-use quipu_metadata::{Author, BrokerError, validate_change};
+use quipu_metadata::{Author, BrokerError, CUTOVER_LEVEL, validate_change};
 use quipu_model::TopicName;
 use quipu_proto::{
     internal::v1::Mirror,
     peer::v1::{
-        AlterMirror, MirrorCall, MirrorReply, alter_mirror::Step, change_request::Change,
-        mirror_call::Call, mirrors_server,
+        AlterMirror, MirrorCall, MirrorReply, Reconfiguration, alter_mirror::Step,
+        change_request::Change, mirror_call::Call, mirrors_server,
     },
     v1::{
         ChangeMirrorRequest, CreateMirrorRequest, MirrorAccess, MirrorOptions, MirrorPlan,
-        MirrorSource, MirrorSpec, MirrorState, MirrorStatus, VerifyMirrorRequest,
+        MirrorSource, MirrorSpec, MirrorState, MirrorStatus, PromotionReview,
+        ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest,
         VerifyMirrorResponse, change_mirror_request::Action,
     },
 };
@@ -29,10 +30,12 @@ use crate::{
     offsets, peer,
     plan::plan,
     puller::pull,
-    selection,
+    review::review,
+    selection::{Choice, MAX_AWAITED_TOPICS, Selection, check_commas},
     source::SourceOpener,
     status::status,
     steward::tend,
+    translation,
 };
 
 const MAX_NAME_BYTES: usize = 64;
@@ -144,6 +147,7 @@ impl Mirrors {
                 id,
                 spec: Some(spec),
                 state: MirrorState::Mirroring.into(),
+                skips_broker_topics: true,
                 access: access.filter(|it| *it != MirrorAccess::default()),
                 ..Mirror::default()
             };
@@ -167,6 +171,8 @@ impl Mirrors {
                 )));
             }
             stored.source_cluster_id.clone_from(&plan.source_cluster_id);
+            let names = topics.iter().map(|it| it.name.clone());
+            stored.awaited = names.take(MAX_AWAITED_TOPICS).collect();
             host.alter(&mirror, Step::Create(stored), author).await?;
             // No local schema may take an id of the source once this request has returned.
             if mirror.registry().is_some()
@@ -176,7 +182,7 @@ impl Mirrors {
                     .push(format!("the registry gets the mode IMPORT later: {error}"));
             }
             // The steward creates the topics that this request does not.
-            let refused = selection::store(host, &mirror, topics).await;
+            let refused = translation::store(host, &mirror, topics).await;
             plan.notes.extend(
                 refused.unwrap_or_else(|it| vec![format!("some topics are created later: {it}")]),
             );
@@ -227,7 +233,10 @@ impl Mirrors {
             let mirror = host.mirror(&request.name)?;
             if let Some(source) = &mut request.source {
                 keep_registry(source, &mirror)?;
-                let moved = mirror.with_source(source.clone(), None);
+                let moved = mirror.reconfigured(&ReconfigureMirrorRequest {
+                    source: Some(source.clone()),
+                    ..ReconfigureMirrorRequest::default()
+                });
                 mirror.catalog(&*host.open(&moved, "")?).await?;
             }
             if request.action() != Action::Delete {
@@ -242,6 +251,66 @@ impl Mirrors {
                 invalid(format!("the mirror is deleted, but the schema registry may still have the mode IMPORT ({error}): give it the mode READWRITE"))
             })?;
             Ok(last)
+        })
+    }
+
+    /// Changes what a mirror selects, or its login.
+    ///
+    /// # Errors
+    /// Returns an error if a pattern is invalid, if the source refuses the login, or if a copy
+    /// would be left out without leave to delete it.
+    pub fn reconfigure<'a>(
+        &'a self,
+        mut request: ReconfigureMirrorRequest,
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<MirrorStatus, BrokerError>> {
+        Box::pin(async move {
+            let host = &*self.0;
+            host.catch_up().await?;
+            host.check_level(CUTOVER_LEVEL)?;
+            let mirror = host.mirror(&request.name)?;
+            if let Some(source) = &mut request.source {
+                keep_registry(source, &mirror)?;
+            }
+            let mut patterns = request.topics.iter().chain(&request.excluded_topics);
+            patterns.try_for_each(|it| check_commas(it))?;
+            let after = mirror.reconfigured(&request);
+            let selection = Selection::new(&after)?;
+            // An operator can narrow the selection while the source is away.
+            let adds_acls = request.copies_acls == Some(true);
+            if request.source.is_some() || adds_acls {
+                let source = host.open(&after, "")?;
+                mirror.catalog(&*source).await?;
+                if adds_acls {
+                    source.acls().await?;
+                }
+            }
+            let image = host.node.metadata.image();
+            let copies = image.mirrored_topics(&request.name).into_iter();
+            let names = copies.map(|it| it.0.name.to_string());
+            let step = Step::Reconfigure(Reconfiguration {
+                dropped_topics: names
+                    .filter(|it| selection.choice(it) != Choice::Copied)
+                    .collect(),
+                request: Some(request),
+            });
+            host.alter(&mirror, step, author).await?;
+            host.node.propagate().await;
+            Ok(status(host, mirror).await)
+        })
+    }
+
+    /// Lists what will not continue after a promotion as it was.
+    ///
+    /// # Errors
+    /// Returns an error if the mirror lacks a topic of the request, or if the source is away.
+    pub fn review(
+        &self,
+        request: ReviewPromotionRequest,
+    ) -> BoxFuture<'_, Result<PromotionReview, BrokerError>> {
+        Box::pin(async move {
+            self.0.catch_up().await?;
+            review(&self.0, &self.0.mirror(&request.name)?, &request.topics).await
         })
     }
 
@@ -273,6 +342,8 @@ fn check_spec(spec: &MirrorSpec) -> Result<(), BrokerError> {
             "the name of a mirror has 1 to {MAX_NAME_BYTES} letters, digits, dots, underscores and hyphens, and no hyphen at its start"
         )));
     }
+    check_commas(&spec.topics)?;
+    check_commas(&spec.excluded_topics)?;
     spec.source.as_ref().map_or(Ok(()), check_addresses)
 }
 

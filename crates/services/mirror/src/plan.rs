@@ -13,8 +13,9 @@ use quipu_proto::{
 use crate::{
     board::shortened,
     host::{Host, Known, invalid},
-    selection::{Selection, Translated, translate},
+    selection::{Choice, Selection},
     source::{MAX_BATCH_BYTES, Source, SourceTopic, since},
+    translation::{Translated, translate},
 };
 
 const NOT_COPIED: &str = "users, passwords, quotas and transactional ids are not copied, and neither are the queues, schedules, exchanges and Redis keys of a Quipu cluster: a queue that is declared after the promotion delivers all records that its topic still has";
@@ -26,9 +27,9 @@ pub(crate) async fn plan(
     start: Option<Start>,
 ) -> Result<(MirrorPlan, Vec<FollowedTopic>), BrokerError> {
     let (spec, image) = (&*mirror.spec, host.node.metadata.image());
-    let (selection, source) = (Selection::new(spec)?, host.open(mirror, "")?);
+    let (selection, source) = (Selection::new(mirror)?, host.open(mirror, "")?);
     let catalog = source.catalog().await?;
-    let listed = selection.topics(&catalog);
+    let listed = selection.topics(&catalog, Choice::Copied);
     if listed.is_empty() {
         return Err(invalid(format!(
             "the mirror selects none of the {} topics that the source shows: check the pattern, which must match whole names, and the user's right to describe the topics",
@@ -96,14 +97,17 @@ pub(crate) async fn plan(
         plan.notes
             .extend(shortened(host.parts.schemas.import(registry, true).await?));
     }
-    let reserved = selection.reserved(&catalog).into_iter();
-    let reserved = reserved.map(|it| {
-        format!(
-            "topic {} is not copied, because its name is reserved",
-            it.name
-        )
-    });
-    plan.notes.extend(shortened(reserved.collect()));
+    for (choice, cause) in [
+        (Choice::Reserved, "its name is reserved"),
+        (
+            Choice::OfBroker,
+            "it belongs to the brokers: name it in --topics if you need it",
+        ),
+    ] {
+        let topics = selection.topics(&catalog, choice).into_iter();
+        let notes = topics.map(|it| format!("topic {} is not copied, because {cause}", it.name));
+        plan.notes.extend(shortened(notes.collect()));
+    }
     plan.notes.push(NOT_COPIED.to_owned());
     Ok((plan, topics))
 }

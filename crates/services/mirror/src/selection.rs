@@ -1,86 +1,115 @@
-//! Selects the topics, the groups and the settings that a mirror copies.
+//! Selects the topics and the groups that a mirror copies.
 
-use std::{collections::HashMap, sync::Arc};
-
-use quipu_metadata::{
-    BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes, resembles_amqp,
-};
-use quipu_model::{IgnoredSetting, Offset, RemoteConfig, SchemaRules, TopicConfig, TopicName};
-use quipu_proto::{
-    peer::v1::{FollowTopics, FollowedTopic, alter_mirror::Step},
-    v1::MirrorSpec,
-};
+use quipu_metadata::BrokerError;
+use quipu_model::TopicName;
+use quipu_proto::v1::MirrorSpec;
 use regex::Regex;
 
 use crate::{
-    host::{Host, Known, id_bytes, invalid},
-    source::{
-        AMQP_OWNER, Catalog, HAS_QUEUES_SETTING, QUIPU_SETTING, Setting, Source, SourceTopic,
-        bounds,
-    },
+    host::{Known, invalid},
+    source::{Catalog, SourceTopic},
 };
 
 const MAX_PATTERN_BYTES: usize = 64 << 10;
-/// The limits of one change of the metadata. Its sender waits until the new replicas have started.
-const MAX_CHANGED_TOPICS: usize = 100;
-const MAX_CHANGED_PARTITIONS: u32 = 500;
-
-/// These settings decide which records a topic takes and keeps, and the defaults of two clusters
-/// differ. The others are copied only if the topic has a value of its own.
-const EFFECTIVE: [&str; 9] = [
-    "retention.ms",
-    "retention.bytes",
-    "retention.records",
-    "cleanup.policy",
-    "delete.retention.ms",
-    "min.compaction.lag.ms",
-    "max.compaction.lag.ms",
-    "max.message.bytes",
-    "message.timestamp.type",
-];
-const TIERING: [&str; 3] = [
-    RemoteConfig::ENABLE,
-    "local.retention.ms",
-    "local.retention.bytes",
-];
+/// The topics that brokers and the tools of their vendors write, and that Kafka does not mark as
+/// internal. Nobody can stop those producers, and the records mean nothing in another cluster.
+const BROKER_TOPICS: &str = concat!(
+    "__remote_log_metadata|__cluster_metadata|__share_group_state|__amazon_msk_.*",
+    "|_confluent-(command|controlcenter.*|durability-audit|license|link-metadata|metadata-auth",
+    "|metrics|monitoring|quotas|telemetry-metrics|tier-state)|_confluent_balancer_.*",
+    r"|__confluent\..*|confluent-audit-log-events|__CruiseControlMetrics|__KafkaCruiseControl.*",
+    r"|strimzi\.cruisecontrol\..*|__strimzi[-_].*|__?redpanda[._].*",
+);
+/// Each change of the list is a record that the metadata keeps.
+pub(crate) const MAX_AWAITED_TOPICS: usize = 2000;
 
 pub(crate) struct Selection {
     topics: Regex,
     excluded: Regex,
     pub(crate) groups: Regex,
+    /// `None` if the mirror copies the topics of brokers.
+    of_brokers: Option<Regex>,
+    /// The alternatives of the pattern. A topic of a broker is copied if it is one of them.
+    named: Vec<String>,
+}
+
+/// What a mirror does with a topic of its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Choice {
+    Copied,
+    NotSelected,
+    /// This cluster needs the name for itself.
+    Reserved,
+    OfBroker,
 }
 
 impl Selection {
-    pub(crate) fn new(spec: &MirrorSpec) -> Result<Self, BrokerError> {
+    pub(crate) fn new(mirror: &Known) -> Result<Self, BrokerError> {
+        let (spec, skips) = (&mirror.spec, mirror.stored.skips_broker_topics);
+        let alternatives = spec.topics.split('|');
         Ok(Self {
             topics: pattern("topics", &spec.topics)?,
             excluded: pattern("excluded topics", &spec.excluded_topics)?,
             groups: pattern("groups", &spec.groups)?,
+            of_brokers: skips
+                .then(|| pattern("brokers", BROKER_TOPICS))
+                .transpose()?,
+            named: alternatives
+                .map(|it| it.replace(['\\', '(', ')'], ""))
+                .collect(),
         })
     }
 
-    /// Returns the selected topics in the order of their names.
-    pub(crate) fn topics<'a>(&self, catalog: &'a Catalog) -> Vec<&'a SourceTopic> {
-        self.matching(catalog, false)
-    }
-
-    /// Returns the matching topics whose names this cluster needs for itself.
-    pub(crate) fn reserved<'a>(&self, catalog: &'a Catalog) -> Vec<&'a SourceTopic> {
-        self.matching(catalog, true)
-    }
-
-    fn matching<'a>(&self, catalog: &'a Catalog, reserved: bool) -> Vec<&'a SourceTopic> {
+    pub(crate) fn choice(&self, topic: &str) -> Choice {
         let is_reserved = |it: TopicName| it.is_internal() || it.is_schedule_topic();
+        let is_of_broker = self
+            .of_brokers
+            .as_ref()
+            .is_some_and(|it| it.is_match(topic));
+        if !self.topics.is_match(topic) || self.excluded.is_match(topic) {
+            Choice::NotSelected
+        } else if TopicName::new(topic).is_ok_and(is_reserved) {
+            Choice::Reserved
+        } else if is_of_broker && !self.named.iter().any(|it| it == topic) {
+            Choice::OfBroker
+        } else {
+            Choice::Copied
+        }
+    }
+
+    /// Returns the topics with one choice in the order of their names, without the internal ones.
+    pub(crate) fn topics<'a>(&self, catalog: &'a Catalog, choice: Choice) -> Vec<&'a SourceTopic> {
         let mut topics: Vec<_> = catalog.topics.iter().collect();
-        topics.retain(|it| {
-            !it.is_internal
-                && self.topics.is_match(&it.name)
-                && !self.excluded.is_match(&it.name)
-                && TopicName::new(&it.name).is_ok_and(is_reserved) == reserved
-        });
+        topics.retain(|it| !it.is_internal && self.choice(&it.name) == choice);
         topics.sort_unstable_by_key(|it| &it.name);
         topics
     }
+}
+
+/// No name of a topic has a comma, so a list with commas would silently match nothing.
+pub(crate) fn check_commas(pattern: &str) -> Result<(), BrokerError> {
+    let mut depth = 0;
+    let is_list = pattern.chars().any(|character| {
+        depth += i32::from("{[".contains(character)) - i32::from("}]".contains(character));
+        character == ',' && depth <= 0
+    });
+    match is_list {
+        true => Err(invalid(
+            "a pattern of topics has a comma, which no name has: write it like 'orders.*|payments'",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Returns the command with which a mirror leaves out one more topic.
+pub(crate) fn exclusion(spec: &MirrorSpec, topic: &str) -> String {
+    let all = [&*spec.excluded_topics, &topic.replace('.', r"\.")];
+    let all: Vec<_> = all.into_iter().filter(|it| !it.is_empty()).collect();
+    let pattern = all.join("|").replace('\'', r"\x27");
+    format!(
+        "quipu mirror resume {} --exclude-topics '{pattern}'",
+        spec.name
+    )
 }
 
 fn pattern(subject: &str, text: &str) -> Result<Regex, BrokerError> {
@@ -95,193 +124,6 @@ fn pattern(subject: &str, text: &str) -> Result<Regex, BrokerError> {
         let cause = error.lines().last().unwrap_or_default();
         invalid(format!("the pattern of the {subject} is no regular expression ({cause}): write it like 'orders.*|payments'"))
     })
-}
-
-/// A topic of the source as this cluster would store it.
-#[derive(Debug, Default)]
-pub(crate) struct Translated {
-    pub(crate) topic: FollowedTopic,
-    /// The settings that are left out, as `name=value`.
-    pub(crate) omitted: Vec<String>,
-}
-
-/// Reads the settings of topics, and the bounds of those that are new here.
-pub(crate) async fn translate(
-    image: &MetadataImage,
-    spec: &MirrorSpec,
-    source: &dyn Source,
-    topics: &[&SourceTopic],
-) -> Result<Vec<Result<Translated, BrokerError>>, BrokerError> {
-    if topics.is_empty() {
-        return Ok(Vec::new());
-    }
-    let is_new =
-        |it: &SourceTopic| TopicName::new(&it.name).is_ok_and(|it| image.topic(&it).is_none());
-    let (mut names, mut new) = (Vec::new(), Vec::new());
-    for topic in topics {
-        names.push(Arc::clone(&topic.name));
-        if is_new(topic) {
-            new.extend(topic.partitions());
-        }
-    }
-    let settings = source.settings(&names).await?;
-    let mut bounds = bounds(source, &new).await?.into_iter();
-    let has_bucket = image.cluster_config.bucket.url.is_some();
-    let has_schemas = spec
-        .source
-        .as_ref()
-        .is_some_and(|it| !it.registry_url.is_empty());
-    let is_usable = |name: &str| {
-        has_bucket && TIERING.contains(&name) || has_schemas && SchemaRules::knows(name)
-    };
-    let each = topics.iter().zip(settings).map(|(listed, settings)| {
-        let count = if is_new(listed) {
-            listed.leaders.len()
-        } else {
-            0
-        };
-        let own: Vec<_> = bounds.by_ref().take(count).collect();
-        let own: Vec<(Offset, Offset)> = own.into_iter().collect::<Result<_, _>>()?;
-        let settings = settings?;
-        let has_amqp_owner = has_amqp_owner(&settings);
-        let (settings, omitted) = translate_settings(settings, spec.own_retention, is_usable);
-        let topic = FollowedTopic {
-            name: listed.name.to_string(),
-            source_topic_id: source_id(image, spec, listed)?,
-            partitions: listed.leaders.len() as u32,
-            settings,
-            has_amqp_owner,
-            starts: own.iter().map(|it| it.0.get()).collect(),
-            ends: own.iter().map(|it| it.1.get()).collect(),
-        };
-        Ok(Translated { topic, omitted })
-    });
-    Ok(each.collect())
-}
-
-/// Returns the id under which the mirror knows a topic, unless it cannot copy that topic.
-fn source_id(
-    image: &MetadataImage,
-    spec: &MirrorSpec,
-    listed: &SourceTopic,
-) -> Result<bytes::Bytes, BrokerError> {
-    let name = TopicName::new(&listed.name)?;
-    if listed.leaders.is_empty() {
-        return Err(invalid("the source lists no partitions: try again"));
-    }
-    match image.topic(&name).map(|it| it.mirrored()) {
-        // Nobody watches a mirror create a topic, so this also covers the cluster's first one.
-        None if is_short_of_nodes(image) => Err(invalid(
-            "it would get one replica, because fewer than three nodes accept partitions at present: finish the replacement or the drain of nodes, or set default.replication.factor",
-        )),
-        None => Ok(listed.id.map(id_bytes).unwrap_or_default()),
-        Some(Some(known)) if known.mirror == spec.name => Ok(known.source_topic_id.clone()),
-        Some(_) => Err(invalid(format!(
-            "it already exists in this cluster: leave it out of the mirror, or run `quipu topic delete {name}` if nobody needs its records"
-        ))),
-    }
-}
-
-/// Release 0.4.0 does not name the owner of a topic, so its settings must tell.
-fn has_amqp_owner(settings: &[Setting]) -> bool {
-    let all = settings
-        .iter()
-        .map(|it| (it.name.clone(), it.value.clone()));
-    let all: HashMap<_, _> = all.collect();
-    match all.get(HAS_QUEUES_SETTING) {
-        Some(value) => value == AMQP_OWNER,
-        None => {
-            // The topic of an AMQP stream has no such setting.
-            let is_queue = settings
-                .iter()
-                .any(|it| it.is_own && it.name == "segment.ms");
-            is_queue && all.contains_key(QUIPU_SETTING) && resembles_amqp(&all)
-        }
-    }
-}
-
-/// `is_usable` selects further settings, which only a new topic gets.
-fn translate_settings(
-    settings: Vec<Setting>,
-    own_retention: bool,
-    is_usable: impl Fn(&str) -> bool,
-) -> (HashMap<String, String>, Vec<String>) {
-    // The limits would delete the waiting messages of a queue as soon as its topic is a plain log.
-    // Release 0.4.0 does not tell which topics have queues.
-    let value_of = |name: &str| {
-        settings
-            .iter()
-            .find(|it| it.name == name)
-            .map(|it| &*it.value)
-    };
-    let may_have_queues =
-        value_of(QUIPU_SETTING).is_some() && value_of(HAS_QUEUES_SETTING) != Some("false");
-    // No default of this cluster may delete what the source keeps.
-    let unlimited = EFFECTIVE.iter().filter(|it| it.starts_with("retention."));
-    let mut copied: HashMap<_, _> = unlimited
-        .map(|it| ((*it).to_owned(), "-1".to_owned()))
-        .collect();
-    let mut omitted = Vec::new();
-    for Setting {
-        name,
-        value,
-        is_own,
-    } in settings
-    {
-        let is_valid = match is_usable(&name) {
-            true => IgnoredSetting::find(&name).is_some_and(|it| it.check(&value).is_ok()),
-            false => {
-                is_followed_setting(&name, own_retention || may_have_queues)
-                    && TopicConfig::default().set(&name, value.trim()).is_ok()
-            }
-        };
-        match (is_own || EFFECTIVE.contains(&&*name), is_valid) {
-            (true, true) => drop(copied.insert(name, value)),
-            (true, false) if copied.get(&name) == Some(&value) => {}
-            (true, false) => omitted.push(format!("{name:.100}={value:.100}")),
-            (false, _) => {}
-        }
-    }
-    omitted.sort_unstable();
-    (copied, omitted)
-}
-
-/// Creates or adapts topics. Returns a line for each one that the controller refuses.
-pub(crate) async fn store(
-    host: &Host,
-    mirror: &Known,
-    topics: Vec<FollowedTopic>,
-) -> Result<Vec<String>, BrokerError> {
-    let follow = |topics| {
-        let now_ms = host.node.now().get();
-        host.alter(mirror, Step::Follow(FollowTopics { topics, now_ms }), None)
-    };
-    let (mut topics, mut refused) = (topics.into_iter().peekable(), Vec::new());
-    while topics.peek().is_some() {
-        let (mut some, mut partitions) = (Vec::new(), 0);
-        while let Some(topic) = topics
-            .next_if(|_| some.len() < MAX_CHANGED_TOPICS && partitions < MAX_CHANGED_PARTITIONS)
-        {
-            partitions += topic.partitions;
-            some.push(topic);
-        }
-        match follow(some.clone()).await {
-            Ok(()) => continue,
-            Err(error) if error.reason.is_retryable() => return Err(error),
-            Err(_) => {}
-        }
-        // One topic must not hold up the others.
-        for topic in some {
-            let name = topic.name.clone();
-            refused.extend(
-                follow(vec![topic])
-                    .await
-                    .err()
-                    .map(|it| format!("topic {name} does not follow: {it}")),
-            );
-        }
-    }
-    Ok(refused)
 }
 
 #[cfg(test)]
@@ -299,68 +141,43 @@ mod tests {
     }
 
     #[test]
-    fn an_amqp_queue_is_recognized_in_each_release() {
-        let of = |more: &[(&str, &str)]| {
-            let common = [
-                ("message.timestamp.type", "LogAppendTime"),
-                ("max.message.bytes", "17825792"),
-            ];
-            let settings = common.iter().chain(more).map(|it| Setting {
-                name: it.0.to_owned(),
-                value: it.1.to_owned(),
-                is_own: true,
+    fn a_topic_of_a_broker_is_copied_by_name_or_by_an_older_mirror() {
+        let choice = |topics: &str, skips_broker_topics, name| {
+            let spec = Some(MirrorSpec {
+                topics: topics.to_owned(),
+                ..MirrorSpec::default()
             });
-            has_amqp_owner(&Vec::from_iter(settings))
+            let stored = quipu_proto::internal::v1::Mirror {
+                spec,
+                skips_broker_topics,
+                ..Default::default()
+            };
+            Selection::new(&Known::new(&stored.into()))
+                .unwrap()
+                .choice(name)
         };
-        let (quipu, of_queue) = ((QUIPU_SETTING, "-1"), ("segment.ms", "5"));
-        assert!(of(&[quipu, (HAS_QUEUES_SETTING, AMQP_OWNER)]) && of(&[quipu, of_queue]));
-        assert!(!of(&[quipu, of_queue, (HAS_QUEUES_SETTING, "true")]));
-        assert!(!of(&[quipu]) && !of(&[of_queue]));
-    }
-
-    #[test]
-    fn the_topic_of_a_queue_gets_no_retention() {
-        for (has_queues, expected) in [(Some("false"), "5"), (Some("true"), "-1"), (None, "-1")] {
-            let mut given = vec![("retention.ms", "5"), (QUIPU_SETTING, "-1")];
-            given.extend(has_queues.map(|it| (HAS_QUEUES_SETTING, it)));
-            let settings = given.iter().map(|it| Setting {
-                name: it.0.to_owned(),
-                value: it.1.to_owned(),
-                is_own: false,
-            });
-            let (copied, omitted) = translate_settings(settings.collect(), false, |_| false);
-            assert_eq!(copied["retention.ms"], expected);
-            assert_eq!(omitted == ["retention.ms=5"], expected == "-1");
+        for name in [
+            "__amazon_msk_canary",
+            "_confluent-metrics",
+            "_redpanda.audit_log",
+        ] {
+            assert_eq!(choice(".*", true, name), Choice::OfBroker);
+            assert_eq!(choice(".*", false, name), Choice::Copied);
+            let named = format!(".*|{}", regex::escape(name));
+            assert_eq!(choice(&named, true, name), Choice::Copied);
+        }
+        for name in [
+            "_schemas",
+            "__debezium-heartbeat.shop",
+            "_confluent-ksql-a_command_topic",
+        ] {
+            assert_eq!(choice(".*", true, name), Choice::Copied);
         }
     }
 
     #[test]
-    fn settings_that_would_harm_the_copy_are_reported() {
-        let settings = [
-            ("retention.ms", "5", false),
-            ("segment.bytes", "1073741824", false),
-            ("min.insync.replicas", "3", true),
-            ("redis.stream.enable", "true", true),
-            ("remote.log.copy.disable", "true", true),
-            (RemoteConfig::ENABLE, "true", true),
-        ];
-        let settings = settings.map(|(name, value, is_own)| Setting {
-            name: name.to_owned(),
-            value: value.to_owned(),
-            is_own,
-        });
-        let (copied, omitted) =
-            translate_settings(settings.to_vec(), false, |it| TIERING.contains(&it));
-        assert_eq!((&*copied["retention.ms"], copied.len()), ("5", 4));
-        assert_eq!(
-            omitted,
-            [
-                "min.insync.replicas=3",
-                "redis.stream.enable=true",
-                "remote.log.copy.disable=true"
-            ]
-        );
-        let (copied, _) = translate_settings(settings.to_vec(), true, |_| false);
-        assert_eq!((&*copied["retention.ms"], copied.len()), ("-1", 3));
+    fn a_list_with_commas_is_refused() {
+        assert!(check_commas("a{1,2},b").is_err());
+        check_commas("a{1,2}|[^,]+").unwrap();
     }
 }

@@ -3,7 +3,12 @@
 //! The Kafka front implements it with its codec, and the simulator with a model. Each call has a
 //! time limit, and can be cancelled by dropping it. The mirror repeats calls that fail.
 
-use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -13,6 +18,9 @@ use quipu_proto::v1::{MirrorAccess, MirrorSource};
 
 /// The size of the largest batch that a mirror copies, in bytes.
 pub const MAX_BATCH_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize;
+
+/// Quotas and logs of the source know the mirror by this name.
+pub const CLIENT_ID: &str = "quipu-mirror";
 
 /// A setting that only the topics of Quipu have.
 pub const QUIPU_SETTING: &str = "retention.records";
@@ -76,7 +84,19 @@ pub trait Source: fmt::Debug + Send + Sync + 'static {
 
     /// Lists all ACLs. One that Quipu cannot express is an error that describes it.
     fn acls(&self) -> Answer<'_, Each<Acl>>;
+
+    /// Returns whether each group of the last list has members.
+    fn have_members<'a>(&'a self, groups: &'a [SourceGroup]) -> Answer<'a, Each<bool>>;
+
+    /// Lists the users that have a password for SCRAM. The protocol shows no others.
+    fn users(&self) -> Answer<'_, Vec<String>>;
+
+    /// Lists who has a quota.
+    fn quotas(&self) -> Answer<'_, Vec<QuotaEntity>>;
 }
+
+/// The holder of a quota, by `user`, `client-id` or `ip`. `None` stands for the default.
+pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
 /// A fetch session with one broker. It reads uncommitted records.
 pub trait Fetcher: Send + 'static {
@@ -247,6 +267,8 @@ pub enum SourceErrorKind {
     Unavailable,
     /// A certificate, a password, a right or a version is wrong.
     Refused,
+    /// The source does not use the feature.
+    Absent,
     /// The partition does not have the offset.
     OutOfRange,
     /// The answer violates the protocol, or is too large.

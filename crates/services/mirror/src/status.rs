@@ -25,8 +25,12 @@ pub(crate) fn keys(topic: &Topic) -> impl Iterator<Item = PartitionKey> {
     (0..topic.assignments.len() as u32).map(|it| topic.key(PartitionId::new(it)))
 }
 
-pub(crate) async fn status(host: &Host, mut mirror: Known) -> MirrorStatus {
+pub(crate) async fn status(host: &Host, mirror: Known) -> MirrorStatus {
     let reports = Reports::collect(host, &mirror).await;
+    status_of(host, mirror, reports)
+}
+
+pub(crate) fn status_of(host: &Host, mut mirror: Known, reports: Reports) -> MirrorStatus {
     host.refresh(&mut mirror);
     let (image, name) = (host.node.metadata.image(), &mirror.spec.name);
     let mut spec = MirrorSpec::clone(&mirror.spec);

@@ -73,6 +73,8 @@ async fn follow_once(
     round
         .visitor
         .note("topics", following::topics(round, false).await);
+    let reserved = following::reserve_names(round).await;
+    round.visitor.note("names", reserved.map(|()| Vec::new()));
     let copied = groups.copy(round).await;
     round.visitor.note(
         "groups",

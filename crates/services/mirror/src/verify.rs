@@ -25,12 +25,7 @@ pub(crate) async fn verify(
     host: &Host,
     request: &VerifyMirrorRequest,
 ) -> Result<VerifyMirrorResponse, BrokerError> {
-    let (mirror, name) = (host.mirror(&request.name)?, &request.name);
-    if mirror.stored.is_restored {
-        return Err(invalid(format!(
-            "mirror {name:?} comes from a restore point, and does not call its source"
-        )));
-    }
+    let mirror = host.mirror(&request.name)?;
     let board = host
         .boards
         .lock()

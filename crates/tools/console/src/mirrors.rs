@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quipu_client::operations::mirrors::{
-    MirrorState, MirrorStatus, MirroredPartitionStatus, MirroredTopicStatus,
+    MirrorState, MirrorStatus, MirroredPartitionStatus, MirroredTopicStatus, PromotionConcern,
+    PromotionReview,
 };
 use serde_json::{Value, json};
 
@@ -134,6 +135,46 @@ pub fn to_json(mirror: &MirrorStatus) -> Value {
         "groups_copied_at": Some(mirror.groups_copied_ms).filter(|it| *it > 0),
         "topics": mirror.topics.iter().map(topic_json).collect::<Value>(),
     })
+}
+
+/// What a review without concerns says.
+pub const NO_CONCERNS: &str = "nothing was found that the promotion would break";
+
+/// Returns the concerns in runs that share a kind and a remedy, each with its heading.
+pub fn sections(review: &PromotionReview) -> Vec<(&'static str, &[PromotionConcern])> {
+    let runs = review
+        .concerns
+        .chunk_by(|a, b| (&a.kind, &a.remedy) == (&b.kind, &b.remedy));
+    let heading = |kind: &str| match kind {
+        "blocked_topic" => "Topics that block the promotion",
+        "blocked_schemas" => "Schemas that block the promotion",
+        "late_records" => "Records that the source has taken after the promotion",
+        "live_members" => "Consumers that still read from the source",
+        "recent_producers" => "Recent producers",
+        "group_offsets" => "Groups that do not continue where they were",
+        "lost_right" => "Rights that clients lose",
+        "missing_user" => "Users that are missing here",
+        "missing_quota" => "Quotas that are missing here",
+        "omitted_topic" => "Topics that are not copied",
+        "schemas" => "Schemas",
+        "unchecked" => "Not checked",
+        _ => "Other concerns",
+    };
+    runs.map(|run| (heading(&run[0].kind), run)).collect()
+}
+
+/// Returns a review as JSON.
+pub fn review_json(review: &PromotionReview) -> Value {
+    let concerns = review.concerns.iter().map(|it| {
+        json!({
+            "kind": it.kind,
+            "subject": Some(&it.subject).filter(|it| !it.is_empty()),
+            "problem": it.problem,
+            "remedy": it.remedy,
+            "blocks": it.blocks,
+        })
+    });
+    json!({"concerns": concerns.collect::<Value>()})
 }
 
 fn topic_json(topic: &MirroredTopicStatus) -> Value {

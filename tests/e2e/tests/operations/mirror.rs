@@ -230,3 +230,100 @@ fn a_mirror_stops_at_deleted_records_and_at_a_recreated_topic() -> Result<()> {
     assert_eq!(run(&target, "topic list --json"), "[]\n");
     Ok(())
 }
+
+#[test]
+fn a_selection_changes_and_the_review_names_what_breaks() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    let refuses = |command: &str, text| assert_refused(target.client(&words(command), b""), text);
+    run(&source, "topic create __amazon_msk_canary");
+    run(&source, "topic create scratch");
+    run(&source, "consume orders --group billing --count 1");
+    run(&source, "quota set shop --produce 1MiB");
+    refuses(&format!("{create} --exclude-topics a,b"), "comma");
+    let plan = run(&target, &format!("{create} --groups other"));
+    assert!(plan.contains("__amazon_msk_canary is not copied"), "{plan}");
+    run(&target, "topic create audit");
+    run(&source, "topic create audit");
+
+    let review = "mirror promote old --dry-run";
+    refuses(review, "is blocked");
+    for text in [
+        "`quipu mirror resume old --exclude-topics 'audit'`",
+        "group billing is not selected",
+        "topic orders has taken 4 record(s)",
+        "the quota of client-id shop",
+    ] {
+        until_printed(&target, review, text);
+    }
+    assert!(
+        target
+            .get("/mirrors/old/promotion", None)?
+            .contains("group billing")
+    );
+
+    let narrow = "mirror resume old --groups .* --exclude-topics audit|scratch";
+    refuses(narrow, "--delete-topics");
+    run(&target, &format!("{narrow} --delete-topics"));
+    let concerns = target.get("/api/v1/mirrors/old/promotion", None)?;
+    assert!(
+        concerns.contains("topic scratch stays") && !concerns.contains("billing"),
+        "{concerns}"
+    );
+    refuses(
+        "mirror promote old --timeout 1s",
+        "cancel it with `quipu mirror resume old`",
+    );
+    run(&target, "mirror promote old");
+    let next = "consume orders --group billing --count 1 --format raw";
+    assert_eq!(run(&target, next), "a\n");
+    Ok(())
+}
+
+#[test]
+fn a_copy_begins_at_a_time_and_a_comparison_continues() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    run(&source, "topic create dated --config retention.ms=-1");
+    for time in [1_577_836_800_000_i64, 1_578_009_600_000] {
+        let line = format!("{{\"value\":\"x\",\"timestamp\":{time}}}\n");
+        source.client_ok(
+            &words("produce dated --format json"),
+            line.repeat(3).as_bytes(),
+        )?;
+    }
+    run(
+        &target,
+        &format!("{create} --topics dated --from 2020-01-02"),
+    );
+    let offsets = "consume dated --format json";
+    assert_eq!(
+        run(&target, offsets),
+        run(&source, &format!("{offsets} --from 3"))
+    );
+
+    let file = directory.path().join("progress.json");
+    let verify = format!("mirror verify old --progress-file {}", file.display());
+    assert!(run(&target, &verify).contains("equal records: 3,"));
+    assert!(!file.exists());
+    let status: serde_json::Value = run(&target, "mirror status old --json").parse()?;
+    let saved = json!({
+        "mirror": "old",
+        "source_cluster_id": status["source_cluster_id"],
+        "equal_records": 100,
+        "compacted_records": 0,
+        "offsets": {"dated/0": 5},
+    });
+    fs::write(&file, saved.to_string())?;
+    assert!(run(&target, &verify).contains("equal records: 101,"));
+
+    let from_end = create.replace("old", "new") + " --topics orders --from end";
+    run(&target, &from_end);
+    run(&source, PRODUCE);
+    let records = run(&source, &format!("{RECORDS} --from 6"));
+    until_printed(&target, RECORDS, &records);
+    assert_eq!(run(&target, RECORDS), records);
+    Ok(())
+}

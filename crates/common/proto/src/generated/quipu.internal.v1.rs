@@ -212,6 +212,16 @@ pub struct Mirror {
     pub is_restored: bool,
     #[prost(message, optional, tag = "8")]
     pub access: ::core::option::Option<super::super::v1::MirrorAccess>,
+    /// Whether the selection leaves out the topics of brokers. Release 0.5 copies them.
+    #[prost(bool, tag = "9")]
+    pub skips_broker_topics: bool,
+    /// The selected topics of the source that do not exist here yet, sorted. No client can create them.
+    #[prost(string, repeated, tag = "10")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The last ACLs with which the source has taken rights away: deleted ones that allow, and new ones
+    /// that deny.
+    #[prost(message, repeated, tag = "11")]
+    pub fences: ::prost::alloc::vec::Vec<super::super::v1::Acl>,
 }
 /// A part of the role of a topic. It stays after the promotion, until the mirror is deleted.
 #[derive(Clone, PartialEq, ::prost::Message)]

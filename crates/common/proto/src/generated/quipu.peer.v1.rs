@@ -59,6 +59,9 @@ pub struct MirrorNotes {
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(int64, tag = "4")]
     pub groups_copied_ms: i64,
+    /// The groups that have offsets of their own here.
+    #[prost(string, repeated, tag = "5")]
+    pub kept_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CopiedGroups {
@@ -92,7 +95,7 @@ pub struct AlterMirror {
     pub name: ::prost::alloc::string::String,
     #[prost(fixed64, tag = "2")]
     pub id: u64,
-    #[prost(oneof = "alter_mirror::Step", tags = "3, 4, 5, 6, 7")]
+    #[prost(oneof = "alter_mirror::Step", tags = "3, 4, 5, 6, 7, 8, 9")]
     pub step: ::core::option::Option<alter_mirror::Step>,
 }
 /// Nested message and enum types in `AlterMirror`.
@@ -109,7 +112,25 @@ pub mod alter_mirror {
         Progress(super::MirrorProgress),
         #[prost(message, tag = "7")]
         Acls(super::super::super::internal::v1::AclsChanged),
+        /// These two need feature level 12.
+        #[prost(message, tag = "8")]
+        Reconfigure(super::Reconfiguration),
+        #[prost(message, tag = "9")]
+        Expect(super::AwaitedTopics),
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Reconfiguration {
+    #[prost(message, optional, tag = "1")]
+    pub request: ::core::option::Option<super::super::v1::ReconfigureMirrorRequest>,
+    /// The copies that the new selection leaves out.
+    #[prost(string, repeated, tag = "2")]
+    pub dropped_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AwaitedTopics {
+    #[prost(string, repeated, tag = "1")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FollowTopics {

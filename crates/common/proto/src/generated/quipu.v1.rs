@@ -6589,6 +6589,63 @@ pub mod change_mirror_request {
         }
     }
 }
+/// Changes what a mirror copies, or its login. An unset field keeps its value. The response is the
+/// MirrorStatus after the change. It needs feature level 12.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReconfigureMirrorRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, optional, tag = "2")]
+    pub topics: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "3")]
+    pub excluded_topics: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "4")]
+    pub groups: ::core::option::Option<::prost::alloc::string::String>,
+    /// The ACLs that were copied stay.
+    #[prost(bool, optional, tag = "5")]
+    pub copies_acls: ::core::option::Option<bool>,
+    /// Whether to delete the copies of topics that are no longer selected. They fail the request
+    /// otherwise.
+    #[prost(bool, tag = "6")]
+    pub deletes_topics: bool,
+    /// Both replace the whole login if `source` is set. It must be the same cluster.
+    #[prost(message, optional, tag = "7")]
+    pub source: ::core::option::Option<MirrorSource>,
+    #[prost(message, optional, tag = "8")]
+    pub access: ::core::option::Option<MirrorAccess>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReviewPromotionRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Names of topics. Empty for the whole mirror.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PromotionReview {
+    /// Those that block come first, and those of one kind are together.
+    #[prost(message, repeated, tag = "1")]
+    pub concerns: ::prost::alloc::vec::Vec<PromotionConcern>,
+}
+/// Something that will not continue after a promotion as it was.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromotionConcern {
+    /// blocked_topic, blocked_schemas, late_records, live_members, recent_producers, group_offsets,
+    /// lost_right, missing_user, missing_quota, omitted_topic, schemas or unchecked.
+    #[prost(string, tag = "1")]
+    pub kind: ::prost::alloc::string::String,
+    /// The name of the topic, the group or the user. It can be empty.
+    #[prost(string, tag = "2")]
+    pub subject: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub problem: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub remedy: ::prost::alloc::string::String,
+    /// Whether the promotion cannot end before the remedy.
+    #[prost(bool, tag = "5")]
+    pub blocks: bool,
+}
 /// Compares some megabytes of one partition with the source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyMirrorRequest {
@@ -6825,6 +6882,53 @@ pub mod mirrors_client {
                 .insert(GrpcMethod::new("quipu.v1.Mirrors", "ChangeMirror"));
             self.inner.unary(req, path, codec).await
         }
+        /// Changes the topics, the groups, the ACLs or the login of a mirror.
+        pub async fn reconfigure_mirror(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReconfigureMirrorRequest>,
+        ) -> std::result::Result<tonic::Response<super::MirrorStatus>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Mirrors/ReconfigureMirror",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Mirrors", "ReconfigureMirror"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists what a promotion would break, and changes nothing.
+        pub async fn review_promotion(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReviewPromotionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PromotionReview>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Mirrors/ReviewPromotion",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Mirrors", "ReviewPromotion"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Compares a part of a partition with the source.
         pub async fn verify_mirror(
             &mut self,
@@ -6884,6 +6988,16 @@ pub mod mirrors_server {
             &self,
             request: tonic::Request<super::ChangeMirrorRequest>,
         ) -> std::result::Result<tonic::Response<super::MirrorStatus>, tonic::Status>;
+        /// Changes the topics, the groups, the ACLs or the login of a mirror.
+        async fn reconfigure_mirror(
+            &self,
+            request: tonic::Request<super::ReconfigureMirrorRequest>,
+        ) -> std::result::Result<tonic::Response<super::MirrorStatus>, tonic::Status>;
+        /// Lists what a promotion would break, and changes nothing.
+        async fn review_promotion(
+            &self,
+            request: tonic::Request<super::ReviewPromotionRequest>,
+        ) -> std::result::Result<tonic::Response<super::PromotionReview>, tonic::Status>;
         /// Compares a part of a partition with the source.
         async fn verify_mirror(
             &self,
@@ -7091,6 +7205,96 @@ pub mod mirrors_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ChangeMirrorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Mirrors/ReconfigureMirror" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReconfigureMirrorSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::ReconfigureMirrorRequest>
+                    for ReconfigureMirrorSvc<T> {
+                        type Response = super::MirrorStatus;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReconfigureMirrorRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::reconfigure_mirror(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReconfigureMirrorSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Mirrors/ReviewPromotion" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReviewPromotionSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::ReviewPromotionRequest>
+                    for ReviewPromotionSvc<T> {
+                        type Response = super::PromotionReview;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReviewPromotionRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::review_promotion(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReviewPromotionSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

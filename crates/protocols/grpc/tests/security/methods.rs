@@ -239,6 +239,8 @@ fn admin_methods() -> Vec<Method> {
         method("Mirrors/CreateMirror", &[cluster(Alter)], ()),
         method("Mirrors/DescribeMirrors", &[cluster(Describe)], ()),
         method("Mirrors/ChangeMirror", &[cluster(Alter)], ()),
+        method("Mirrors/ReconfigureMirror", &[cluster(Alter)], ()),
+        method("Mirrors/ReviewPromotion", &[cluster(Alter)], ()),
         method("Mirrors/VerifyMirror", &[cluster(Alter)], ()),
         method("Amqp/DescribeAmqp", &[], ()),
         method("Amqp/ImportAmqp", &[cluster(AlterConfigs)], ()),

@@ -1,6 +1,6 @@
 //! The ACLs of the source.
 
-use quipu_broker::mirror::Each;
+use quipu_broker::mirror::{Each, SourceError, SourceErrorKind};
 use quipu_model::acl::Acl;
 
 use super::{
@@ -30,7 +30,8 @@ pub(super) async fn list(brokers: &Brokers) -> Result<Each<Acl>> {
     };
     let response = brokers.call_any(&request).await?;
     if response.error_code == ErrorCode::SecurityDisabled.code() {
-        return Err(refused("the source does not use ACLs: leave out --acls"));
+        let message = "the source does not use ACLs: leave out --acls";
+        return Err(SourceError::new(SourceErrorKind::Absent, message));
     }
     check(response.error_code, "Describe", &"the cluster")?;
     let names = response

@@ -3,14 +3,12 @@
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use quipu_broker::mirror::CLIENT_ID;
 
 use crate::wire::{
     Call, DecodeError, Reader, Writer,
     messages::{self, request_header::RequestHeader},
 };
-
-/// Quotas and logs of the source know the mirror by this name.
-const CLIENT_ID: &str = "quipu-mirror";
 
 /// A request that a mirror sends.
 pub(super) trait Request: Call<Response: Send> + Sync {
@@ -31,9 +29,12 @@ macro_rules! requests {
 requests! {
     api_versions_request::ApiVersionsRequest 0..=0,
     describe_acls_request::DescribeAclsRequest 1..=3,
+    describe_client_quotas_request::DescribeClientQuotasRequest 0..=1,
     describe_configs_request::DescribeConfigsRequest 1..=4,
+    describe_groups_request::DescribeGroupsRequest 0..=5,
     describe_log_dirs_request::DescribeLogDirsRequest 1..=4,
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequest 0..=0,
+    describe_user_scram_credentials_request::DescribeUserScramCredentialsRequest 0..=0,
     fetch_request::FetchRequest 7..=13,
     list_groups_request::ListGroupsRequest 0..=5,
     list_offsets_request::ListOffsetsRequest 1..=7,

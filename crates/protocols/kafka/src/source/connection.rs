@@ -78,7 +78,7 @@ impl Connection {
         let offer = offer.filter(|it| it.min_version <= last && it.max_version >= first);
         offer.map(|it| it.max_version.min(last)).ok_or_else(|| {
             refused(format!(
-                "{} does not offer {} in a version from {first} to {last}: use the client port of a broker with Kafka 2.1 or later",
+                "{} does not offer {} in a version from {first} to {last}: use the client port of a broker with a later release of Kafka",
                 self.address,
                 R::NAME
             ))

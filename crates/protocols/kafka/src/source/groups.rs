@@ -19,6 +19,7 @@ use crate::{
     wire::{
         Text,
         messages::{
+            describe_groups_request::DescribeGroupsRequest,
             describe_share_group_offsets_request::{
                 DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup,
             },
@@ -30,6 +31,7 @@ use crate::{
 
 /// The protocols of groups that have offsets. A group that only commits has an empty one.
 const PROTOCOLS: [&str; 4] = ["", "consumer", "streams", "share"];
+const STATES_WITHOUT_MEMBERS: [&str; 2] = ["Empty", "Dead"];
 const MAX_GROUPS_PER_REQUEST: usize = 50;
 
 /// The offsets of groups, by name.
@@ -38,8 +40,8 @@ type Found = HashMap<String, Result<Vec<GroupOffset>>>;
 #[derive(Debug)]
 pub(super) struct Groups {
     brokers: Arc<Brokers>,
-    /// The broker that has last listed each group.
-    coordinators: Mutex<HashMap<String, BrokerId>>,
+    /// The broker that has last listed each group, and the state that it has named, if any.
+    coordinators: Mutex<HashMap<String, (BrokerId, Text)>>,
 }
 
 impl Groups {
@@ -64,7 +66,9 @@ impl Groups {
             for group in response.groups {
                 let name = group.group_id.to_string();
                 if PROTOCOLS.contains(&&*group.protocol_type)
-                    && coordinators.insert(name.clone(), broker).is_none()
+                    && coordinators
+                        .insert(name.clone(), (broker, group.group_state))
+                        .is_none()
                 {
                     groups.push(SourceGroup {
                         name,
@@ -84,7 +88,7 @@ impl Groups {
     ) -> Each<Vec<GroupOffset>> {
         let mut batches: BTreeMap<(BrokerId, bool), Vec<Text>> = BTreeMap::new();
         for group in groups {
-            if let Some(broker) = self.coordinators.lock().get(&group.name) {
+            if let Some((broker, _)) = self.coordinators.lock().get(&group.name) {
                 let names = batches.entry((*broker, group.is_share_group)).or_default();
                 names.push(group.name.as_str().into());
             }
@@ -99,6 +103,36 @@ impl Groups {
                 .ok_or_else(|| unanswered("group", &group.name))?
         });
         offsets.collect()
+    }
+
+    pub(super) async fn have_members(&self, groups: &[SourceGroup]) -> Each<bool> {
+        let mut all = Vec::with_capacity(groups.len());
+        for group in groups {
+            let state = self.state(&group.name).await;
+            all.push(state.map(|it| !STATES_WITHOUT_MEMBERS.contains(&&*it)));
+        }
+        all
+    }
+
+    /// Before Kafka 2.6, the list of the groups has no states.
+    async fn state(&self, group: &str) -> Result<Text> {
+        let listed = self.coordinators.lock().get(group).cloned();
+        let (broker, state) = listed.ok_or_else(|| unanswered("group", group))?;
+        if !state.is_empty() {
+            return Ok(state);
+        }
+        let request = DescribeGroupsRequest {
+            groups: vec![group.into()],
+            include_authorized_operations: false,
+        };
+        let described = self.brokers.call(broker, &request).await?.groups.pop();
+        let described = described.ok_or_else(|| unanswered("group", group))?;
+        check(
+            described.error_code,
+            "Describe",
+            &format_args!("group {group}"),
+        )?;
+        Ok(described.group_state)
     }
 
     /// Asks one coordinator until it has answered for all groups.

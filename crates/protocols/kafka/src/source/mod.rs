@@ -1,5 +1,6 @@
 //! The client with which a mirror reads a cluster that speaks Kafka's protocol.
 
+mod accounts;
 mod acls;
 mod brokers;
 mod codec;
@@ -19,7 +20,7 @@ use std::sync::Arc;
 
 use quipu_broker::mirror::{
     Answer, Bound, BrokerId, Catalog, Each, Fetcher, GroupOffset, MirrorAccess, MirrorSource,
-    Setting, Source, SourceError, SourceGroup, SourceOpener, SourcePartition,
+    QuotaEntity, Setting, Source, SourceError, SourceGroup, SourceOpener, SourcePartition,
 };
 use quipu_model::{Offset, acl::Acl};
 
@@ -102,5 +103,17 @@ impl Source for KafkaSource {
 
     fn acls(&self) -> Answer<'_, Each<Acl>> {
         Box::pin(acls::list(&self.brokers))
+    }
+
+    fn have_members<'a>(&'a self, groups: &'a [SourceGroup]) -> Answer<'a, Each<bool>> {
+        Box::pin(async move { Ok(self.groups.have_members(groups).await) })
+    }
+
+    fn users(&self) -> Answer<'_, Vec<String>> {
+        Box::pin(accounts::users(&self.brokers))
+    }
+
+    fn quotas(&self) -> Answer<'_, Vec<QuotaEntity>> {
+        Box::pin(accounts::quotas(&self.brokers))
     }
 }

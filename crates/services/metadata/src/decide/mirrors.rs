@@ -2,22 +2,24 @@
 
 mod commands;
 mod progress;
+mod selection;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use quipu_model::{NodeId, TopicId, TopicName};
+use quipu_model::{NodeId, TopicId, TopicName, acl::Permission};
 use quipu_proto::{
     internal::v1::{
         AclsChanged, MetadataRecord, Mirror, MirrorChanged, MirroredPartition, MirroredTopic,
         PartitionsAdded, ProducerIdsReserved, metadata_record::Record,
     },
     peer::v1::{AlterMirror, CreateTopic, FollowTopics, FollowedTopic, alter_mirror::Step},
-    v1::MirrorState,
+    v1::{Acl, MirrorState},
 };
 use uuid::Uuid;
 
+pub(super) use self::selection::{await_again, check_unawaited};
 use super::{
-    Decided, check_factor, check_partitions, id_of, new_topic, place, refused, settings_record,
+    Decided, check_factor, check_partitions, id_of, place, placed_topic, refused, settings_record,
 };
 use crate::{
     BrokerError, MetadataImage, Ownership, Phase, Reason, Role, Topic, access, decode_acl,
@@ -26,6 +28,8 @@ use crate::{
 
 /// Each mirror has tasks and connections on every node.
 const MAX_MIRRORS: usize = 32;
+/// The number of ACLs that a mirror remembers for the review of its promotion.
+const MAX_FENCES: usize = 1000;
 /// Kafka counts its producer ids from zero, and never gets this far.
 const MIN_PRODUCER_ID: i64 = 1 << 40;
 
@@ -41,6 +45,11 @@ pub(super) fn alter_mirror(image: &MetadataImage, alter: AlterMirror, down: &[No
         Some(Step::Follow(wanted)) => follow(image, (name, find()?), wanted, down),
         Some(Step::Progress(made)) => Ok(progress::decide(image, (name, find()?), made)),
         Some(Step::Acls(wanted)) => follow_acls(image, (name, find()?), &wanted),
+        Some(Step::Reconfigure(wanted)) => selection::reconfigure(image, (name, find()?), wanted),
+        Some(Step::Expect(topics)) => Ok(Vec::from_iter(selection::expect(
+            (name, find()?),
+            topics.names,
+        ))),
         None => Err(invalid("the change of a mirror has no step".to_owned())),
     }
 }
@@ -164,7 +173,7 @@ fn add(
         ..CreateTopic::default()
     };
     let id = TopicId::new(Uuid::new_v4());
-    let created = Record::TopicCreated(new_topic(image, new, id, down)?);
+    let created = Record::TopicCreated(placed_topic(image, new, id, down)?);
     Ok(vec![created, mirrored_record(id, mirrored)])
 }
 
@@ -199,7 +208,9 @@ fn follow_acls(
     (name, mirror): (&str, &Mirror),
     wanted: &AclsChanged,
 ) -> Decided {
-    if mirror.state() >= MirrorState::Stopping {
+    // An operator switches the ACLs off before locking clients out, so a late step must not count.
+    let copies_acls = mirror.spec.as_ref().is_some_and(|it| it.copies_acls);
+    if mirror.state() >= MirrorState::Stopping || !copies_acls {
         return Ok(Vec::new());
     }
     let mut records = access::alter_acls(&image.policy, wanted)?;
@@ -213,6 +224,22 @@ fn follow_acls(
     after
         .acls
         .retain(|it| decode_acl(it).is_ok_and(|it| !changed.contains(&it)));
+    let has = |it: &&Acl, permission| decode_acl(it).is_ok_and(|it| it.permission == permission);
+    let revoked = wanted
+        .deleted
+        .iter()
+        .filter(|it| has(it, Permission::Allow));
+    // The denials of the first copy are the source's normal state.
+    let denied = created
+        .iter()
+        .filter(|it| has(it, Permission::Deny) && !mirror.acls.is_empty());
+    after
+        .fences
+        .retain(|it| decode_acl(it).is_ok_and(|it| !changed.contains(&it)));
+    after.fences.extend(revoked.chain(denied).cloned());
+    after
+        .fences
+        .drain(..after.fences.len().saturating_sub(MAX_FENCES));
     after.acls.extend(created);
     records.extend((after != *mirror).then(|| mirror_record(name, Some(after))));
     Ok(records)

@@ -3,15 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use quipu_metadata::{BrokerError, decode_acl, encode_acl};
+use quipu_metadata::{BrokerError, CUTOVER_LEVEL, decode_acl, encode_acl};
 use quipu_model::TopicName;
 use quipu_proto::{
     internal::v1::AclsChanged,
-    peer::v1::{TopicProgress, alter_mirror::Step},
+    peer::v1::{AwaitedTopics, TopicProgress, alter_mirror::Step},
+    v1::MirrorState,
 };
 
 use super::round::{Round, Visitor, is_running};
-use crate::{host::id_bytes, selection, status::keys};
+use crate::{
+    host::id_bytes,
+    selection::{Choice, MAX_AWAITED_TOPICS},
+    status::keys,
+    translation,
+};
 
 const MAX_CHANGED_ACLS: usize = 1000;
 /// Each stored time is a record that the metadata keeps forever.
@@ -29,7 +35,7 @@ pub(super) async fn topics(round: &Round<'_>, of_settings: bool) -> Problems {
             .filter(|it| it.mirror == mirror.spec.name)?;
         Some((topic, mirrored.state()))
     };
-    let mut listed = round.selection.topics(&round.catalog);
+    let mut listed = round.selection.topics(&round.catalog, Choice::Copied);
     listed.retain(|listed| match own(&listed.name) {
         Some((topic, state)) => {
             is_running(state)
@@ -43,7 +49,7 @@ pub(super) async fn topics(round: &Round<'_>, of_settings: bool) -> Problems {
         }
     });
     let translated =
-        selection::translate(&round.image, &mirror.spec, &*round.source, &listed).await?;
+        translation::translate(&round.image, &mirror.spec, &*round.source, &listed).await?;
     let (mut changed, mut problems) = (Vec::new(), Vec::new());
     for (listed, translated) in listed.iter().zip(translated) {
         match (translated, own(&listed.name)) {
@@ -59,8 +65,30 @@ pub(super) async fn topics(round: &Round<'_>, of_settings: bool) -> Problems {
             )),
         }
     }
-    problems.extend(selection::store(host, mirror, changed).await?);
+    problems.extend(translation::store(host, mirror, changed).await?);
     Ok(problems)
+}
+
+/// Keeps clients from creating the selected topics that the mirror has not created yet.
+pub(super) async fn reserve_names(round: &Round<'_>) -> Result<(), BrokerError> {
+    let Visitor { host, mirror, .. } = round.visitor;
+    let (image, stored) = (host.node.metadata.image(), &mirror.stored);
+    let is_missing = |name: &String| {
+        stored.state() < MirrorState::Stopping
+            && TopicName::new(name).is_ok_and(|it| image.topic(&it).is_none())
+            && !stored.released.contains(name)
+    };
+    let listed = round
+        .selection
+        .topics(&round.catalog, Choice::Copied)
+        .into_iter();
+    let names = listed.map(|it| it.name.to_string()).filter(is_missing);
+    let names: Vec<_> = names.take(MAX_AWAITED_TOPICS).collect();
+    if names == stored.awaited || !image.supports(CUTOVER_LEVEL) {
+        return Ok(());
+    }
+    host.alter(mirror, Step::Expect(AwaitedTopics { names }), None)
+        .await
 }
 
 /// Deletes only the ACLs that the mirror has created.

@@ -74,14 +74,17 @@ impl GroupCopier {
         let storing = by_coordinator
             .into_iter()
             .map(|(key, groups)| on_leader(host, key, Call::Store(CopiedGroups { groups })));
+        let mut kept = Vec::new();
         for reply in join_all(storing).await {
             // Consumers may move before the producers, so such a group is no problem.
-            let kept = reply?.kept_groups;
-            names.retain(|it| !kept.contains(it));
+            kept.extend(reply?.kept_groups);
         }
+        kept.sort_unstable();
+        names.retain(|it| kept.binary_search(it).is_err());
         names.sort_unstable();
         let mut notes = round.visitor.board.notes.lock();
         (notes.groups, notes.groups_copied_ms) = (names, round.began.get());
+        notes.kept_groups = kept;
         Ok(copied)
     }
 }
@@ -98,7 +101,11 @@ async fn read(
             topics.insert(name, (topic, mirrored.state() == MirrorState::Promoting));
         }
     }
-    if topics.is_empty() || round.visitor.mirror.spec.groups.is_empty() {
+    let has_groups = !round.visitor.mirror.spec.groups.is_empty();
+    if !has_groups {
+        round.visitor.board.notes.lock().groups.clear();
+    }
+    if topics.is_empty() || !has_groups {
         return Ok(None);
     }
     let mut groups = round.source.groups().await?;

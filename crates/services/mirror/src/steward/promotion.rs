@@ -19,6 +19,7 @@ use super::{
 use crate::{
     failure::explain,
     host::{id_bytes, invalid},
+    selection::exclusion,
     source::{Bound, SourceError, SourcePartition},
     status::keys,
 };
@@ -104,8 +105,9 @@ impl Promotion {
             .find(|(name, offsets)| self.groups.get(*name).is_some_and(|it| it != *offsets));
         let cause = match (written, read) {
             (Some(topic), _) => format!(
-                ", but topic {} has taken records: stop its producers",
-                topic.name
+                ", but topic {} has taken records: stop its producers. If nobody needs the topic here, drop its copy with `{} --delete-topics`",
+                topic.name,
+                exclusion(&round.visitor.mirror.spec, topic.name.as_str())
             ),
             (None, Some((group, _))) => {
                 format!(", but group {group} has committed offsets: stop its consumers")

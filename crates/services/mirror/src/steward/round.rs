@@ -70,7 +70,7 @@ impl<'a> Visitor<'a> {
     pub(super) async fn visit(&mut self) -> Result<Option<Round<'_>>, BrokerError> {
         let (host, before) = (self.host, self.mirror.clone());
         host.refresh(&mut self.mirror);
-        let (Known { stored, spec }, began) = (&self.mirror, host.node.now());
+        let (stored, began) = (&self.mirror.stored, host.node.now());
         let known = self
             .source
             .take()
@@ -83,7 +83,10 @@ impl<'a> Visitor<'a> {
                 .problems
                 .retain(|subject, _| *subject == "promotion");
         }
-        if stored.is_restored || !(is_needed || self.has_topic(|it| is_watched(it, began))) {
+        // A paused mirror still reserves the names of new topics.
+        let is_watching =
+            stored.state() == MirrorState::Paused || self.has_topic(|it| is_watched(it, began));
+        if stored.is_restored || !(is_needed || is_watching) {
             return Ok(None);
         }
         let source = known.map_or_else(|| host.open(&self.mirror, ""), Ok)?;
@@ -94,7 +97,7 @@ impl<'a> Visitor<'a> {
         };
         self.source = Some(Arc::clone(&source));
         Ok(Some(Round {
-            selection: Selection::new(spec)?,
+            selection: Selection::new(&self.mirror)?,
             reports: Reports::collect(host, &self.mirror).await,
             image: host.node.metadata.image(),
             visitor: self,

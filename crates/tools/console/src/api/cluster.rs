@@ -1,7 +1,10 @@
 //! The routes about the cluster as a whole.
 
-use axum::response::Response;
-use quipu_client::monitor::{GroupKind, HistoryQuery, HistoryRange, Series};
+use axum::{extract::Path, response::Response};
+use quipu_client::{
+    monitor::{GroupKind, HistoryQuery, HistoryRange, Series},
+    operations::mirrors::ReviewPromotionRequest,
+};
 use serde_json::{Map, Value, json};
 
 use super::reply;
@@ -50,6 +53,19 @@ pub(super) async fn nodes(visit: Visit) -> Result<Response> {
 pub(super) async fn mirrors(visit: Visit) -> Result<Response> {
     let all = visit.client().operations().mirrors().await?;
     reply(json!({"items": all.iter().map(mirrors::to_json).collect::<Value>()}))
+}
+
+pub(super) async fn promotion(visit: Visit, Path(name): Path<String>) -> Result<Response> {
+    let request = ReviewPromotionRequest {
+        name,
+        topics: Vec::new(),
+    };
+    let review = visit
+        .client()
+        .operations()
+        .review_promotion(&request)
+        .await?;
+    reply(mirrors::review_json(&review))
 }
 
 pub(super) async fn bucket(visit: Visit) -> Result<Response> {

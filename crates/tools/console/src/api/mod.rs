@@ -34,6 +34,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/nodes", get(cluster::nodes))
         .route("/bucket", get(cluster::bucket))
         .route("/mirrors", get(cluster::mirrors))
+        .route("/mirrors/{mirror}/promotion", get(cluster::promotion))
         .route("/events", get(cluster::events))
         .route("/history", get(cluster::history))
         .route("/clients", get(cluster::clients))

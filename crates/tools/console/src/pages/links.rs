@@ -27,6 +27,10 @@ pub(super) fn download(name: &str, partition: u32, offset: u64) -> String {
     )
 }
 
+pub(super) fn promotion(mirror: &str) -> String {
+    format!("/mirrors/{}/promotion", segment(mirror))
+}
+
 pub(super) fn group(group: &str) -> String {
     format!("/groups/{}", segment(group))
 }

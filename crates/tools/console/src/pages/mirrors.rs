@@ -1,7 +1,10 @@
 //! The mirrors, with the state and the lag of each topic.
 
+use axum::extract::Path;
 use maud::{Markup, html};
-use quipu_client::operations::mirrors::{MirrorStatus, MirroredTopicStatus};
+use quipu_client::operations::mirrors::{
+    MirrorStatus, MirroredTopicStatus, ReviewPromotionRequest,
+};
 
 use super::{
     format,
@@ -37,6 +40,27 @@ pub(super) async fn page(visit: Visit) -> Page {
     )
 }
 
+/// The page does not refresh itself, because each review sends many requests to the source.
+pub(super) async fn promotion(visit: Visit, Path(name): Path<String>) -> Page {
+    let (title, topics) = (format!("Promotion of {name}"), Vec::new());
+    let request = ReviewPromotionRequest { name, topics };
+    let content = match visit.client().operations().review_promotion(&request).await {
+        Ok(review) => html! {
+            @if review.concerns.is_empty() { p.empty { "Ready: " (mirrors::NO_CONCERNS) "." } }
+            @for (heading, concerns) in mirrors::sections(&review) {
+                h2 { (heading) }
+                @for concern in concerns {
+                    p.notice.bad[concern.blocks] { (format::printable(concern.problem.as_bytes())) }
+                }
+                p { "Remedy: " (format::printable(concerns[0].remedy.as_bytes())) }
+            }
+            (layout::commands(&format!("quipu mirror promote {}", request.name)))
+        },
+        Err(error) => html! { p.notice.bad { "The promotion cannot be checked: " (error) } },
+    };
+    layout::page(&visit, "/mirrors", &title, content)
+}
+
 fn describe(mirror: &MirrorStatus, params: &Params) -> Markup {
     let (name, findings) = (mirrors::name(mirror), mirrors::findings(mirror));
     let lag = Lag::of_mirror(mirror);
@@ -64,6 +88,7 @@ fn describe(mirror: &MirrorStatus, params: &Params) -> Markup {
         }
         @for cause in &mirror.waits_for { p.notice { "Waiting: " (format::printable(cause.as_bytes())) } }
         (layout::figures(&figures))
+        p { a.button href=(links::promotion(name)) { "Check the promotion" } }
         dl.fields {
             dt { "Source" }
             dd { code { (mirrors::source(mirror)) } }

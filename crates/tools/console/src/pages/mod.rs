@@ -65,6 +65,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/nodes/{node}", get(cluster::node))
         .route("/bucket", get(bucket::page))
         .route("/mirrors", get(mirrors::page))
+        .route("/mirrors/{mirror}/promotion", get(mirrors::promotion))
         .route("/change", post(confirm::page))
         .route(
             "/static/app.css",

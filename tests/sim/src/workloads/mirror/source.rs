@@ -8,8 +8,8 @@ use std::{cell::RefCell, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use quipu_broker::mirror::{
     Answer, Bound, BrokerId, Catalog, Each, Fetch, FetchFrom, Fetched, Fetcher, GroupOffset,
-    MirrorAccess, MirrorSource, Setting, Source, SourceError, SourceErrorKind, SourceGroup,
-    SourceLeader, SourceOpener, SourcePartition, SourceRecords, SourceTopic,
+    MirrorAccess, MirrorSource, QuotaEntity, Setting, Source, SourceError, SourceErrorKind,
+    SourceGroup, SourceLeader, SourceOpener, SourcePartition, SourceRecords, SourceTopic,
 };
 use quipu_model::{
     Decision, LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity,
@@ -298,6 +298,18 @@ impl Source for Model {
     }
 
     fn acls(&self) -> Answer<'_, Each<Acl>> {
+        self.answer(|_| Vec::new())
+    }
+
+    fn have_members<'a>(&'a self, groups: &'a [SourceGroup]) -> Answer<'a, Each<bool>> {
+        self.answer(|_| vec![Ok(false); groups.len()])
+    }
+
+    fn users(&self) -> Answer<'_, Vec<String>> {
+        self.answer(|_| Vec::new())
+    }
+
+    fn quotas(&self) -> Answer<'_, Vec<QuotaEntity>> {
         self.answer(|_| Vec::new())
     }
 }

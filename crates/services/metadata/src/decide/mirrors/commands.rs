@@ -89,7 +89,7 @@ fn in_state(
     if wanted == MirrorState::Promoting && has_failed {
         let (topic, name) = (&topic.name, &before.mirror);
         return Err(invalid(format!(
-            "a promotion would lose records, because the copy of topic {topic} has failed: follow `quipu mirror status {name}`, or accept the loss with `quipu mirror failover {name}`"
+            "a promotion would lose records, because the copy of topic {topic} has failed: take the step that `quipu mirror status {name}` names, or accept the loss in this topic with `quipu mirror failover {name} --topic {topic}`"
         )));
     }
     let mut after = before.clone();

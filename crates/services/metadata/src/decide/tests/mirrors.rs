@@ -5,20 +5,20 @@ use quipu_model::{NodeId, TopicName};
 use quipu_proto::{
     internal::v1::{Mirror, MirrorFailure, mirror_failure::Cause},
     peer::v1::{
-        AddPartitions, AlterGroup, AlterMirror, AlterTopic, CreateTopic, DeleteTopic, FollowTopics,
-        FollowedTopic, MirrorProgress, ProvideTopic, TopicProgress, alter_mirror::Step,
-        change_request::Change,
+        AddPartitions, AlterGroup, AlterMirror, AlterTopic, CreateTopic, DeleteOwnedTopic,
+        DeleteTopic, FollowTopics, FollowedTopic, MirrorProgress, ProvideTopic, Reconfiguration,
+        TopicProgress, alter_mirror::Step, change_request::Change,
     },
     v1::{
         ChangeMirrorRequest, MirrorSpec, MirrorState, MirroredPartitionStatus,
-        change_mirror_request::Action,
+        ReconfigureMirrorRequest, change_mirror_request::Action,
     },
 };
 
 use super::{apply_change, cluster, refusal};
 use crate::{
-    MIRROR_LEVEL, MetadataImage, Ownership, Reason, Retention, Role, Topic, check_reader,
-    decide::id_of, queue_setting,
+    CUTOVER_LEVEL, MIRROR_LEVEL, MetadataImage, Ownership, Reason, Retention, Role, Topic,
+    check_reader, decide::id_of, queue_setting,
 };
 
 fn step(step: Step) -> Change {
@@ -66,6 +66,7 @@ fn command(action: Action) -> Change {
 fn report(image: &mut MetadataImage, state: MirrorState, cause: Option<Cause>) {
     let failure = cause.map(|it| MirrorFailure {
         cause: it.into(),
+        source_offset: 9,
         ..MirrorFailure::default()
     });
     let topics = vec![TopicProgress {
@@ -229,4 +230,66 @@ fn the_promoted_topic_of_an_amqp_queue_spares_its_messages() {
     assert_eq!(last.as_ref().unwrap().late_records, 3);
     assert!(image.owner_of(topic(&image)).is(Role::AmqpQueue));
     assert_eq!(retention(&image), Retention::Finished);
+}
+
+#[test]
+fn only_the_first_copy_skips_what_the_source_has_deleted() {
+    for (first_end, stops) in [(5, true), (6, false)] {
+        let mut image = at_level(MIRROR_LEVEL);
+        let topics = vec![FollowedTopic {
+            name: "copy".to_owned(),
+            partitions: 1,
+            starts: vec![5],
+            ends: vec![first_end],
+            ..FollowedTopic::default()
+        }];
+        apply_change(&mut image, create());
+        apply_change(
+            &mut image,
+            step(Step::Follow(FollowTopics { topics, now_ms: 1 })),
+        );
+        // A leader repeats its report if the answer is lost.
+        for _ in 0..2 {
+            report(&mut image, MirrorState::Unspecified, Some(Cause::Deleted));
+        }
+        let partition = &topic(&image).mirrored().unwrap().partitions[&0];
+        assert_eq!(partition.failure.is_some(), stops);
+        assert_eq!(partition.skipped.len(), usize::from(!stops));
+    }
+}
+
+#[test]
+fn the_name_of_a_deleted_copy_waits_for_the_next_one() {
+    let mut image = at_level(CUTOVER_LEVEL);
+    let name = || "copy".to_owned();
+    let take = || {
+        Change::CreateTopic(CreateTopic {
+            name: name(),
+            ..CreateTopic::default()
+        })
+    };
+    apply_change(&mut image, create());
+    for _ in 0..2 {
+        apply_change(&mut image, follow());
+        report(&mut image, MirrorState::Unspecified, Some(Cause::Diverged));
+        let deletion = DeleteOwnedTopic {
+            topic_id: id_of(topic(&image)),
+            ..DeleteOwnedTopic::default()
+        };
+        apply_change(&mut image, Change::DeleteOwnedTopic(deletion));
+        assert!(refusal(&image, take()).1.contains("about to copy"));
+    }
+    let request = Some(ReconfigureMirrorRequest {
+        excluded_topics: Some(name()),
+        ..ReconfigureMirrorRequest::default()
+    });
+    let dropped_topics = Vec::new();
+    apply_change(
+        &mut image,
+        step(Step::Reconfigure(Reconfiguration {
+            request,
+            dropped_topics,
+        })),
+    );
+    apply_change(&mut image, take());
 }
