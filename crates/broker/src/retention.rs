@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use quipu_metadata::Topic;
+use quipu_metadata::{BrokerError, Topic};
 use quipu_model::{TimestampMs, TopicConfig};
 use quipu_replication::Partition;
 use quipu_runtime::Agenda;
@@ -46,7 +46,10 @@ async fn visit(readers: &Readers, agenda: &Agenda, topic: &Topic, partition: &Pa
     tokio::task::coop::consume_budget().await;
     if !node.stop.is_cancelled() {
         enforce(readers, topic, partition).await;
-        plan_next_visit(agenda, &topic.config, partition, &*node.clock);
+        match expire_copied(readers, topic, partition).await {
+            true => agenda.keep(partition.key()),
+            false => plan_next_visit(agenda, &topic.config, partition, &*node.clock),
+        }
     }
 }
 
@@ -121,6 +124,40 @@ async fn enforce(readers: &Readers, topic: &Topic, partition: &Partition) {
         }
         Ok(_) | Err(_) => {}
     }
+}
+
+/// Deletes the records of a promoted mirror when their source would have. Returns whether the
+/// partition still has such records, whose deadline no segment shows.
+async fn expire_copied(readers: &Readers, topic: &Topic, partition: &Partition) -> bool {
+    let (key, config) = (partition.key(), &topic.config);
+    let (end, (policy, now)) = (
+        topic.copied_end(key.partition),
+        policy(config, &*readers.node.clock),
+    );
+    let is_served =
+        partition.is_leader() && partition.damage().is_none() && !partition.is_restoring();
+    let Some(age_ms) = policy
+        .max_age_ms
+        .filter(|_| is_served && partition.start_offset() < end)
+    else {
+        return false;
+    };
+    let cutoff = TimestampMs::new(now.get().saturating_sub_unsigned(age_ms));
+    let deleting = async {
+        let limits = (cutoff, Duration::from_millis(config.segment_ms));
+        let before = partition.expired_before(end, limits).await?;
+        if before > partition.start_offset() && !partition.is_deletion_held() {
+            let needed = readers.retained(topic, key).await.0;
+            partition
+                .delete_before(before.min(needed.unwrap_or(before)))
+                .await?;
+        }
+        Ok::<_, BrokerError>(())
+    };
+    if let Err(error) = deleting.await {
+        tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not delete the expired records of a mirror");
+    }
+    true
 }
 
 #[cfg(test)]

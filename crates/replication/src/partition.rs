@@ -1,6 +1,7 @@
 //! The handle through which the broker uses a partition.
 
 mod confirmed_end;
+mod expiry;
 pub(crate) mod in_sync;
 pub(crate) mod quorum;
 mod read;

@@ -6,8 +6,8 @@ use quipu_mirror::Mirrors;
 use quipu_model::acl::Operation;
 use quipu_proto::v1::{
     ChangeMirrorRequest, CreateMirrorRequest, DescribeMirrorsRequest, DescribeMirrorsResponse,
-    MirrorPlan, MirrorStatus, PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest,
-    VerifyMirrorRequest, VerifyMirrorResponse,
+    FetchLateRecordsRequest, FetchLateRecordsResponse, MirrorPlan, MirrorStatus, PromotionReview,
+    ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest, VerifyMirrorResponse,
 };
 
 use super::{GroupId, Resource, Session};
@@ -99,6 +99,17 @@ impl<'a> MirrorCalls<'a> {
         request: ReviewPromotionRequest,
     ) -> BoxFuture<'a, Result<PromotionReview, BrokerError>> {
         Box::pin(async move { self.authorize(Operation::Alter)?.review(request).await })
+    }
+
+    /// Appends some of the records that the source has taken after a promotion.
+    ///
+    /// # Errors
+    /// Returns an error if the partition is not promoted, or if a side does not answer.
+    pub fn fetch_late(
+        self,
+        request: FetchLateRecordsRequest,
+    ) -> BoxFuture<'a, Result<FetchLateRecordsResponse, BrokerError>> {
+        Box::pin(async move { self.authorize(Operation::Alter)?.fetch_late(request).await })
     }
 
     /// Compares some records of a partition with the source.

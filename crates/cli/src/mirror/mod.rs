@@ -2,6 +2,7 @@
 
 mod change;
 mod create;
+mod late;
 mod review;
 mod source;
 mod status;
@@ -62,6 +63,9 @@ Examples:
         after_help = "Examples:\n  quipu mirror failover east --dry-run\n  quipu mirror failover east --yes"
     )]
     Failover(switch::FailoverArgs),
+    /// Append the records that a forgotten producer has written to the source after the promotion
+    #[command(after_help = "Examples:\n  quipu mirror fetch-late old")]
+    FetchLate(Selection),
     /// Delete a mirror and its credentials. Promoted topics stay
     #[command(
         after_help = "Examples:\n  quipu mirror delete old\n  quipu mirror delete trial --delete-topics"
@@ -78,6 +82,7 @@ pub(crate) async fn run(args: MirrorArgs) -> Result<()> {
         MirrorCommand::Resume(args) => change::resume(args).await,
         MirrorCommand::Promote(args) => switch::promote(args).await,
         MirrorCommand::Failover(args) => switch::failover(args).await,
+        MirrorCommand::FetchLate(args) => late::run(args).await,
         MirrorCommand::Delete(args) => change::delete(args).await,
     }
 }

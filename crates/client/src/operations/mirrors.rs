@@ -3,11 +3,12 @@
 //! [`Operations::create_mirror`] is the entry point.
 
 pub use quipu_proto::v1::{
-    ChangeMirrorRequest as MirrorChange, MirrorAccess, MirrorOptions, MirrorPlan, MirrorSecrets,
-    MirrorSource, MirrorSpec, MirrorState, MirrorStatus, MirroredPartitionStatus,
-    MirroredTopicStatus, PlannedTopic, PromotionConcern, PromotionReview, ReconfigureMirrorRequest,
-    ReviewPromotionRequest, SkippedOffsets, VerifyMirrorRequest, VerifyMirrorResponse,
-    change_mirror_request::Action as MirrorAction, mirror_options::Start as MirrorStart,
+    ChangeMirrorRequest as MirrorChange, FetchLateRecordsRequest, FetchLateRecordsResponse,
+    MirrorAccess, MirrorOptions, MirrorPlan, MirrorSecrets, MirrorSource, MirrorSpec, MirrorState,
+    MirrorStatus, MirroredPartitionStatus, MirroredTopicStatus, PlannedTopic, PromotionConcern,
+    PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest, SkippedOffsets,
+    VerifyMirrorRequest, VerifyMirrorResponse, change_mirror_request::Action as MirrorAction,
+    mirror_options::Start as MirrorStart,
 };
 use quipu_proto::v1::{CreateMirrorRequest, DescribeMirrorsRequest};
 
@@ -134,6 +135,20 @@ impl Operations {
     ) -> Result<PromotionReview> {
         self.cluster
             .call_long_running(&mirrors::REVIEW_PROMOTION.with(request))
+            .await
+    }
+
+    /// Appends some of the records that the source has taken after the promotion of a partition.
+    /// Repeat the call until it is done. No repetition appends a record twice.
+    ///
+    /// # Errors
+    /// Returns an error if the partition is not promoted, or if a side does not answer.
+    pub async fn fetch_late_records(
+        &self,
+        request: &FetchLateRecordsRequest,
+    ) -> Result<FetchLateRecordsResponse> {
+        self.cluster
+            .call_long_running(&mirrors::FETCH_LATE_RECORDS.with(request))
             .await
     }
 

@@ -82,6 +82,7 @@ services! {
         CHANGE_MIRROR = "ChangeMirror"(ChangeMirrorRequest) -> MirrorStatus;
         RECONFIGURE_MIRROR = "ReconfigureMirror"(ReconfigureMirrorRequest) -> MirrorStatus;
         REVIEW_PROMOTION = "ReviewPromotion"(ReviewPromotionRequest) -> PromotionReview;
+        FETCH_LATE_RECORDS = "FetchLateRecords"(FetchLateRecordsRequest) -> FetchLateRecordsResponse;
         VERIFY_MIRROR = "VerifyMirror"(VerifyMirrorRequest) -> VerifyMirrorResponse;
     }
     monitor = "Monitor" {

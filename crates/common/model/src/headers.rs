@@ -46,6 +46,9 @@ pub const CAUSE: &str = "quipu-cause";
 pub const VALUE_OMITTED: &str = "quipu-value-left";
 /// The prefix of the dead-letter headers that Kafka defines in KIP-1191.
 pub const KAFKA_DEAD_LETTER_PREFIX: &str = "__dlq.errors.";
+/// The place of a record that a mirror has fetched after its promotion, in the source, as
+/// `topic/partition/offset`.
+pub const LATE_RECORD: &str = "quipu-late-record";
 /// The dead letter from which a record was redriven, as `topic/partition/offset`.
 pub const REDRIVEN: &str = "quipu-redriven";
 /// The group for which a record was redriven. Other queues of the topic skip the record.

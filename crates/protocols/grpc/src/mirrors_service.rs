@@ -2,8 +2,9 @@
 
 use quipu_proto::v1::{
     ChangeMirrorRequest, CreateMirrorRequest, DescribeMirrorsRequest, DescribeMirrorsResponse,
-    MirrorPlan, MirrorStatus, PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest,
-    VerifyMirrorRequest, VerifyMirrorResponse, mirrors_server::Mirrors,
+    FetchLateRecordsRequest, FetchLateRecordsResponse, MirrorPlan, MirrorStatus, PromotionReview,
+    ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest, VerifyMirrorResponse,
+    mirrors_server::Mirrors,
 };
 use tonic::{Request, Response, Status};
 
@@ -51,6 +52,14 @@ impl Mirrors for MirrorsService {
     ) -> Result<Response<PromotionReview>, Status> {
         let (session, request) = accept(request)?;
         Ok(Response::new(session.mirrors().review(request).await?))
+    }
+
+    async fn fetch_late_records(
+        &self,
+        request: Request<FetchLateRecordsRequest>,
+    ) -> Result<Response<FetchLateRecordsResponse>, Status> {
+        let (session, request) = accept(request)?;
+        Ok(Response::new(session.mirrors().fetch_late(request).await?))
     }
 
     async fn verify_mirror(

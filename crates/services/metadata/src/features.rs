@@ -26,7 +26,8 @@ pub const FEATURE_LEVEL: u32 = 12;
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the setting `schema.validate.new.schemas`.
 const LAX_SCHEMAS_LEVEL: u32 = 12;
-/// The level at which mirrors have pins and tokens, change their selection, and reserve names.
+/// The level at which mirrors have pins and tokens, change their selection, reserve names, and
+/// fetch late records.
 pub const CUTOVER_LEVEL: u32 = 12;
 /// The level at which queues park records.
 pub const PARKING_LEVEL: u32 = 12;
@@ -145,7 +146,15 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicRoleChanged(it)
             if it.role.as_ref().is_some_and(|it| it.mirrored.is_some()) =>
         {
-            MIRROR_LEVEL
+            let mirrored = it.role.iter().flat_map(|it| &it.mirrored);
+            // An older node would forget which late records the log has.
+            match mirrored
+                .flat_map(|it| it.partitions.values())
+                .any(|it| it.late.is_some())
+            {
+                true => CUTOVER_LEVEL,
+                false => MIRROR_LEVEL,
+            }
         }
         Record::FeatureLevelUsed(level) => *level,
         Record::TopicRoleChanged(_) => ROLES_LEVEL,

@@ -2,9 +2,10 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{REDIS_STREAM, TopicConfig};
+use quipu_model::{Offset, PartitionId, REDIS_STREAM, TopicConfig};
 use quipu_proto::{
     internal::v1::{Mirror, MirrorChanged, MirroredTopic},
+    peer::v1::FollowedTopic,
     v1::{MirrorAccess, MirrorState, ReconfigureMirrorRequest},
 };
 
@@ -56,6 +57,20 @@ impl Topic {
     pub fn follows_source(&self) -> bool {
         self.mirrored()
             .is_some_and(|it| it.state() < MirrorState::Stopping)
+    }
+
+    /// Returns whether the copy knows how the source treats the topic.
+    pub fn has_traits_of(&self, original: &FollowedTopic) -> bool {
+        self.mirrored().is_some_and(|it| {
+            (it.has_amqp_owner, it.ages_by_timestamps)
+                == (original.has_amqp_owner, original.ages_by_timestamps)
+        })
+    }
+
+    /// Returns the end of the records of a promoted partition that age by their timestamps.
+    pub fn copied_end(&self, partition: PartitionId) -> Offset {
+        let ends = self.stored_owner().map_or(&[][..], |it| &it.copied_ends);
+        Offset::new(ends.get(partition.get() as usize).copied().unwrap_or(0))
     }
 
     /// Checks that no mirror owns the topic. `problem` says what a mirrored topic does not do.

@@ -254,6 +254,8 @@ pub struct Ownership {
     /// For each partition, the offset below which the records belong to deleted queues.
     pub(crate) starts: Vec<u64>,
     pub(crate) mirrored: Option<Arc<MirroredTopic>>,
+    /// For each partition, the offset below which the records age by their timestamps.
+    pub(crate) copied_ends: Vec<u64>,
 }
 
 impl Ownership {
@@ -273,6 +275,7 @@ impl Ownership {
             phase: Phase::Live,
             starts: Vec::new(),
             mirrored: None,
+            copied_ends: Vec::new(),
         }
     }
 
@@ -280,6 +283,7 @@ impl Ownership {
     pub(crate) fn succeed(&mut self, before: &Self) {
         self.starts.clone_from(&before.starts);
         self.mirrored.clone_from(&before.mirrored);
+        self.copied_ends.clone_from(&before.copied_ends);
     }
 
     pub(crate) fn in_phase(&self, phase: Phase) -> Self {
@@ -417,6 +421,7 @@ impl From<TopicRole> for Ownership {
             name: stored.owner,
             starts: stored.starts,
             mirrored: stored.mirrored.map(Arc::new),
+            copied_ends: stored.copied_ends,
         }
     }
 }
@@ -433,6 +438,7 @@ impl From<Ownership> for TopicRole {
             is_vacant: owner.phase == Phase::Vacant,
             starts: owner.starts,
             mirrored: owner.mirrored.map(Arc::unwrap_or_clone),
+            copied_ends: owner.copied_ends,
         }
     }
 }

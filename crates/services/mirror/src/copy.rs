@@ -331,6 +331,7 @@ impl PartitionCopy {
             start: self.source_start,
             high_watermark: self.source_end.unwrap_or_default(),
             preferred_replica: None,
+            aborted: Vec::new(),
         });
         self.problem.clear();
         self.is_suspect = false;

@@ -11,6 +11,7 @@ mod cursor;
 mod failure;
 mod host;
 mod lag;
+mod late;
 mod log_steps;
 mod metrics;
 mod mirrors;

@@ -87,8 +87,7 @@ impl Collector for MirrorMetrics {
                 .flatten()
                 .flat_map(|it| it.1.partitions.values());
             let late = partitions
-                .flat_map(|it| &it.last)
-                .map(|it| it.late_records)
+                .map(crate::late::unfetched)
                 .fold(0, u64::saturating_add);
             let (topics, bytes) = (
                 self.of_topics(&board, mirror.is_restored),

@@ -13,10 +13,11 @@ use quipu_proto::{
         change_request::Change, mirror_call::Call, mirrors_server,
     },
     v1::{
-        ChangeMirrorRequest, CreateMirrorRequest, MirrorAccess, MirrorOptions, MirrorPlan,
-        MirrorSource, MirrorSpec, MirrorState, MirrorStatus, PromotionReview,
-        ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest,
-        VerifyMirrorResponse, change_mirror_request::Action,
+        ChangeMirrorRequest, CreateMirrorRequest, FetchLateRecordsRequest,
+        FetchLateRecordsResponse, MirrorAccess, MirrorOptions, MirrorPlan, MirrorSource,
+        MirrorSpec, MirrorState, MirrorStatus, PromotionReview, ReconfigureMirrorRequest,
+        ReviewPromotionRequest, VerifyMirrorRequest, VerifyMirrorResponse,
+        change_mirror_request::Action,
     },
 };
 use tokio::time::{sleep, timeout};
@@ -311,6 +312,25 @@ impl Mirrors {
         Box::pin(async move {
             self.0.catch_up().await?;
             review(&self.0, &self.0.mirror(&request.name)?, &request.topics).await
+        })
+    }
+
+    /// Lets the leader of a partition append some of the records that came after the promotion.
+    ///
+    /// # Errors
+    /// Returns an error if the partition is not promoted, or if a side does not answer.
+    pub fn fetch_late(
+        &self,
+        request: FetchLateRecordsRequest,
+    ) -> BoxFuture<'_, Result<FetchLateRecordsResponse, BrokerError>> {
+        Box::pin(async move {
+            self.0.check_level(CUTOVER_LEVEL)?;
+            let key = self
+                .0
+                .node
+                .partition_key(&request.topic, request.partition)?;
+            let reply = peer::on_leader(&self.0, key, Call::FetchLate(request)).await?;
+            Ok(reply.fetched.unwrap_or_default())
         })
     }
 

@@ -18,7 +18,7 @@ use tonic::{Response, Status};
 
 use crate::{
     host::{Host, Known, key_of},
-    offsets, verify,
+    late, offsets, verify,
 };
 
 /// A silent node must not hold up the status of the others.
@@ -43,6 +43,7 @@ pub(crate) fn perform(host: &Host, call: Call) -> BoxFuture<'_, Result<MirrorRep
                 reply.notes = Some(board.notes.lock().to_message());
             }
             Call::Verify(request) => reply.verified = Some(verify::verify(host, &request).await?),
+            Call::FetchLate(request) => reply.fetched = Some(late::fetch(host, &request).await?),
             Call::Store(copied) => reply.kept_groups = offsets::store(host, copied.groups).await?,
         }
         Ok(reply)

@@ -77,8 +77,9 @@ pub(crate) async fn review(
         topics,
         is_whole: names.is_empty(),
     };
-    let (blocked, schemas, groups, producers, rights, users, quotas) = tokio::join!(
+    let (blocked, late, schemas, groups, producers, rights, users, quotas) = tokio::join!(
         topics::blocked(&review),
+        topics::late(&review),
         schemas(&review),
         groups::concerns(&review),
         topics::producers(&review),
@@ -88,6 +89,7 @@ pub(crate) async fn review(
     );
     let checks = [
         ("the topics", blocked),
+        ("late records", late),
         ("the schemas", schemas),
         ("the groups", groups),
         ("the producers", producers),

@@ -13,7 +13,10 @@ use std::{
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason, Topic};
-use quipu_model::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicConfig, TopicId, acl::Acl};
+use quipu_model::{
+    Isolation, LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicConfig, TopicId,
+    acl::Acl,
+};
 use quipu_proto::v1::{MirrorAccess, MirrorSource};
 
 /// The size of the largest batch that a mirror copies, in bytes.
@@ -98,7 +101,7 @@ pub trait Source: fmt::Debug + Send + Sync + 'static {
 /// The holder of a quota, by `user`, `client-id` or `ip`. `None` stands for the default.
 pub type QuotaEntity = BTreeMap<String, Option<String>>;
 
-/// A fetch session with one broker. It reads uncommitted records.
+/// A fetch session with one broker.
 pub trait Fetcher: Send + 'static {
     /// Fetches from all partitions of the request. The answer can omit those without news.
     /// The partitions take turns if it cannot hold the records of all.
@@ -200,6 +203,8 @@ pub enum Bound {
     Start,
     /// The high watermark.
     End,
+    /// The first offset of an open transaction, or else the high watermark.
+    Stable,
     /// The first record that is not older, or the greatest number if there is none.
     Time(TimestampMs),
 }
@@ -211,6 +216,7 @@ pub struct Fetch {
     pub max_bytes: usize,
     pub max_partition_bytes: usize,
     pub max_wait: Duration,
+    pub isolation: Isolation,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -237,6 +243,8 @@ pub struct SourceRecords {
     pub high_watermark: Offset,
     /// The replica in this node's rack, which the next fetch should ask.
     pub preferred_replica: Option<BrokerId>,
+    /// For a committed read: the producer and the first offset of each aborted transaction.
+    pub aborted: Vec<(ProducerId, Offset)>,
 }
 
 #[derive(Clone, Debug)]

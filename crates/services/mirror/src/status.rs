@@ -15,6 +15,7 @@ use crate::{
     board::shortened,
     failure::explain,
     host::{Host, Known},
+    late::unfetched,
     peer::Reports,
 };
 
@@ -57,8 +58,8 @@ pub(crate) fn status_of(host: &Host, mut mirror: Known, reports: Reports) -> Mir
                 status.lag_ms = status.lag_ms.max(it.lag_ms);
             } else if it.late_records > 0 {
                 late.push(format!(
-                    "the source has taken {} late record(s) in {} after the promotion: move their producer, and send the records from offset {} on again",
-                    it.late_records, place(), it.end_offset
+                    "the source has taken {} late record(s) in {} after the promotion: move their producer, and run `quipu mirror fetch-late {name}`",
+                    it.late_records, place()
                 ));
             }
         }
@@ -114,6 +115,7 @@ fn of_partition(
         .get(&partition)
         .cloned()
         .unwrap_or_default();
+    let late_records = unfetched(&stored);
     let figures = stored
         .last
         .or_else(|| Some(reports.get(key)?.1.clone()))
@@ -132,6 +134,7 @@ fn of_partition(
         partition,
         failure,
         skipped: stored.skipped,
+        late_records,
         ..figures
     }
 }

@@ -87,6 +87,7 @@ pub(crate) async fn translate(
         let own: Vec<(Offset, Offset)> = own.into_iter().collect::<Result<_, _>>()?;
         let settings = settings?;
         let has_amqp_owner = has_amqp_owner(&settings);
+        let ages_by_timestamps = ages_by_timestamps(&settings);
         let (settings, omitted) = translate_settings(settings, spec.own_retention, is_usable);
         let topic = FollowedTopic {
             name: listed.name.to_string(),
@@ -94,6 +95,7 @@ pub(crate) async fn translate(
             partitions: listed.leaders.len() as u32,
             settings,
             has_amqp_owner,
+            ages_by_timestamps,
             starts: own.iter().map(|it| it.0.get()).collect(),
             ends: own.iter().map(|it| it.1.get()).collect(),
         };
@@ -127,6 +129,14 @@ fn source_id(
             }
         ))),
     }
+}
+
+/// Quipu and Redpanda keep a record with an old timestamp for a whole retention after its arrival.
+fn ages_by_timestamps(settings: &[Setting]) -> bool {
+    let is_own_clock =
+        |it: &Setting| it.name == "message.timestamp.type" && it.value == "LogAppendTime";
+    let is_not_kafka = |it: &Setting| it.name == QUIPU_SETTING || it.name.starts_with("redpanda.");
+    settings.iter().any(is_own_clock) || !settings.iter().any(is_not_kafka)
 }
 
 /// Release 0.4.0 does not name the owner of a topic, so its settings must tell.

@@ -117,6 +117,7 @@ async fn verify_with(
         max_bytes,
         max_partition_bytes: max_bytes,
         max_wait: Duration::from_secs(5),
+        isolation: Isolation::ReadUncommitted,
     };
     let fetcher = verifier.fetchers.entry(leader.broker);
     let fetcher = fetcher.or_insert_with(|| source.fetcher(leader.broker));

@@ -14,6 +14,11 @@ impl PartitionLog {
         inner.retention_point(policy, now, |end| unstable.any_below(end))
     }
 
+    /// Returns the first offset of the local segment that has an offset.
+    pub fn segment_start(&self, offset: Offset) -> Option<Offset> {
+        self.inner.lock().core.segment_at(offset).map(|it| it.base)
+    }
+
     /// Returns `false` if neither [`Self::roll_if_due`] nor [`Self::retention_point`] would have a
     /// result. Does not block.
     pub fn may_need_retention(&self, policy: RetentionPolicy, now: TimestampMs) -> bool {

@@ -327,3 +327,29 @@ fn a_copy_begins_at_a_time_and_a_comparison_continues() -> Result<()> {
     assert_eq!(run(&target, RECORDS), records);
     Ok(())
 }
+
+#[test]
+fn late_records_are_fetched_once() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    let fetch = "mirror fetch-late old";
+    run(&target, &create);
+    assert_refused(target.client(&words(fetch), b""), "not promoted");
+    run(&target, "mirror failover old --yes");
+    for _ in 0..2 {
+        run(&source, PRODUCE);
+        target.client_ok(&words(PRODUCE), b"new\n")?;
+        assert!(run(&target, "mirror promote old --dry-run").contains("has 3 late record(s)"));
+        assert_eq!(run(&target, fetch), "fetched 3 late record(s)\n");
+        assert_eq!(run(&target, fetch), "fetched 0 late record(s)\n");
+    }
+    let values = run(
+        &target,
+        "consume orders --partition 0 --from 6 --format raw",
+    );
+    assert_eq!(values, "new\na\nb\nc\n".repeat(2));
+    assert!(run(&target, RECORDS).contains("orders/0/11"));
+    run(&target, "mirror status old");
+    Ok(())
+}

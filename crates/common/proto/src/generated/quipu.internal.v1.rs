@@ -215,11 +215,11 @@ pub struct Mirror {
     /// Whether the selection leaves out the topics of brokers. Release 0.5 copies them.
     #[prost(bool, tag = "9")]
     pub skips_broker_topics: bool,
-    /// The selected topics of the source that do not exist here yet, sorted. No client can create them.
+    /// The selected topics that do not exist here yet, sorted. No client can create them.
     #[prost(string, repeated, tag = "10")]
     pub awaited: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The last ACLs with which the source has taken rights away: deleted ones that allow, and new ones
-    /// that deny.
+    /// The last ACLs with which the source has taken rights away: deleted ones that allow, and new
+    /// ones that deny.
     #[prost(message, repeated, tag = "11")]
     pub fences: ::prost::alloc::vec::Vec<super::super::v1::Acl>,
 }
@@ -248,6 +248,9 @@ pub struct MirroredTopic {
     /// Whether an AMQP queue owns the topic in the source.
     #[prost(bool, tag = "8")]
     pub has_amqp_owner: bool,
+    /// Whether the retention of the source goes by the timestamps of the records.
+    #[prost(bool, tag = "9")]
+    pub ages_by_timestamps: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirroredPartition {
@@ -264,6 +267,23 @@ pub struct MirroredPartition {
     /// The end of the source when the topic was created here. The first copy lasts until there.
     #[prost(uint64, tag = "5")]
     pub first_end: u64,
+    /// From feature level 12.
+    #[prost(message, optional, tag = "6")]
+    pub late: ::core::option::Option<LateFetch>,
+}
+/// The last range of late records that an operator has asked for, in offsets of the source.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LateFetch {
+    /// The log has all records before it. The fetch is complete when it equals `until`.
+    #[prost(uint64, tag = "1")]
+    pub from: u64,
+    #[prost(uint64, tag = "2")]
+    pub until: u64,
+    /// It writes only this range, so its last batch shows the progress.
+    #[prost(int64, tag = "3")]
+    pub producer_id: i64,
+    #[prost(int64, tag = "4")]
+    pub began_ms: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MirrorFailure {
@@ -498,6 +518,9 @@ pub struct TopicRole {
     pub starts: ::prost::alloc::vec::Vec<u64>,
     #[prost(message, optional, tag = "6")]
     pub mirrored: ::core::option::Option<MirroredTopic>,
+    /// For each partition, the end of the copied records that age by their timestamps.
+    #[prost(uint64, repeated, tag = "7")]
+    pub copied_ends: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `TopicRole`.
 pub mod topic_role {

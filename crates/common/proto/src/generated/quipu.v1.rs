@@ -6502,7 +6502,7 @@ pub struct MirroredPartitionStatus {
     /// The transactions that are open, or that a failover has aborted.
     #[prost(uint32, tag = "11")]
     pub open_transactions: u32,
-    /// The offsets that the source has added after the promotion.
+    /// The offsets that the source has added after the promotion, and that nobody has fetched.
     #[prost(uint64, tag = "12")]
     pub late_records: u64,
 }
@@ -6645,6 +6645,32 @@ pub struct PromotionConcern {
     /// Whether the promotion cannot end before the remedy.
     #[prost(bool, tag = "5")]
     pub blocks: bool,
+}
+/// Appends the committed records that the source has taken after the end of the copy, each once. A
+/// client repeats the request until it is done. It needs feature level 12.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchLateRecordsRequest {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub partition: u32,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FetchLateRecordsResponse {
+    /// The records that this request has appended.
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// Whether the partition has all that the source had at the first request.
+    #[prost(bool, tag = "2")]
+    pub is_done: bool,
+    /// With `is_done`: the offsets that the source has beyond that, also in open transactions.
+    #[prost(uint64, tag = "3")]
+    pub newer_records: u64,
+    /// The offsets that the source has deleted before they were fetched.
+    #[prost(uint64, tag = "4")]
+    pub deleted_records: u64,
 }
 /// Compares some megabytes of one partition with the source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -6929,6 +6955,31 @@ pub mod mirrors_client {
                 .insert(GrpcMethod::new("quipu.v1.Mirrors", "ReviewPromotion"));
             self.inner.unary(req, path, codec).await
         }
+        /// Appends the records that a forgotten producer has written to the source after a promotion.
+        pub async fn fetch_late_records(
+            &mut self,
+            request: impl tonic::IntoRequest<super::FetchLateRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchLateRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Mirrors/FetchLateRecords",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Mirrors", "FetchLateRecords"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Compares a part of a partition with the source.
         pub async fn verify_mirror(
             &mut self,
@@ -6998,6 +7049,14 @@ pub mod mirrors_server {
             &self,
             request: tonic::Request<super::ReviewPromotionRequest>,
         ) -> std::result::Result<tonic::Response<super::PromotionReview>, tonic::Status>;
+        /// Appends the records that a forgotten producer has written to the source after a promotion.
+        async fn fetch_late_records(
+            &self,
+            request: tonic::Request<super::FetchLateRecordsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::FetchLateRecordsResponse>,
+            tonic::Status,
+        >;
         /// Compares a part of a partition with the source.
         async fn verify_mirror(
             &self,
@@ -7295,6 +7354,51 @@ pub mod mirrors_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReviewPromotionSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Mirrors/FetchLateRecords" => {
+                    #[allow(non_camel_case_types)]
+                    struct FetchLateRecordsSvc<T: Mirrors>(pub Arc<T>);
+                    impl<
+                        T: Mirrors,
+                    > tonic::server::UnaryService<super::FetchLateRecordsRequest>
+                    for FetchLateRecordsSvc<T> {
+                        type Response = super::FetchLateRecordsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::FetchLateRecordsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Mirrors>::fetch_late_records(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = FetchLateRecordsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -241,6 +241,7 @@ fn admin_methods() -> Vec<Method> {
         method("Mirrors/ChangeMirror", &[cluster(Alter)], ()),
         method("Mirrors/ReconfigureMirror", &[cluster(Alter)], ()),
         method("Mirrors/ReviewPromotion", &[cluster(Alter)], ()),
+        method("Mirrors/FetchLateRecords", &[cluster(Alter)], ()),
         method("Mirrors/VerifyMirror", &[cluster(Alter)], ()),
         method("Amqp/DescribeAmqp", &[], ()),
         method("Amqp/ImportAmqp", &[cluster(AlterConfigs)], ()),

@@ -5,7 +5,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use quipu_broker::mirror::{
     Answer, BrokerId, Fetch, Fetched, Fetcher, MAX_BATCH_BYTES, SourcePartition, SourceRecords,
 };
-use quipu_model::Offset;
+use quipu_model::{Isolation, Offset, ProducerId};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -125,6 +125,7 @@ impl KafkaFetcher {
         let request = FetchRequest {
             max_wait_ms: milliseconds(fetch.max_wait),
             min_bytes: 1,
+            isolation_level: i8::from(fetch.isolation == Isolation::ReadCommitted),
             max_bytes: i32::try_from(max_bytes).unwrap_or(i32::MAX),
             rack_id: self.rack.clone(),
             ..self
@@ -249,7 +250,12 @@ fn topic_id(partition: &SourcePartition) -> Uuid {
 fn records(topic: &str, data: &PartitionData) -> Result<SourceRecords> {
     check(data.error_code, "Read", &format_args!("topic {topic}"))?;
     let end = u64::try_from(data.high_watermark).map_err(|_| unanswered("topic", topic))?;
+    let aborted = data.aborted_transactions.iter().flatten().map(|it| {
+        let first = u64::try_from(it.first_offset).unwrap_or(0);
+        (ProducerId::new(it.producer_id), Offset::new(first))
+    });
     Ok(SourceRecords {
+        aborted: aborted.collect(),
         batches: data.records.clone().unwrap_or_default(),
         start: Offset::new(u64::try_from(data.log_start_offset).unwrap_or(0)),
         high_watermark: Offset::new(end),

@@ -7,7 +7,7 @@ use quipu_broker::mirror::{
     Fetch, FetchFrom, Fetched, Fetcher, MirrorAccess, MirrorSecrets, MirrorSource, Source,
     SourceErrorKind, SourceOpener, SourcePartition,
 };
-use quipu_model::{LeaderEpoch, Offset, PartitionId};
+use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     join,
@@ -141,6 +141,7 @@ async fn fetch(fetcher: &mut dyn Fetcher, offsets: &[u64]) -> Result<Vec<Fetched
         max_bytes: 1000,
         max_partition_bytes: 1000,
         max_wait: Duration::ZERO,
+        isolation: Isolation::ReadUncommitted,
     };
     fetcher.fetch(&request).await
 }

@@ -280,7 +280,7 @@ fn offsets_request(led: &Led<'_>, bound: Bound) -> ListOffsetsRequest {
         current_leader_epoch: epoch.get(),
         timestamp: match bound {
             Bound::Start => EARLIEST,
-            Bound::End => LATEST,
+            Bound::End | Bound::Stable => LATEST,
             Bound::Time(time) => time.get().max(0),
         },
     };
@@ -290,6 +290,7 @@ fn offsets_request(led: &Led<'_>, bound: Bound) -> ListOffsetsRequest {
     });
     ListOffsetsRequest {
         replica_id: CONSUMER_REPLICA_ID,
+        isolation_level: i8::from(bound == Bound::Stable),
         topics: topics.collect(),
         ..ListOffsetsRequest::default()
     }

@@ -50,6 +50,7 @@ pub(super) fn alter_mirror(image: &MetadataImage, alter: AlterMirror, down: &[No
             (name, find()?),
             topics.names,
         ))),
+        Some(Step::Late(made)) => Ok(Vec::from_iter(progress::late(image, name, made))),
         None => Err(invalid("the change of a mirror has no step".to_owned())),
     }
 }
@@ -64,7 +65,7 @@ fn mirror_record(name: &str, mirror: Option<Mirror>) -> Record {
 }
 
 fn topic_record(topic: &Topic, mirrored: MirroredTopic) -> Record {
-    let owner = match (mirrored.state(), topic.stored_owner()) {
+    let mut owner = match (mirrored.state(), topic.stored_owner()) {
         (MirrorState::Promoted, Some(owner)) if owner.role != Role::Mirror => owner.clone(),
         // The limits of an AMQP queue would delete its waiting messages from a log. A vacant topic
         // keeps them until the queue is declared again, and then belongs to it.
@@ -74,8 +75,25 @@ fn topic_record(topic: &Topic, mirrored: MirroredTopic) -> Record {
         (MirrorState::Promoted, _) => Ownership::LOG,
         _ => return mirrored_record(topic.id, mirrored),
     };
-    let mirrored = Some(Arc::new(mirrored));
-    role_record(topic.id, Some(Ownership { mirrored, ..owner }))
+    if mirrored.ages_by_timestamps
+        && !mirrored.own_retention
+        && topic
+            .mirrored()
+            .is_some_and(|it| it.state() != MirrorState::Promoted)
+    {
+        let end = |number| {
+            mirrored
+                .partitions
+                .get(&number)?
+                .last
+                .as_ref()
+                .map(|it| it.end_offset)
+        };
+        let numbers = 0..topic.assignments.len() as u32;
+        owner.copied_ends = numbers.map(|it| end(it).unwrap_or(0)).collect();
+    }
+    owner.mirrored = Some(Arc::new(mirrored));
+    role_record(topic.id, Some(owner))
 }
 
 fn mirrored_record(id: TopicId, mirrored: MirroredTopic) -> Record {
@@ -156,6 +174,7 @@ fn add(
 ) -> Decided {
     mirrored.source_topic_id = topic.source_topic_id;
     mirrored.has_amqp_owner = topic.has_amqp_owner;
+    mirrored.ages_by_timestamps = topic.ages_by_timestamps;
     for (number, floor) in (0..).zip(topic.starts) {
         let partition = MirroredPartition {
             floor,
@@ -180,13 +199,10 @@ fn add(
 fn adapt(image: &MetadataImage, topic: &Topic, wanted: &FollowedTopic, down: &[NodeId]) -> Decided {
     let settings = topic.settings_after(&wanted.settings);
     let mut records = Vec::from_iter(settings_record(image, topic, settings)?);
-    let has_amqp_owner = wanted.has_amqp_owner;
-    if let Some(before) = topic
-        .mirrored()
-        .filter(|it| it.has_amqp_owner != has_amqp_owner)
-    {
+    if let Some(before) = topic.mirrored().filter(|_| !topic.has_traits_of(wanted)) {
         let after = MirroredTopic {
-            has_amqp_owner,
+            has_amqp_owner: wanted.has_amqp_owner,
+            ages_by_timestamps: wanted.ages_by_timestamps,
             ..before.clone()
         };
         records.push(topic_record(topic, after));

@@ -32,6 +32,7 @@ fn answer(batches: &[RecordBatch]) -> SourceRecords {
         start: ZERO,
         high_watermark: Offset::new(100),
         preferred_replica: None,
+        aborted: Vec::new(),
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use quipu_metadata::BrokerError;
-use quipu_model::Offset;
+use quipu_model::{Isolation, Offset};
 use quipu_proto::{peer::v1::FollowedTopic, v1::MirrorPlan};
 use tokio::time::{Instant, timeout_at};
 
@@ -106,6 +106,7 @@ async fn read_some(
         max_bytes: MAX_BYTES,
         max_partition_bytes: MAX_PARTITION_BYTES,
         max_wait: Duration::ZERO,
+        isolation: Isolation::ReadUncommitted,
     };
     let answer = match fetcher.fetch(&fetch).await {
         // The copy finds the partition that is at fault, and stops only that one.

@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use quipu_metadata::MetadataImage;
-use quipu_model::PartitionKey;
+use quipu_model::{Isolation, PartitionKey};
 use quipu_node::MemoryPermit;
 use quipu_proto::v1::MirrorState;
 use tokio::time::{Instant, sleep_until};
@@ -168,6 +168,7 @@ impl Lanes {
             } else {
                 MAX_WAIT
             },
+            isolation: Isolation::ReadUncommitted,
         };
         let (host, ready_at) = (Arc::clone(&self.host), self.ready_at);
         Some(Box::pin(async move {

@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use quipu_model::{TimestampMs, TopicName};
+use quipu_model::{PartitionId, TimestampMs, TopicName};
 use quipu_proto::v1::{MirrorState, PromotionConcern};
 use tokio::time::sleep;
 
 use super::{Concerns, Review, concern};
 use crate::{
+    late::first_unfetched,
     selection::Choice,
     source::{Bound, SourcePartition, since},
     status::keys,
@@ -93,6 +94,68 @@ pub(super) fn omitted(review: &Review<'_>) -> Vec<PromotionConcern> {
         concern("omitted_topic", &it.name, problem, &remedy)
     });
     each.collect()
+}
+
+/// The steward notices late records only for an hour.
+pub(super) async fn late(review: &Review<'_>) -> Concerns {
+    let (listed, name, mut found) = (
+        review.catalog.by_name(),
+        &review.mirror.spec.name,
+        Vec::new(),
+    );
+    let (mut partitions, mut firsts) = (Vec::new(), Vec::new());
+    for topic in &review.topics {
+        let mirrored = topic
+            .mirrored()
+            .filter(|it| it.state() == MirrorState::Promoted);
+        let original = listed
+            .get(topic.name.as_str())
+            .filter(|it| it.is_original_of(topic));
+        let Some((mirrored, original)) = mirrored.zip(original) else {
+            continue;
+        };
+        for (number, first) in mirrored
+            .partitions
+            .iter()
+            .filter_map(|it| Some((it.0, first_unfetched(it.1)?)))
+        {
+            partitions.push(SourcePartition::of(topic, PartitionId::new(*number)));
+            firsts.push(first);
+        }
+        if original.leaders.len() > mirrored.partitions.len() {
+            let problem = format!("topic {} has got more partitions at the source", topic.name);
+            let remedy = "copy their records with a consumer";
+            found.push(concern(
+                "late_records",
+                topic.name.as_str(),
+                problem,
+                remedy,
+            ));
+        }
+    }
+    let (ends, mut counts) = (
+        review.source.offsets(&partitions, Bound::End).await?,
+        BTreeMap::<_, u64>::new(),
+    );
+    for ((partition, first), end) in partitions.iter().zip(firsts).zip(ends) {
+        let count = counts.entry(&*partition.topic).or_default();
+        *count = count.saturating_add(end?.get().saturating_sub(first));
+    }
+    let remedy = format!("move their producer, and run `quipu mirror fetch-late {name}`");
+    found.extend(
+        counts
+            .into_iter()
+            .filter(|it| it.1 > 0)
+            .map(|(topic, count)| {
+                concern(
+                    "late_records",
+                    topic,
+                    format!("topic {topic} has {count} late record(s)"),
+                    &remedy,
+                )
+            }),
+    );
+    Ok(found)
 }
 
 pub(super) async fn producers(review: &Review<'_>) -> Concerns {

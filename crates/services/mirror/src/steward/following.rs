@@ -56,8 +56,7 @@ pub(super) async fn topics(round: &Round<'_>, of_settings: bool) -> Problems {
             (Ok(it), Some((topic, _)))
                 if of_settings
                     && topic.settings_after(&it.topic.settings) == *topic.settings
-                    && topic.mirrored().map(|it| it.has_amqp_owner)
-                        == Some(it.topic.has_amqp_owner) => {}
+                    && topic.has_traits_of(&it.topic) => {}
             (Ok(it), _) => changed.push(it.topic),
             (Err(error), _) => problems.push(format!(
                 "topic {:.249} does not follow: {error}",

@@ -17,10 +17,10 @@ type Place = (Offset, u32);
 
 #[derive(Debug, Default)]
 pub(super) struct Stored {
-    start: Offset,
+    pub(super) start: Offset,
     end: Offset,
     is_stable: bool,
-    batches: Vec<RecordBatch>,
+    pub(super) batches: Vec<RecordBatch>,
 }
 
 /// Fails unless the broker leads the partition.

@@ -1,6 +1,7 @@
 //! An operator who mirrors one source after another, and ends each by a promotion or a failover.
 
 mod checks;
+mod late;
 mod source;
 
 use std::time::Duration;
@@ -39,6 +40,8 @@ struct Migration {
     ending: Option<(Action, Instant)>,
     /// Whether a restore or a recovery can have taken records or metadata.
     is_rewound: bool,
+    /// Whether the promoted topic was compared, and the source has taken late records since.
+    has_late_records: bool,
 }
 
 impl Workload for Migrations {
@@ -52,6 +55,7 @@ impl Workload for Migrations {
                         source: Model::start(&mut guest.rng, guest.cluster.mutant),
                         ending: None,
                         is_rewound: false,
+                        has_late_records: false,
                     })
                     .clone();
                 let result = match migration.ending {
@@ -128,6 +132,13 @@ impl Migrations {
         }
     }
 
+    fn write_late(&self, source: &Model, rng: &mut Rng) {
+        if let Some(migration) = &mut *self.0.lock() {
+            late::write(source, rng);
+            migration.has_late_records = true;
+        }
+    }
+
     /// Takes one step towards the end of the migration. Succeeds when it is checked and removed.
     async fn end(&self, guest: &mut Guest) -> Result<(), BrokerError> {
         let migration = self.0.lock().clone();
@@ -135,6 +146,7 @@ impl Migrations {
             source,
             ending: Some((action, decided)),
             is_rewound,
+            has_late_records,
         }) = migration
         else {
             return Ok(());
@@ -169,7 +181,17 @@ impl Migrations {
             }
             match status.topics.first() {
                 _ if is_rewound => {}
-                Some(topic) => compare(guest, topic, &source).await?,
+                Some(topic) if topic.is_failover => compare(guest, topic, &source).await?,
+                Some(topic) => {
+                    if !has_late_records {
+                        compare(guest, topic, &source).await?;
+                        self.write_late(&source, &mut guest.rng);
+                    }
+                    let check = late::fetch_and_check(guest, topic, &source).await?;
+                    if self.0.lock().as_ref().is_some_and(|it| !it.is_rewound) {
+                        guest.cluster.invariants.note(check);
+                    }
+                }
                 None if action == Action::Failover => {}
                 None => guest.cluster.invariants.note(violated(
                     "promoted",

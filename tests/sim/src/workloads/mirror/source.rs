@@ -3,7 +3,7 @@
 //! Its first partition can lose its end once, as in an unclean election. Its second one starts
 //! above zero and deletes old records. Both have gaps, and transactions with markers like Kafka's.
 
-use std::{cell::RefCell, sync::Arc, time::Duration};
+use std::{cell::RefCell, ops::Range, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_broker::mirror::{
@@ -101,6 +101,26 @@ impl Log {
         }
     }
 
+    /// Returns the offsets from the first record of each aborted transaction to after its marker.
+    pub(super) fn aborted(&self) -> Vec<Range<Offset>> {
+        let (mut aborted, mut first) = (Vec::new(), None);
+        for batch in self
+            .batches
+            .iter()
+            .filter(|it| it.header().is_transactional())
+        {
+            let header = batch.header();
+            let since = *first.get_or_insert(header.base_offset);
+            if let Some(marker) = Marker::parse(header, batch.bytes()) {
+                aborted.extend(
+                    (marker.decision == Decision::Abort).then(|| since..header.next_offset()),
+                );
+                first = None;
+            }
+        }
+        aborted
+    }
+
     fn read(&self, from: &FetchFrom, mutant: Option<Mutant>) -> Result<SourceRecords, SourceError> {
         if from.leader_epoch.get() != self.epoch {
             return Err(SourceError::new(
@@ -149,6 +169,12 @@ impl Log {
             start: self.start,
             high_watermark: self.end(),
             preferred_replica: None,
+            aborted: self
+                .aborted()
+                .into_iter()
+                .filter(|it| it.end > from.offset)
+                .map(|it| (PRODUCER.id, it.start))
+                .collect(),
         })
     }
 }

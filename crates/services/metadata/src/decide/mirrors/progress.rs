@@ -5,7 +5,7 @@ use quipu_proto::{
         Mirror, MirrorFailure, MirroredPartition, MirroredTopic, metadata_record::Record,
         mirror_failure::Cause,
     },
-    peer::v1::{MirrorProgress, TopicProgress},
+    peer::v1::{LateProgress, MirrorProgress, TopicProgress},
     v1::{
         MirrorState::{Promoted, Promoting, Stopping},
         SkippedOffsets,
@@ -50,6 +50,21 @@ pub(super) fn decide(
     }
     records.extend((next != *mirror).then(|| mirror_record(name, Some(next))));
     records
+}
+
+pub(super) fn late(image: &MetadataImage, name: &str, made: LateProgress) -> Option<Record> {
+    let topic = image.topic_by_id(parse_id(&made.topic_id))?;
+    let mut after = topic.mirrored().filter(|it| it.mirror == name)?.clone();
+    let partition = after.partitions.get_mut(&made.partition)?;
+    let (last, late) = (partition.last.as_mut()?, made.after?);
+    if partition.late != made.before {
+        return None;
+    }
+    last.late_records = last
+        .late_records
+        .max(late.until.saturating_sub(last.end_offset));
+    partition.late = Some(late);
+    Some(topic_record(topic, after))
 }
 
 fn advanced(
