@@ -114,7 +114,8 @@ class Migration:
             self.cluster.nodes[number].spawn()
         writer.commit_transaction(TIMEOUT)
         self.cluster.wait_until_healthy()
-        self.terminal.run(self.terminal.block("mirror promote"))
+        for words in ["--acls=false", "promote old --dry-run", "promote old\n"]:
+            self.terminal.run(self.terminal.block(words))
 
     def check_topics(self):
         logs.compare(self.kafka, self.cluster.bootstrap)
@@ -139,6 +140,8 @@ class Migration:
             return "after its promotion" in self.cluster.quipu("mirror", "status").stderr
 
         eventually(reports, "the status misses the late record", TIMEOUT, 1)
+        self.terminal.run(self.terminal.block("fetch-late"))
+        expect("the late record follows", logs.values(quipu, "payments").count("late") == 1)
         self.terminal.run(self.terminal.block("mirror delete"))
 
 

@@ -18,6 +18,7 @@ TIMEOUT = 180
 SCRIPTS = {
     "kafka-storage.sh": ("kafka", "kafka.tools.StorageTool"),
     "kafka-server-start.sh": ("kafka", "kafka.Kafka"),
+    "kafka-configs.sh": ("kafka", "org.apache.kafka.tools.ConfigCommand"),
     "kafka-consumer-groups.sh": ("kafka", "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand"),
     "kafka-console-consumer.sh": ("kafka", "org.apache.kafka.tools.consumer.ConsoleConsumer"),
     "connect-mirror-maker.sh": ("mirror", "org.apache.kafka.connect.mirror.MirrorMaker"),
