@@ -2,6 +2,7 @@
 
 use anyhow::{Result, bail};
 use clap::Args;
+use futures::FutureExt;
 use quipu_client::operations::{
     Operations,
     mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus, PromotionReview},
@@ -56,15 +57,14 @@ pub(super) async fn promote(args: &PromoteArgs) -> Result<()> {
     let remains = format!(
         "the promotion stays armed, and takes effect for good once the source is quiet: cancel it with `{cancel}`"
     );
-    let switching = async {
-        switch(&operations, &args.switch, MirrorAction::Promote, &remains).await?;
-        // The promotion can have waited for long.
-        if !args.switch.no_wait {
-            review::show(&operations, selection, &before).await;
-        }
-        Ok(())
-    };
-    watch::interruptible(switching, &remains).await
+    let switching = switch(&operations, &args.switch, MirrorAction::Promote, &remains);
+    watch::interruptible(switching, &remains).await?;
+    if args.switch.no_wait {
+        return Ok(());
+    }
+    // The promotion can have waited for long.
+    let reviewing = review::show(&operations, selection, &before).map(|_| Ok(()));
+    watch::interruptible(reviewing, "the promotion is complete").await
 }
 
 pub(super) async fn failover(args: &FailoverArgs) -> Result<()> {

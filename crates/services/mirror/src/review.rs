@@ -4,10 +4,12 @@ mod access;
 mod groups;
 mod topics;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use futures::future::{BoxFuture, join_all};
 use quipu_metadata::{BrokerError, MetadataImage, Topic};
 use quipu_proto::v1::{MirrorState, MirrorStatus, PromotionConcern, PromotionReview};
+use tokio::time::timeout;
 
 use crate::{
     host::{Host, Known, invalid},
@@ -19,6 +21,8 @@ use crate::{
 
 /// A review lists so many concerns of one kind.
 const MAX_CONCERNS: usize = 200;
+/// One check that hangs must not cost the findings of the others.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(18);
 
 /// The state of both clusters.
 struct Review<'a> {
@@ -77,31 +81,27 @@ pub(crate) async fn review(
         topics,
         is_whole: names.is_empty(),
     };
-    let (blocked, late, schemas, groups, producers, rights, users, quotas) = tokio::join!(
-        topics::blocked(&review),
-        topics::late(&review),
-        schemas(&review),
-        groups::concerns(&review),
-        topics::producers(&review),
-        access::rights(&review),
-        access::users(&review),
-        access::quotas(&review),
-    );
-    let checks = [
-        ("the topics", blocked),
-        ("late records", late),
-        ("the schemas", schemas),
-        ("the groups", groups),
-        ("the producers", producers),
-        ("the ACLs", rights),
-        ("the users", users),
-        ("the quotas", quotas),
-        ("the other topics", Ok(topics::omitted(&review))),
+    let checks: [(_, BoxFuture<'_, _>); _] = [
+        ("the topics", Box::pin(topics::blocked(&review))),
+        ("late records", Box::pin(topics::late(&review))),
+        ("the schemas", Box::pin(schemas(&review))),
+        ("the groups", Box::pin(groups::concerns(&review))),
+        ("the producers", Box::pin(topics::producers(&review))),
+        ("the ACLs", Box::pin(access::rights(&review))),
+        ("the users", Box::pin(access::users(&review))),
+        ("the quotas", Box::pin(access::quotas(&review))),
     ];
-    let mut concerns = Vec::new();
-    for (subject, found) in checks {
-        concerns.extend(found.map_or_else(|it| vec![unchecked(subject, &it)], shortened));
-    }
+    let checks = checks.map(|(subject, check)| async move {
+        let slow = |_| {
+            Err(invalid(format!(
+                "the source has not answered within {CHECK_TIMEOUT:?}"
+            )))
+        };
+        let found = timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(slow);
+        found.map_or_else(|it| vec![unchecked(subject, &it)], shortened)
+    });
+    let mut concerns = join_all(checks).await.concat();
+    concerns.extend(shortened(topics::omitted(&review)));
     concerns.sort_by_key(|it| (!it.blocks, it.kind == "unchecked"));
     Ok(PromotionReview { concerns })
 }

@@ -15,7 +15,10 @@ use crate::{
 };
 
 pub(super) async fn users(brokers: &Brokers) -> Result<Vec<String>> {
-    let request = DescribeUserScramCredentialsRequest { users: None };
+    // An empty list means all users too. Kafka never answers if it denies a request without one.
+    let request = DescribeUserScramCredentialsRequest {
+        users: Some(Vec::new()),
+    };
     let response = brokers.call_any(&request).await?;
     if response.error_code != ErrorCode::SecurityDisabled.code() {
         check(response.error_code, "Describe", &"the cluster")?;

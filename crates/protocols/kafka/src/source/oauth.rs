@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
 use quipu_auth::SecretString;
 use quipu_broker::mirror::MirrorAccess;
@@ -93,6 +93,11 @@ impl TokenClient {
                 "the server at --source-token-url does not answer ({error})"
             ))
         })?;
+        if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
+            return Err(unavailable(format!(
+                "the server at --source-token-url answers with status {status}: try again"
+            )));
+        }
         let json: Value = serde_json::from_slice(&body).unwrap_or_default();
         let is_token = |it: &&str| !it.is_empty() && it.bytes().all(|it| it.is_ascii_graphic());
         let token = json["access_token"].as_str().filter(is_token);
