@@ -11,7 +11,7 @@ import tempfile
 import threading
 import time
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, TopicPartition
 from confluent_kafka.admin import AclBinding, AclBindingFilter, AdminClient, OffsetSpec
 
 import checks
@@ -175,6 +175,12 @@ class Rehearsal:
         expect("a group that has moved twice has read each record once", sorted(self.billed) == everything)
         lagging = numbers(read(self.kafka, "audit"))
         expect("a group with a lag continues", lagging == everything[len(BEFORE) :])
+        read(self.kafka, "audit", commits=True)
+        for deleted in self.admin.delete_records([TopicPartition(TOPIC, 0, OFFSET_END)]).values():
+            deleted.result(TIMEOUT)
+        printed = self.go_back()
+        expect("a late repetition writes nothing, after Kafka's deletions too", "returned 0 record(s)" in printed)
+        expect("it moves no group back", "group audit stays" in printed and not numbers(read(self.kafka, "audit")))
 
 
 def run(binary):
