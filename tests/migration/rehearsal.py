@@ -167,7 +167,8 @@ class Rehearsal:
 
     def check_return(self):
         printed = self.go_back()
-        expect(f"a repetition writes nothing twice: {printed}", "returned 0 record(s)\nmoved" in printed)
+        expected = ["returned 0 record(s)", "start the programs with Kafka"]
+        expect(f"a repetition writes nothing twice: {printed}", all(it in printed for it in expected))
         everything = [*BEFORE, *DURING, *AFTER, *LATE, *UNREAD]
         expect("Kafka has each record once", numbers(read(self.kafka, "counter")) == everything)
         expect("Quipu has each record once", numbers(read(self.quipu, "counter")) == everything)
@@ -189,7 +190,7 @@ def run(binary):
     ports = {number: [f"127.0.0.1:{free_port()}" for _ in range(2)] for number in (1, 2, 3)}
     kafka, voters = ports[1][0], ",".join(f"{number}@{it[1]}" for number, it in ports.items())
     with contextlib.ExitStack() as stack:
-        # The cluster needs security for its ACLs. The programs stay anonymous, as they are in Kafka.
+        # ACLs need security. The programs stay anonymous, as they are in Kafka.
         subprocess.run([binary, "cert", "init", folder / "certs", "--node", "127.0.0.1"], check=True, capture_output=True)
         flags = ["--certs-dir", folder / "certs/nodes/127.0.0.1", "--tls=optional", "--authorize=log"]
         cluster = stack.enter_context(contextlib.closing(Cluster(binary, lambda _: flags)))

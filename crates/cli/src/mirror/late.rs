@@ -33,16 +33,22 @@ pub(super) async fn run(args: &Selection) -> Result<()> {
     let requests = topics.iter().flat_map(|topic| {
         // A partition that was added here has no figures of the source.
         let copied = topic.partitions.iter().filter(|it| it.leader > 0);
-        copied.map(|it| FetchLateRecordsRequest {
-            name: name.clone(),
-            topic: topic.name.clone(),
-            partition: it.partition,
+        let count = copied.clone().count() as u32;
+        copied.map(move |it| {
+            let request = FetchLateRecordsRequest {
+                name: name.clone(),
+                topic: topic.name.clone(),
+                partition: it.partition,
+            };
+            (request, count)
         })
     });
     let count = Cell::new(0);
-    let fetching = stream::iter(requests).map(async |request| {
+    let fetching = stream::iter(requests).map(async |(request, partitions)| {
         let label = format!("{}/{}", request.topic, request.partition);
-        let result = fetch(&operations, &request, &count).await.context(label);
+        let result = fetch(&operations, (&request, partitions), &count)
+            .await
+            .context(label);
         result.err().map(|it| format!("{it:#}"))
     });
     let problems: Vec<_> = fetching.buffered(MAX_CONCURRENT_PARTITIONS).collect().await;
@@ -74,24 +80,29 @@ pub(super) async fn run(args: &Selection) -> Result<()> {
 
 async fn fetch(
     operations: &Operations,
-    request: &FetchLateRecordsRequest,
+    (request, partitions): (&FetchLateRecordsRequest, u32),
     count: &Cell<u64>,
 ) -> Result<()> {
     let (mut ranges, mut deleted) = (0, 0);
-    let newer = loop {
+    let last = loop {
         let part = operations.fetch_late_records(request).await?;
         count.update(|it| it + part.records);
         progress::show(&format!("fetched {} late record(s)", count.get()))?;
         deleted = part.deleted_records.max(deleted);
         ranges += usize::from(part.is_done);
         if part.is_done && (part.newer_records == 0 || ranges == MAX_RANGES) {
-            break part.newer_records;
+            break part;
         }
     };
     ensure!(
         deleted == 0,
         "the source has deleted {deleted} late record(s) before they were fetched"
     );
+    ensure!(
+        request.partition > 0 || last.source_partitions <= partitions,
+        "the topic has got partitions from {partitions} on at the source: copy their records with a consumer"
+    );
+    let newer = last.newer_records;
     ensure!(
         newer == 0,
         "the source has {newer} newer record(s), or an open transaction: stop the producer, and run the command again"

@@ -18,7 +18,7 @@ use quipu_console::mirrors::Lag;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::{change::Selection, verified::Verified};
+use super::{change::Selection, verified::Verified, watch};
 use crate::{progress, table};
 
 /// Each comparison holds some megabytes on a node.
@@ -52,6 +52,15 @@ struct Comparison<'a> {
 }
 
 pub(super) async fn run(args: &VerifyArgs) -> Result<()> {
+    match args.progress_file {
+        Some(_) => {
+            watch::interruptible(verify(args), "another run with the same file continues").await
+        }
+        None => verify(args).await,
+    }
+}
+
+async fn verify(args: &VerifyArgs) -> Result<()> {
     let selection = &args.selection;
     let operations = selection.connect.connect().await?.operations();
     let mirror = operations.mirror(&selection.name).await?;

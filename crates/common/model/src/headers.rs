@@ -49,6 +49,8 @@ pub const KAFKA_DEAD_LETTER_PREFIX: &str = "__dlq.errors.";
 /// The place of a record that a mirror has fetched after its promotion, in the source, as
 /// `topic/partition/offset`.
 pub const LATE_RECORD: &str = "quipu-late-record";
+/// The place in Quipu of a record that has returned to Kafka, as `topic/partition/offset`.
+pub const RETURNED_RECORD: &str = "quipu-returned-record";
 /// The dead letter from which a record was redriven, as `topic/partition/offset`.
 pub const REDRIVEN: &str = "quipu-redriven";
 /// The group for which a record was redriven. Other queues of the topic skip the record.

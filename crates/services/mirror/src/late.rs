@@ -13,7 +13,7 @@ use quipu_model::{
     Isolation, Offset, PartitionId, PartitionKey, ProducerEpoch, ProducerId, RecordBatch, Sequence,
     TimestampMs,
     batch::{BatchBuilder, Compression, Record, RecordHeader},
-    headers::LATE_RECORD,
+    headers::{LATE_RECORD, RETURNED_RECORD},
 };
 use quipu_node::{Payload, Records};
 use quipu_proto::{
@@ -106,7 +106,10 @@ pub(crate) async fn fetch(
         original: SourcePartition::of(topic, number),
         leader,
     };
-    transfer.run().await
+    Ok(FetchLateRecordsResponse {
+        source_partitions: listed.leaders.len() as u32,
+        ..transfer.run().await?
+    })
 }
 
 impl Transfer<'_> {
@@ -221,6 +224,7 @@ impl Transfer<'_> {
         response: &mut FetchLateRecordsResponse,
     ) -> Result<bool, BrokerError> {
         let (mut position, until) = (self.position(range).await?, Offset::new(range.until));
+        position.0 = position.0.max(Offset::new(range.from));
         let start = self.bound(Bound::Start).await?.min(until);
         response.deleted_records = start.get().saturating_sub(position.0.get());
         position.0 = position.0.max(start);
@@ -242,6 +246,17 @@ impl Transfer<'_> {
                 isolation: Isolation::ReadCommitted,
             };
             let Ok(answer) = timeout_at(deadline, fetcher.fetch(&fetch)).await else {
+                // The log shows no progress in a long run of aborted or returned records.
+                if response.records == 0 && position.0.get() > range.from {
+                    self.store(
+                        Some(range),
+                        LateFetch {
+                            from: position.0.get(),
+                            ..range
+                        },
+                    )
+                    .await?;
+                }
                 return Ok(false);
             };
             let Some(fetched) = answer?.pop() else {
@@ -300,17 +315,15 @@ impl Transfer<'_> {
         position: &mut Position,
     ) -> Result<u64, BrokerError> {
         let wanted = position.0..Offset::new(range.until);
+        let own = format!("{}/{}/", self.topic.name, self.key.partition);
         let (mut waiting, mut bytes, mut count) = (Vec::new(), 0, 0);
         for batch in batches {
             for record in batch.records()? {
                 let mut record = record?;
-                if !wanted.contains(&record.offset) {
+                if !wanted.contains(&record.offset) || has_returned(&record, &own) {
                     continue;
                 }
-                let place = format!(
-                    "{}/{}/{}",
-                    self.topic.name, self.key.partition, record.offset
-                );
+                let place = format!("{own}{}", record.offset);
                 record.headers.push(RecordHeader {
                     key: LATE_RECORD.into(),
                     value: Some(place.into()),
@@ -356,4 +369,15 @@ impl Transfer<'_> {
             records.len() as u64
         })
     }
+}
+
+/// The way back to Kafka has copied the record from this partition, whose places start with `own`.
+fn has_returned(record: &Record, own: &str) -> bool {
+    record.headers.iter().any(|it| {
+        it.key == RETURNED_RECORD
+            && it
+                .value
+                .as_ref()
+                .is_some_and(|it| it.starts_with(own.as_bytes()))
+    })
 }

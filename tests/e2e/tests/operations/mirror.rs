@@ -350,6 +350,13 @@ fn late_records_are_fetched_once() -> Result<()> {
     );
     assert_eq!(values, "new\na\nb\nc\n".repeat(2));
     assert!(run(&target, RECORDS).contains("orders/0/11"));
+    run(
+        &source,
+        &format!("{PRODUCE} --header quipu-returned-record=orders/0/6"),
+    );
+    assert_eq!(run(&target, fetch), "fetched 0 late record(s)\n");
+    run(&source, "topic alter orders --partitions 3");
+    until_printed(&target, fetch, "has got partitions from 2 on");
     run(&target, "mirror status old");
     Ok(())
 }

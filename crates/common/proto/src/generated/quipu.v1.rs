@@ -6671,6 +6671,9 @@ pub struct FetchLateRecordsResponse {
     /// The offsets that the source has deleted before they were fetched.
     #[prost(uint64, tag = "4")]
     pub deleted_records: u64,
+    /// The partitions of the topic in the source. Those that are new there cannot be fetched.
+    #[prost(uint32, tag = "5")]
+    pub source_partitions: u32,
 }
 /// Compares some megabytes of one partition with the source.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
