@@ -189,8 +189,12 @@ impl Node {
             let newly_led = partitions
                 .take_while(|(number, assignment)| {
                     let partition = PartitionId::new(*number);
-                    let description = self.describe_partition(&entry, partition, assignment);
-                    description.leader.is_some()
+                    let leader = self
+                        .describe_partition(&entry, partition, assignment)
+                        .leader;
+                    // A leader is known a moment before it serves reads.
+                    let serves = || entry.find(partition).is_ok_and(|it| it.is_serving_leader());
+                    leader.is_some_and(|it| it.id != self.id || serves())
                 })
                 .count();
             if newly_led > 0 {
