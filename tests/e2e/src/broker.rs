@@ -249,7 +249,24 @@ impl Broker {
             .arg(self.child.id().to_string())
             .status()?;
         ensure!(status.success(), "the process has already ended");
+        // On a busy machine, threads run on for a while after the signal was sent.
+        let deadline = Instant::now() + PROCESS_TIMEOUT;
+        while name == "STOP" && self.has_running_thread() {
+            ensure!(Instant::now() < deadline, "the process did not stop");
+            thread::sleep(Duration::from_millis(1));
+        }
         Ok(())
+    }
+
+    /// Returns `false` on a system without `/proc`.
+    fn has_running_thread(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id()));
+        threads.into_iter().flatten().flatten().any(|thread| {
+            let status = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+            let state = status.rsplit_once(") ").map(|it| it.1);
+            // A thread in a system call stops before it returns to the program.
+            state.is_some_and(|it| it.starts_with(['R', 'S']))
+        })
     }
 
     /// Waits until the broker exits by itself.
