@@ -77,13 +77,12 @@ pub(crate) async fn fetch(
     let (topic, source) = (&found.topic.topic, host.open(&mirror, "")?);
     let catalog = mirror.catalog(&*source).await?;
     let listed = catalog.topics.iter().find(|it| *it.name == *request.topic);
-    // A source that has deleted the topic has no late records.
-    let Some(listed) = listed else {
-        return Ok(FetchLateRecordsResponse {
-            is_done: true,
-            ..FetchLateRecordsResponse::default()
-        });
-    };
+    let listed = listed.ok_or_else(|| {
+        invalid(format!(
+            "the source has deleted topic {}, or hides it: give the user its rights, or select the other topics with --topic",
+            topic.name
+        ))
+    })?;
     if !listed.is_original_of(topic) {
         return Err(invalid(format!(
             "the source has deleted and recreated topic {}: copy its records with a consumer",
