@@ -190,10 +190,15 @@ impl MetadataImage {
             return;
         };
         let mut topic = Topic::clone(old);
-        let starts = topic.owner.as_mut().map(|it| &mut Arc::make_mut(it).starts);
-        if let Some(start) = starts.and_then(|it| it.get_mut(partition as usize)) {
-            *start = end.min(*start);
-            self.put(topic);
+        let Some(owner) = topic.owner.as_mut().map(Arc::make_mut) else {
+            return;
+        };
+        // Retention must not take them for the copied records of a mirror either.
+        for offsets in [&mut owner.starts, &mut owner.copied_ends] {
+            if let Some(offset) = offsets.get_mut(partition as usize) {
+                *offset = end.min(*offset);
+            }
         }
+        self.put(topic);
     }
 }
