@@ -346,6 +346,10 @@ impl Partition {
             // flushes, and that thread takes the same lock. The caller holds the append lock, so no
             // other task loads or evicts producers.
             let tail = self.log().producer_entry(producer);
+            if tail.is_none() && !batch_sequence.is_marker() && !self.log().can_add_producer() {
+                let full = AppendError::TooManyProducers(self.key());
+                return Err(self.refuse(Some(batch_sequence), full));
+            }
             sequencer.lock().load(producer, tail);
         }
         self.check_sequence(&mut sequencer.lock(), batch_sequence)

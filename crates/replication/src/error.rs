@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quipu_model::{NodeId, Offset, PartitionKey, ProducerEpoch, ProducerId, Sequence, TimestampMs};
-use quipu_storage::{ReserveError, StorageFailure};
+use quipu_storage::{MAX_PRODUCERS, ReserveError, StorageFailure};
 
 /// The condition for acknowledging an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,6 +115,11 @@ pub enum AppendError {
     /// The partition has reached its limit of open transactions.
     #[error("{0} has too many open transactions: retry when some have ended")]
     TooManyTransactions(PartitionKey),
+    /// The partition has reached its limit of producers, and does not know this one.
+    #[error(
+        "{0} has {MAX_PRODUCERS} idempotent producers, and refuses new ones until some expire: reuse producers, or lower the cluster's producer.id.expiration.ms"
+    )]
+    TooManyProducers(PartitionKey),
     /// The batch has a producer id, but no epoch or no sequence.
     #[error("the batch has a producer id, but no epoch or sequence")]
     BadProducerFields,
@@ -153,6 +158,7 @@ impl AppendError {
             | Self::Fenced { .. }
             | Self::EarlierBatchMissing { .. }
             | Self::TooManyTransactions(_)
+            | Self::TooManyProducers(_)
             | Self::OutOfOrder { .. }
             | Self::DuplicateTooOld { .. }
             | Self::BadProducerFields
@@ -173,6 +179,7 @@ impl AppendError {
             | Self::LeadershipLost { .. }
             | Self::EarlierBatchMissing { .. }
             | Self::TooManyTransactions(_)
+            | Self::TooManyProducers(_)
             | Self::Reserve(
                 ReserveError::DiskFull { .. } | ReserveError::Busy | ReserveError::Failed(_),
             )

@@ -27,8 +27,8 @@ pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
     AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, DiskPressure,
     EntryInfo, EntryKind, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
-    LogTransferError, MAX_PRODUCER_BATCHES, Manifest, ManifestSegment, PartitionLog, Payload,
-    ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
+    LogTransferError, MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment, PartitionLog,
+    Payload, ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
     RetentionPolicy, RewriteTurn, SegmentRepair, TermEnd, Tiers, TimestampedOffset,
     UnfinishedAppend, UploadStart, check_copied_batches,
 };

@@ -341,7 +341,9 @@ impl From<AppendError> for BrokerError {
             AppendError::OutOfOrder { .. } => Reason::OutOfOrderSequence,
             AppendError::DuplicateTooOld { .. } => Reason::DuplicateSequence,
             AppendError::NotInTransaction { .. } => Reason::NotInTransaction,
-            AppendError::TooManyTransactions(_) => Reason::Overloaded,
+            AppendError::TooManyTransactions(_) | AppendError::TooManyProducers(_) => {
+                Reason::Overloaded
+            }
             AppendError::BadProducerFields => Reason::InvalidBatch,
             AppendError::TimedOut(_) => Reason::TimedOut,
             AppendError::ShuttingDown => Reason::ShuttingDown,

@@ -42,7 +42,7 @@ impl PartitionLog {
                     .expire_if_due(now, core.config.producer_expiry_ms);
             }
             if core.producers.take_overflow() {
-                tracing::warn!(topic_id = %self.key.topic, partition = %self.key.partition, "a partition has too many producers, and forgets the oldest ones early. A batch that one of them repeats is stored again: reuse producers, or lower producer.id.expiration.ms");
+                tracing::warn!(topic_id = %self.key.topic, partition = %self.key.partition, "a partition has too many producers from a mirror, and forgets the oldest ones early. After a promotion, a batch that one of them repeats is stored again: lower producer.id.expiration.ms");
             }
             let tables = core.producer_bytes().map(|bytes| &*bytes);
             let large = tables.filter(|bytes| bytes.len() > config.max_heap_producer_bytes);

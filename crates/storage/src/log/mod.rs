@@ -95,7 +95,7 @@ pub use self::{
     error::{AppendError, ReadError, RepairError},
     eviction::DiskPressure,
     manifest::{InvalidManifest, Manifest, ManifestSegment},
-    producers::MAX_PRODUCER_BATCHES,
+    producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS},
     remote::Tiers,
     repair::DamagedLog,
     reservation::Reservation,

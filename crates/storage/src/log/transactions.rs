@@ -10,7 +10,7 @@ use quipu_model::{Decision, Offset, ProducerId, batch::BatchHeader};
 use super::{
     Inner, PartitionLog, ReadError,
     marker_index::IndexedMarker,
-    producers::{MAX_OPEN_TRANSACTIONS, needs_marker},
+    producers::{MAX_OPEN_TRANSACTIONS, MAX_PRODUCERS, needs_marker},
     read::read_batches,
     segment::Segment,
     types::{AbortedTransaction, ProducerEntry, ReadBatches},
@@ -63,6 +63,21 @@ impl PartitionLog {
     pub fn can_open_transaction(&self) -> bool {
         let table = &self.inner.lock().core.producers;
         table.unstable().open_producers().len() < MAX_OPEN_TRANSACTIONS
+    }
+
+    /// Returns `false` if the log has [`MAX_PRODUCERS`] that have not expired.
+    pub fn can_add_producer(&self) -> bool {
+        let core = &mut self.inner.lock().core;
+        let (table, expiry_ms) = (&mut core.producers, core.config.producer_expiry_ms);
+        // A partition that refuses all appends causes no checkpoint, which would do this.
+        if table.len() >= MAX_PRODUCERS
+            && let Some(now) = self.context.clock.confirmed()
+            && table.expire_if_due(now, expiry_ms)
+            && table.len() >= MAX_PRODUCERS
+        {
+            tracing::warn!(topic_id = %self.key.topic, partition = %self.key.partition, "a partition has {MAX_PRODUCERS} producers, and refuses new ones: reuse producers, or lower producer.id.expiration.ms");
+        }
+        table.len() < MAX_PRODUCERS
     }
 
     /// Returns the producers that have an open transaction, oldest transaction first.

@@ -72,7 +72,7 @@ fn open_at(disk: &FaultyDisk, clock: &Arc<ManualClock>, hours: u64) -> (Store, A
     (store, log)
 }
 
-fn write_as(log: &PartitionLog, producer: i64, bytes: usize) {
+fn batch_of(producer: i64, bytes: usize) -> quipu_model::RecordBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     builder.append(NOW, None, Some(&value(0, bytes)), &[]);
     builder.set_producer(
@@ -80,7 +80,11 @@ fn write_as(log: &PartitionLog, producer: i64, bytes: usize) {
         ProducerEpoch::new(0),
         Sequence::new(0),
     );
-    let done = submit(log, 1, vec![builder.build().unwrap()]).unwrap();
+    builder.build().unwrap()
+}
+
+fn write_as(log: &PartitionLog, producer: i64, bytes: usize) {
+    let done = submit(log, 1, vec![batch_of(producer, bytes)]).unwrap();
     done.recv().unwrap().unwrap();
 }
 
@@ -102,6 +106,41 @@ fn a_checkpoint_forgets_the_producers_that_have_expired() {
     clock.advance(8 * HOUR);
     store.checkpoint().unwrap();
     assert!(log.producers().is_empty(), "the partition is idle");
+}
+
+#[test]
+fn a_full_partition_takes_new_producers_only_when_old_ones_have_expired() {
+    // Only the default of a week gives way, after a day.
+    for (hours, kept_hours) in [(7 * 24, 24), (48, 48)] {
+        let roomy = StoreConfig {
+            wal_file_bytes: 1 << 20,
+            segment_write_bytes: 1 << 20,
+            checkpoint_bytes: 1 << 30,
+            ..small_store()
+        };
+        let (disk, clock) = (FaultyDisk::new(1), Arc::new(ManualClock::new(NOW)));
+        let store = UnrecoveredStore::open(Arc::new(disk.clone()), clock.clone(), roomy);
+        let (store, _) = store.unwrap().recover().unwrap();
+        let config = TopicConfig {
+            producer_expiry_ms: hours * HOUR.as_millis() as u64,
+            ..TopicConfig::default()
+        };
+        let log = store.create_partition(key(0), config).unwrap();
+        for first in (0..quipu_storage::MAX_PRODUCERS as i64).step_by(1000) {
+            assert!(log.can_add_producer());
+            let batches = (first..first + 1000).map(|producer| batch_of(producer, 1));
+            let done = submit(&log, 1, batches.collect()).unwrap();
+            done.recv().unwrap().unwrap();
+        }
+        let mut waited = 0;
+        while !log.can_add_producer() {
+            assert!(log.producer_entry(ProducerId::new(0)).is_some());
+            clock.advance(HOUR);
+            waited += 1;
+            assert!(waited <= kept_hours + kept_hours / 8);
+        }
+        assert!(waited > kept_hours, "{waited} hours");
+    }
 }
 
 #[test]

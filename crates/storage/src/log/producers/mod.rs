@@ -11,7 +11,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes};
 use quipu_model::{
-    Offset, ProducerId, TimestampMs,
+    Offset, ProducerId, TimestampMs, TopicConfig,
     batch::{BatchHeader, Marker},
 };
 
@@ -29,9 +29,16 @@ const SEARCHES_PER_EXPIRY: i64 = 8;
 /// uses its own clock until it has compared it with others, and a jump must not expire producers.
 const MAX_TIME_STEP_MS: i64 = 24 * 60 * 60 * 1000;
 
-/// The maximum size of a stored table. The most recent producers stay, and a table in use can be
-/// half as large again. The manifest of a copy has two tables, and must fit into one message.
-const MAX_TABLE_BYTES: usize = 8 << 20;
+/// The maximum size of a stored table. A table in use can be half as large again. The manifest of a
+/// copy has two tables, and must fit into one message.
+const MAX_TABLE_BYTES: usize = 12 << 20;
+
+/// A leader with this many producers refuses new ones. They fit into [`MAX_TABLE_BYTES`] with one
+/// batch each.
+pub const MAX_PRODUCERS: usize = 200_000;
+
+/// The default expiry of a table that is nearly full. It is Kafka's default.
+const CROWDED_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// The maximum number of open transactions. Their producers are never removed, so they must leave
 /// room for others.
@@ -116,6 +123,19 @@ impl ProducerTable {
         let packed = self.packed.as_ref().map_or(0, |packed| packed.count);
         if self.unpacked as usize > MIN_PACKED.max(packed / 8) {
             self.keep_newest(self.sorted(), MAX_TABLE_BYTES / 2 * 3);
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.packed.as_ref().map_or(0, |packed| packed.count) + self.unpacked as usize
+    }
+
+    /// Returns the expiry that applies. Only the default gives way to new producers.
+    fn expiry_ms(&self, configured_ms: u64) -> u64 {
+        let is_crowded = self.len() >= MAX_PRODUCERS / 8 * 7;
+        match is_crowded && configured_ms == TopicConfig::default().producer_expiry_ms {
+            true => CROWDED_EXPIRY_MS,
+            false => configured_ms,
         }
     }
 
@@ -234,26 +254,30 @@ impl ProducerTable {
         all.map(|(id, state)| (id, state.entry())).collect()
     }
 
-    /// Like [`Self::expire`] at the time `now`, unless that has run recently.
-    pub(super) fn expire_if_due(&mut self, now: TimestampMs, expiry_ms: u64) {
+    /// Like [`Self::expire`] at the time `now`, unless that has run recently. Returns whether it
+    /// ran.
+    pub(super) fn expire_if_due(&mut self, now: TimestampMs, expiry_ms: u64) -> bool {
         self.set_time(now);
         let since_ms = self
             .last_append_time
             .get()
             .saturating_sub(self.expired_at.get());
-        if since_ms.saturating_mul(SEARCHES_PER_EXPIRY).unsigned_abs() >= expiry_ms {
+        let is_due = since_ms.saturating_mul(SEARCHES_PER_EXPIRY).unsigned_abs()
+            >= self.expiry_ms(expiry_ms);
+        if is_due {
             self.expire(Some(expiry_ms));
         }
+        is_due
     }
 
-    /// Removes the producers that have been idle for `expiry_ms`, and the oldest ones if there are
-    /// too many. Producers with an open transaction stay.
+    /// Removes the producers that have been idle for `expiry_ms`, and limits the size of the table.
+    /// Producers with an open transaction stay.
     ///
     /// The time is this node's: timestamps come from producers, and one in the far future would
     /// make all other producers look idle.
     pub(super) fn expire(&mut self, expiry_ms: Option<u64>) {
         let mut oldest = i64::MIN;
-        if let Some(expiry_ms) = expiry_ms {
+        if let Some(expiry_ms) = expiry_ms.map(|it| self.expiry_ms(it)) {
             self.expired_at = self.last_append_time;
             oldest = self.expired_at.get().saturating_sub_unsigned(expiry_ms);
         }
@@ -262,25 +286,31 @@ impl ProducerTable {
         self.keep_newest(all, MAX_TABLE_BYTES);
     }
 
-    /// Replaces the producers by the newest of `all` whose stored form fits into `max_bytes`.
+    /// Replaces the producers by `all`, within a stored size of `max_bytes`. The oldest ones first
+    /// lose their earlier batches, whose repetition is still recognized. That suffices for
+    /// [`MAX_PRODUCERS`], which only the batches of a mirror can exceed.
     fn keep_newest(&mut self, mut all: Sorted, max_bytes: usize) {
         let is_plain = all.iter().all(|it| it.1.is_plain());
-        let mut bytes: usize = all.iter().map(|it| it.1.encoded_len(is_plain)).sum();
-        if bytes > max_bytes {
-            let closed = all.iter().filter(|(_, state)| !state.is_open());
-            let mut ages: Vec<_> = closed
-                .map(|(id, it)| ((it.last_timestamp, *id), it.encoded_len(is_plain)))
-                .collect();
-            ages.sort_unstable();
-            let mut last_removed = None;
-            for (age, len) in ages {
-                if bytes <= max_bytes {
-                    break;
+        let bytes: usize = all.iter().map(|it| it.1.encoded_len(is_plain)).sum();
+        let mut excess = bytes.saturating_sub(max_bytes);
+        if excess > 0 {
+            all.sort_by_key(|(_, state)| state.last_timestamp);
+            for (_, state) in all.iter_mut().filter(|it| !it.1.is_open()) {
+                if excess > 0 {
+                    let before = state.encoded_len(is_plain);
+                    state.batches.drain(..state.batches.len().saturating_sub(1));
+                    excess = excess.saturating_sub(before - state.encoded_len(is_plain));
                 }
-                (bytes, last_removed) = (bytes - len, Some(age));
             }
-            all.retain(|(id, it)| it.is_open() || Some((it.last_timestamp, *id)) > last_removed);
-            self.has_overflowed = true;
+            self.has_overflowed |= excess > 0;
+            all.retain(|(_, state)| {
+                let stays = excess == 0 || state.is_open();
+                if !stays {
+                    excess = excess.saturating_sub(state.encoded_len(is_plain));
+                }
+                stays
+            });
+            all.sort_unstable_by_key(|it| it.0);
         }
         self.replace_all(all);
     }

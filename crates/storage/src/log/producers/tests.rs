@@ -100,6 +100,34 @@ fn a_full_table_keeps_the_newest_producers_and_the_open_ones() {
 }
 
 #[test]
+fn a_large_table_drops_earlier_batches_before_any_producer() {
+    let mut table = ProducerTable::default();
+    for offset in 0..5000 {
+        let now = TimestampMs::new(NOW.get() + offset);
+        table.record_batch(
+            &header_of(offset / 5),
+            None,
+            Offset::new(offset as u64),
+            now,
+        );
+    }
+    table.keep_newest(table.sorted(), 900 * 35 + 100 * 99);
+    assert!(!table.take_overflow());
+    let entries = table.entries();
+    assert_eq!(entries.len(), 1000);
+    assert_eq!(offsets(&entries[899].1), [4499]);
+    assert_eq!(offsets(&entries[900].1), [4500, 4501, 4502, 4503, 4504]);
+}
+
+#[test]
+fn the_most_producers_fit_with_transactions() {
+    let mut table = ProducerTable::default();
+    table.record_batch(&header_of(0), None, Offset::ZERO, NOW);
+    let bytes = table.state(ProducerId::new(0)).unwrap().encoded_len(false);
+    assert!(MAX_PRODUCERS / 100 * 105 * bytes < MAX_TABLE_BYTES);
+}
+
+#[test]
 #[should_panic(expected = "a temporary table of producers is corrupt")]
 fn corrupt_packed_producers_are_never_used() {
     let mut table = ProducerTable::default();
