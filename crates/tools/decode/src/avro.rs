@@ -56,23 +56,24 @@ impl AvroSchema {
     }
 
     /// Returns the types that a value can have. A topic with several event types has a union.
-    pub fn variants(&self) -> &[Schema] {
+    pub(crate) fn variants(&self) -> &[Schema] {
         match &self.root {
             Schema::Union(union) => union.variants(),
             root => std::slice::from_ref(root),
         }
     }
 
-    /// Returns whether one of the [variants](Self::variants) is a record.
+    /// Returns whether a value can be a record.
     pub fn has_records(&self) -> bool {
         self.has_records
     }
 
-    /// Looks up the named types.
-    ///
-    /// # Errors
-    /// Returns no error, because [`parse`](Self::parse) has resolved the same schemas.
-    pub fn resolve(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
+    pub(crate) fn root(&self) -> &Schema {
+        &self.root
+    }
+
+    /// Looks up the named types. This cannot fail, because [`parse`](Self::parse) has done it.
+    pub(crate) fn resolve(&self) -> Result<ResolvedSchema<'_>, apache_avro::Error> {
         ResolvedSchema::new_with_schemata(self.references.iter().chain([&self.root]).collect())
     }
 

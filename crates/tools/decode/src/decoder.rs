@@ -5,6 +5,8 @@ use std::{collections::HashMap, fmt, sync::Arc};
 use crate::{
     avro::AvroSchema,
     expected::Expected,
+    json_schema::JsonSchema,
+    outline::{self, Outline},
     protobuf::{ProtobufMessage, ProtobufSchema},
 };
 
@@ -45,7 +47,7 @@ pub enum RegisteredSchema {
     /// The data is the path to a message of this schema, and then such a message.
     Protobuf(ProtobufSchema),
     /// The data is JSON.
-    Json,
+    Json(Arc<JsonSchema>),
     /// The data cannot be decoded, for this reason.
     Unusable(Arc<str>),
     /// The id may belong to another registry.
@@ -70,7 +72,7 @@ impl RegisteredSchema {
                 let (message, data) = schema.select(data).map_err(DecodeError::Protobuf)?;
                 Ok((Some(Writer::Protobuf(message)), data))
             }
-            Self::Json => Ok((None, data)),
+            Self::Json(schema) => Ok((Some(Writer::Json(schema)), data)),
             Self::Unusable(reason) => Err(DecodeError::UnusableSchema(id, Arc::clone(reason))),
             Self::Unknown => Err(DecodeError::NeedsRegistry(id)),
         }
@@ -120,24 +122,53 @@ pub enum DecodeError {
     UnusableSchema(SchemaId, Arc<str>),
 }
 
-/// A decoded value.
+/// A value without its header, and its schema.
 #[derive(Debug)]
-pub struct Decoded<'a> {
-    /// Data that was JSON is unchanged, and its syntax is not checked.
-    pub json: &'a [u8],
+pub struct Encoded<'a> {
+    data: &'a [u8],
     /// The id in the header of the value, if the decoder has used it.
     pub id: Option<SchemaId>,
-    /// The writer's schema, unless the value was JSON.
+    /// The writer's schema, unless the value is plain JSON.
     pub writer: Option<Writer<'a>>,
+}
+
+impl<'a> Encoded<'a> {
+    /// Converts Avro and Protobuf to JSON in `buffer`. Data that is JSON stays unchanged, and its
+    /// syntax is not checked.
+    ///
+    /// # Errors
+    /// Returns an error if the value does not match its schema.
+    pub fn to_json<'b>(
+        &self,
+        expected: &Expected,
+        buffer: &'b mut Vec<u8>,
+    ) -> Result<&'b [u8], DecodeError>
+    where
+        'a: 'b,
+    {
+        buffer.clear();
+        match &self.writer {
+            None | Some(Writer::Json(_)) => return Ok(self.data),
+            Some(Writer::Avro(schema)) => schema
+                .to_json(self.data, self.id.is_some(), expected, buffer)
+                .map_err(|error| DecodeError::Avro(error.to_string()))?,
+            Some(Writer::Protobuf(message)) => message
+                .to_json(self.data, expected, buffer)
+                .map_err(|error| DecodeError::Protobuf(error.to_string()))?,
+        }
+        Ok(buffer)
+    }
 }
 
 /// The schema with which a value was written.
 #[derive(Debug)]
 pub enum Writer<'a> {
-    /// The value was Avro.
+    /// The value is Avro.
     Avro(&'a AvroSchema),
-    /// The value was Protobuf.
+    /// The value is Protobuf.
     Protobuf(ProtobufMessage),
+    /// The value is JSON, and names a schema.
+    Json(&'a JsonSchema),
 }
 
 impl Writer<'_> {
@@ -145,23 +176,34 @@ impl Writer<'_> {
     pub fn has_fields(&self) -> bool {
         match self {
             Self::Avro(schema) => schema.has_records(),
-            Self::Protobuf(_) => true,
+            Self::Protobuf(_) | Self::Json(_) => true,
+        }
+    }
+
+    /// Returns the name of a Protobuf message, because one schema can have several.
+    pub fn message(&self) -> &str {
+        match self {
+            Self::Protobuf(message) => message.descriptor().full_name(),
+            Self::Avro(_) | Self::Json(_) => "",
+        }
+    }
+
+    /// Describes the JSON of the values.
+    pub fn outline(&self) -> Outline {
+        match self {
+            Self::Avro(schema) => outline::of_avro(schema),
+            Self::Protobuf(message) => outline::of_protobuf(message.descriptor()),
+            Self::Json(schema) => outline::of_json(schema),
         }
     }
 }
 
 impl Decoder {
-    /// Returns `None` for [`Decoder::Raw`]. Avro and Protobuf are converted to JSON in `buffer`.
-    /// `expected` returns the reader's types for a writer's schema.
+    /// Finds the schema of a value. Returns `None` for [`Decoder::Raw`].
     ///
     /// # Errors
-    /// Returns an error if the value does not match its schema, or if the schema is not known.
-    pub fn decode<'a, 'e>(
-        &'a self,
-        value: &'a [u8],
-        expected: impl FnOnce(&Writer<'_>) -> &'e Expected,
-        buffer: &'a mut Vec<u8>,
-    ) -> Result<Option<Decoded<'a>>, DecodeError> {
+    /// Returns an error if the schema is not known.
+    pub fn select<'a>(&'a self, value: &'a [u8]) -> Result<Option<Encoded<'a>>, DecodeError> {
         let (data, id, writer) = match (self, SchemaId::split(value)) {
             (Self::Raw, _) => return Ok(None),
             (Self::Avro(schema), _) => (value, None, Some(Writer::Avro(schema))),
@@ -179,37 +221,21 @@ impl Decoder {
             }
             (Self::Named(id, schema, path), _) => (value, Some(*id), schema.select(*id, path)?.0),
         };
-        buffer.clear();
-        match writer.as_ref().map(|writer| (writer, expected(writer))) {
-            None => {
-                return Ok(Some(Decoded {
-                    json: data,
-                    id,
-                    writer,
-                }));
-            }
-            Some((Writer::Avro(schema), expected)) => schema
-                .to_json(data, id.is_some(), expected, buffer)
-                .map_err(|error| DecodeError::Avro(error.to_string()))?,
-            Some((Writer::Protobuf(message), expected)) => message
-                .to_json(data, expected, buffer)
-                .map_err(|error| DecodeError::Protobuf(error.to_string()))?,
-        }
-        Ok(Some(Decoded {
-            json: buffer,
-            id,
-            writer,
-        }))
+        Ok(Some(Encoded { data, id, writer }))
     }
 
     /// Returns a value as JSON, or `None` if it needs no decoding.
     ///
     /// # Errors
-    /// Returns the errors of [`decode`](Self::decode).
+    /// Returns an error if the value does not match its schema, or if the schema is not known.
     pub fn to_json(&self, value: &[u8]) -> Result<Option<Vec<u8>>, DecodeError> {
+        let is_unchanged = |it: &Encoded<'_>| {
+            matches!(it.writer, None | Some(Writer::Json(_))) && it.data.len() == value.len()
+        };
+        let Some(encoded) = self.select(value)?.filter(|it| !is_unchanged(it)) else {
+            return Ok(None);
+        };
         let mut buffer = Vec::new();
-        let decoded = self.decode(value, |_| &Expected::Any, &mut buffer)?;
-        let changed = decoded.filter(|it| it.writer.is_some() || it.json.len() < value.len());
-        Ok(changed.map(|decoded| decoded.json.to_vec()))
+        Ok(Some(encoded.to_json(&Expected::Any, &mut buffer)?.to_vec()))
     }
 }

@@ -4,7 +4,7 @@ use std::{error::Error, io::Write};
 
 use apache_avro::{
     BigDecimal,
-    schema::{NamesRef, Schema},
+    schema::{NamesRef, RecordSchema, Schema},
     types::Value,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
@@ -16,8 +16,17 @@ use crate::expected::Expected;
 /// The time to print a decimal grows with the square of its length.
 const MAX_DECIMAL_BITS: u64 = 4096;
 
+/// The member that names the type of a record, if its union has several.
+pub const RECORD_TYPE: &str = "_record_type";
+
+/// Returns whether a record in a union with these branches gets the member [`RECORD_TYPE`].
+pub(crate) fn is_tagged(record: &RecordSchema, branches: &[Schema], names: &NamesRef<'_>) -> bool {
+    let is_record = |it: &&Schema| matches!(definition(it, names), Schema::Record(_));
+    branches.iter().filter(is_record).count() > 1 && !record.lookup.contains_key(RECORD_TYPE)
+}
+
 /// Returns the definition of a named type, and any other type as it is.
-pub fn definition<'a>(schema: &'a Schema, names: &NamesRef<'a>) -> &'a Schema {
+pub(crate) fn definition<'a>(schema: &'a Schema, names: &NamesRef<'a>) -> &'a Schema {
     match schema {
         Schema::Ref { name } => names.get(name).copied().unwrap_or(schema),
         _ => schema,
@@ -32,13 +41,21 @@ pub(crate) fn write_json(
     names: &NamesRef<'_>,
 ) -> Result<(), Box<dyn Error>> {
     match (value, definition(schema, names)) {
-        (Value::Union(index, value), Schema::Union(union)) => write_json(
-            out,
-            *value,
-            union.get_variant(index as usize)?,
-            expected,
-            names,
-        ),
+        (Value::Union(index, value), Schema::Union(union)) => {
+            let branch = definition(union.get_variant(index as usize)?, names);
+            match (*value, branch) {
+                (Value::Record(fields), Schema::Record(record))
+                    if is_tagged(record, union.variants(), names) =>
+                {
+                    let name = Value::String(record.name.fullname(None));
+                    let tag = ((RECORD_TYPE.to_owned(), name), &Schema::String);
+                    let schemas = record.fields.iter().map(|field| &field.schema);
+                    let members = [tag].into_iter().chain(fields.into_iter().zip(schemas));
+                    write_object(out, members, expected, names)
+                }
+                (value, _) => write_json(out, value, branch, expected, names),
+            }
+        }
         (Value::Record(fields), Schema::Record(record)) => {
             let schemas = record.fields.iter().map(|field| &field.schema);
             write_object(out, fields.into_iter().zip(schemas), expected, names)

@@ -7,14 +7,16 @@ mod decoder;
 mod encode;
 mod expected;
 mod json;
+mod json_schema;
 mod lenient;
+pub mod outline;
 mod protobuf;
+pub mod time;
 
 pub use avro::{AvroSchema, InvalidAvroSchema};
-pub use decoder::{DecodeError, Decoded, Decoder, RegisteredSchema, SchemaId, Writer};
+pub use decoder::{DecodeError, Decoder, Encoded, RegisteredSchema, SchemaId, Writer};
 pub use encode::{EncodeError, Encoder};
 pub use expected::Expected;
-pub use json::definition;
-pub use protobuf::{
-    InvalidProtobufSchema, ProtobufFile, ProtobufMessage, ProtobufSchema, WellKnown,
-};
+pub use json::RECORD_TYPE;
+pub use json_schema::JsonSchema;
+pub use protobuf::{InvalidProtobufSchema, ProtobufFile, ProtobufMessage, ProtobufSchema};

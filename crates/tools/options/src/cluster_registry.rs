@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_client::{Client, SchemaRegistry};
-use quipu_registry::{Lookup, Registry, SchemaKey, SchemaSource};
+use quipu_registry::{Forbidden, Lookup, Registry, SchemaKey, SchemaSource};
 
 /// Sends no request before a record names a schema.
 pub fn cluster_registry(client: &Client) -> Arc<Registry> {
@@ -23,6 +23,7 @@ impl SchemaSource for Brokers {
             };
             match found {
                 Err(error) if error.needs_upgrade() => Ok(None),
+                Err(error) if error.is_forbidden() => Err(Forbidden(error.to_string()).into()),
                 found => Ok(found?.map(Into::into)),
             }
         })

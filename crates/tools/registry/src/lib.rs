@@ -14,6 +14,6 @@ mod values;
 pub use api::Registry;
 pub use contents::Contents;
 pub use origin::{Lookup, SchemaKey, SchemaSource};
-pub use rest::{RestClient, Unavailable};
+pub use rest::{Forbidden, RestClient, Unavailable};
 pub use schemas::Schemas;
 pub use values::ValueDecoder;

@@ -4,13 +4,15 @@ use std::{collections::HashSet, fmt, sync::Arc};
 
 use anyhow::{Context, Result, bail};
 use futures::future::BoxFuture;
-use quipu_decode::{AvroSchema, Encoder, ProtobufFile, ProtobufSchema, RegisteredSchema, SchemaId};
+use quipu_decode::{
+    AvroSchema, Encoder, JsonSchema, ProtobufFile, ProtobufSchema, RegisteredSchema, SchemaId,
+};
 use quipu_proto::v1::SchemaVersion;
 use quipu_schema::{Format, Referenced, Schema};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
-use crate::rest::{Entry, RestClient, WITH_DELETED};
+use crate::rest::{Entry, Forbidden, RestClient, WITH_DELETED};
 
 const MAX_REFERENCES: usize = 1000;
 /// Asks for the Base64 of a compiled Protobuf file instead of its source. Some registries refuse
@@ -83,7 +85,7 @@ impl Origin {
         let schema = match root.format.as_str() {
             "AVRO" => self.avro(root).await?,
             "PROTOBUF" => self.protobuf(root).await?,
-            "JSON" => RegisteredSchema::Json,
+            "JSON" => self.json(root).await?,
             other => unusable(format_args!("which has the unsupported type {other}")),
         };
         Ok(Some((id, schema)))
@@ -100,7 +102,7 @@ impl Origin {
         Ok(match (root.format.as_str(), message) {
             ("PROTOBUF", _) => Encoder::protobuf(id, &compile(&root, &references)?, message)?,
             ("AVRO", None) => Encoder::avro(id, &root.text, &texts(references))?,
-            ("JSON", None) => Encoder::json(id),
+            ("JSON", None) => Encoder::json(id, json_schema(&root, &references))?,
             (format, _) => bail!("it has the format {format}, which has no messages"),
         })
     }
@@ -113,6 +115,16 @@ impl Origin {
             Ok(schema) => RegisteredSchema::Avro(Arc::new(schema)),
             Err(error) => unusable(format_args!("which is {error}")),
         })
+    }
+
+    /// JSON can be read without its references, so a user need not have the right to them.
+    async fn json(&self, root: SchemaVersion) -> Result<RegisteredSchema> {
+        let references = match self.references(&root, &[WITH_DELETED]).await {
+            Err(error) if error.is::<Forbidden>() => None,
+            references => references?,
+        };
+        let schema = json_schema(&root, &references.unwrap_or_default());
+        Ok(RegisteredSchema::Json(Arc::new(schema)))
     }
 
     async fn protobuf(&self, root: SchemaVersion) -> Result<RegisteredSchema> {
@@ -211,6 +223,11 @@ fn texts(references: References) -> Vec<String> {
         }
     }
     texts
+}
+
+fn json_schema(root: &SchemaVersion, references: &References) -> JsonSchema {
+    let texts = references.iter().map(|(name, it)| (&**name, &*it.text));
+    JsonSchema::new(&root.text, texts)
 }
 
 fn compile(root: &SchemaVersion, references: &References) -> Result<ProtobufSchema> {

@@ -24,6 +24,11 @@ pub(crate) const WITH_DELETED: &str = "deleted=true";
 #[error("{0}")]
 pub struct Unavailable(String);
 
+/// The error for a schema that the user may not read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Forbidden(pub String);
+
 /// The client of a registry with Confluent's REST API. It prints as its URL without credentials.
 pub struct RestClient {
     http: reqwest::Client,
@@ -161,7 +166,12 @@ impl RestClient {
             status if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
                 bail!(Unavailable(format!("it responded with {status}")))
             }
-            status => bail!("it responded with {status}: check the URL and the credentials"),
+            status => {
+                let problem =
+                    format!("it responded with {status}: check the URL and the credentials");
+                ensure!(status != StatusCode::FORBIDDEN, Forbidden(problem));
+                bail!(problem)
+            }
         }
     }
 }

@@ -79,7 +79,11 @@ impl ValueDecoder {
         Ok(&self.decoder)
     }
 
-    async fn decoder_for_key(&mut self, record: &Record, key: &[u8]) -> Result<&Decoder> {
+    /// Like [`decoder_for`](Self::decoder_for), for the key of the record.
+    ///
+    /// # Errors
+    /// Returns an error if the registry does not respond, or refuses the request.
+    pub async fn decoder_for_key(&mut self, record: &Record, key: &[u8]) -> Result<&Decoder> {
         if let Some(header) = headers::value(&record.headers, KEY_HEADER)
             && self.load_header(header).await?
         {

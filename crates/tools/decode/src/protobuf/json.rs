@@ -5,7 +5,9 @@ use std::error::Error;
 
 use apache_avro::{BigDecimal, Decimal};
 use chrono::{DateTime, SecondsFormat};
-use prost_reflect::{DynamicMessage, Kind, MapKey, MessageDescriptor, ReflectMessage, Value};
+use prost_reflect::{
+    DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage, Value,
+};
 
 use crate::{
     expected::Expected,
@@ -23,7 +25,7 @@ type Written = Result<(), Box<dyn Error>>;
 
 /// A message that stands for a simpler value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WellKnown {
+pub(crate) enum WellKnown {
     /// A time in RFC 3339.
     Timestamp,
     /// A decimal number as text.
@@ -36,7 +38,7 @@ pub enum WellKnown {
 
 impl WellKnown {
     /// Returns `None` for a message that is written as an object with its fields.
-    pub fn of(message: &MessageDescriptor) -> Option<Self> {
+    pub(crate) fn of(message: &MessageDescriptor) -> Option<Self> {
         let name = message.full_name();
         match name.strip_prefix("google.protobuf.") {
             Some("Timestamp") => Some(Self::Timestamp),
@@ -77,6 +79,14 @@ pub(super) fn write_fields(
     }
     out.push(b'}');
     Ok(())
+}
+
+/// Returns what a reader sees if a message lacks the field, unless it sees that it is absent.
+pub(crate) fn default_json(field: &FieldDescriptor) -> Option<String> {
+    let mut json = Vec::new();
+    let value = (!field.supports_presence()).then(|| Value::default_value_for_field(field))?;
+    write_value(&mut json, &value, &field.kind(), &Expected::Any).ok()?;
+    String::from_utf8(json).ok()
 }
 
 fn write_name(out: &mut Vec<u8>, name: &str) -> Written {

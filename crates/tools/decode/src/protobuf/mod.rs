@@ -13,7 +13,7 @@ use prost_reflect::{
 };
 use quipu_schema::{file_with_messages, link_files};
 
-pub use self::json::WellKnown;
+pub(crate) use self::json::{WellKnown, default_json};
 use crate::expected::Expected;
 
 /// A registry gives a schema no name that its references could not have too.

@@ -95,14 +95,15 @@ impl Zone {
     }
 }
 
-/// The value for a column of timestamps.
-pub(crate) struct Time {
+/// The meaning of a text with a time.
+#[derive(Clone, Copy, Debug)]
+pub struct Time {
     /// Microseconds since 1970.
-    pub(crate) micros: i64,
+    pub micros: i64,
     /// Whether `micros` is exact, and the only meaning of the original.
-    pub(crate) is_certain: bool,
+    pub is_certain: bool,
     /// Whether neither the original nor the user has named a zone.
-    pub(crate) assumes_utc: bool,
+    pub assumes_utc: bool,
 }
 
 impl Time {
@@ -118,7 +119,7 @@ impl Time {
 }
 
 /// Converts a time, or a date as its midnight. `zone` applies if the text names none.
-pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Option<Time> {
+pub fn parse(text: &str, zone: Option<&Zone>) -> Option<Time> {
     // The most common form needs no format string.
     if let Ok(time) = DateTime::parse_from_rfc3339(text) {
         return Some(Time::new(time.naive_utc(), 0));
@@ -137,8 +138,21 @@ pub(crate) fn parse(text: &str, zone: Option<&Zone>) -> Option<Time> {
 }
 
 /// Converts a date to days since 1970.
-pub(crate) fn date(text: &str) -> Option<i32> {
+pub fn date(text: &str) -> Option<i32> {
     Some(calendar_date(text)?.to_epoch_days())
+}
+
+/// Converts a date with a time of day, or its midnight. Returns `None` if the text names a zone.
+pub(crate) fn local(text: &str) -> Option<NaiveDateTime> {
+    let (date, rest) = split_date(text)?;
+    let (time, zone) = split_time(rest)?;
+    zone.trim().is_empty().then(|| date.and_time(time))
+}
+
+/// Returns the nanoseconds of a time that [`Time::micros`] lacks.
+pub(crate) fn nanos_in(text: &str) -> u32 {
+    let time = split_date(text).and_then(|(_, rest)| split_time(rest));
+    time.map_or(0, |(time, _)| time.nanosecond() % 1000)
 }
 
 fn calendar_date(text: &str) -> Option<NaiveDate> {
@@ -175,4 +189,14 @@ fn offset(text: &str) -> Option<FixedOffset> {
     let mut parsed = Parsed::new();
     format::parse(&mut parsed, text, StrftimeItems::new("%#z")).ok()?;
     parsed.to_fixed_offset().ok()
+}
+
+/// Returns whether a number can be `YYYYMMDD` or `YYYYMMDDhhmmss`, from 1900 to 2099. As
+/// milliseconds, these are in 1970 or after 2500.
+pub fn is_compact_date(number: i64) -> bool {
+    [number, number / 1_000_000].into_iter().any(|date| {
+        (1900..2100).contains(&(date / 10_000))
+            && (1..=12).contains(&(date / 100 % 100))
+            && (1..=31).contains(&(date % 100))
+    })
 }
