@@ -1,6 +1,9 @@
 //! Reads an input without storing it, and finds the first record that would be refused.
 
-use std::io::{Write, stdout};
+use std::{
+    io::{Write, stdout},
+    sync::Once,
+};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use memchr::memmem::Finder;
@@ -132,6 +135,14 @@ impl<'a> Check<'a> {
     /// Returns `None` if the value is stored as it is.
     pub(super) fn encode(&self, value: Option<&[u8]>) -> Result<Option<Vec<u8>>> {
         let encoded = self.encoder.zip(value).map(|(it, value)| it.encode(value));
+        if self.encoder.is_some_and(Encoder::has_assumed_utc) {
+            static NOTE: Once = Once::new();
+            NOTE.call_once(|| {
+                eprintln!(
+                    "note: times without a zone are taken for UTC; --time-zone names their zone"
+                );
+            });
+        }
         encoded
             .transpose()
             .context("the value does not match the schema")

@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use clap::Args;
 use quipu_client::Client;
-use quipu_decode::Encoder;
+use quipu_decode::{Encoder, time::Zone};
 use quipu_options::cluster_registry;
 
 const HEADING: &str = "Schema options";
@@ -19,6 +19,9 @@ pub(super) struct EncodeArgs {
     /// The message for --encode, such as shop.Order [default: the first one of the schema]
     #[arg(long, value_name = "NAME", requires = "encode", help_heading = HEADING)]
     protobuf_message: Option<String>,
+    /// The zone of times that name none, such as Europe/Berlin or -05:00 [default: UTC]
+    #[arg(long, value_name = "ZONE", requires = "encode", allow_hyphen_values = true, help_heading = HEADING)]
+    time_zone: Option<Zone>,
 }
 
 impl EncodeArgs {
@@ -38,7 +41,7 @@ impl EncodeArgs {
         let (registry, message) = (cluster_registry(client), self.protobuf_message.as_deref());
         let encoder = registry.encoder(latest.into(), message).await;
         encoder
-            .map(Some)
+            .map(|it| Some(it.with_time_zone(self.time_zone.clone())))
             .with_context(|| format!("cannot use the schema of subject {subject:?}"))
     }
 }

@@ -8,14 +8,17 @@ use apache_avro::{
         UuidSchema,
     },
 };
-use chrono::NaiveDate;
 use prost_reflect::prost::encoding::encode_varint;
 use serde_json::Value;
 
-use super::scalars::{
-    EncodeError, MAX_DECIMAL_DIGITS, Result, base64, decimal, expect, float, mismatch, parse, time,
+use super::{
+    cells,
+    scalars::{
+        EncodeError, MAX_DECIMAL_DIGITS, Result, base64, decimal, expect, float, mismatch, parse,
+    },
+    times::{self, Times},
 };
-use crate::json::definition;
+use crate::json::{RECORD_TYPE, definition};
 
 /// A default can contain itself.
 const MAX_DEPTH: usize = 200;
@@ -23,20 +26,19 @@ const MAX_DEPTH: usize = 200;
 const MAX_STEPS: usize = 10_000_000;
 const MAX_BYTES: usize = 64 << 20;
 
-pub(super) fn encode(value: &Value, root: &Schema, references: &[Schema]) -> Result<Vec<u8>> {
+pub(super) fn encode(
+    value: &Value,
+    root: &Schema,
+    references: &[Schema],
+    times: &Times,
+) -> Result<Vec<u8>> {
     // Confluent's serializers write such a value without its length.
     if matches!(root, Schema::Bytes) {
         return base64(value);
     }
     let all = references.iter().chain([root]).collect();
     let resolved = ResolvedSchema::new_with_schemata(all).map_err(EncodeError::new)?;
-    let mut writer = Writer {
-        out: Vec::new(),
-        names: resolved.get_names(),
-        depth: 0,
-        steps: 0,
-        is_in_default: false,
-    };
+    let mut writer = Writer::new(resolved.get_names(), times);
     writer.value(value, root)?;
     Ok(writer.out)
 }
@@ -44,6 +46,7 @@ pub(super) fn encode(value: &Value, root: &Schema, references: &[Schema]) -> Res
 struct Writer<'a> {
     out: Vec<u8>,
     names: &'a NamesRef<'a>,
+    times: &'a Times,
     depth: usize,
     steps: usize,
     /// A default has one character for each byte.
@@ -51,7 +54,31 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
+    fn new(names: &'a NamesRef<'a>, times: &'a Times) -> Self {
+        Self {
+            out: Vec::new(),
+            names,
+            times,
+            depth: 0,
+            steps: 0,
+            is_in_default: false,
+        }
+    }
+
+    /// Tries the value as it is first, so that a union takes the branch that needs no change.
     fn value(&mut self, value: &Value, schema: &'a Schema) -> Result<()> {
+        let start = self.out.len();
+        self.exactly(value, schema).or_else(|error| {
+            self.out.truncate(start);
+            let Some(other) = cells::respell(value) else {
+                return Err(error);
+            };
+            let written = self.exactly(&other, schema);
+            written.map_err(|it| if it.path.is_empty() { error } else { it })
+        })
+    }
+
+    fn exactly(&mut self, value: &Value, schema: &'a Schema) -> Result<()> {
         self.steps += 1;
         if self.depth == MAX_DEPTH || self.steps > MAX_STEPS || self.out.len() > MAX_BYTES {
             return Err(EncodeError::new("it is too large, or nested too deeply"));
@@ -70,17 +97,23 @@ impl<'a> Writer<'a> {
 
     fn record(&mut self, value: &Value, record: &'a RecordSchema) -> Result<()> {
         let members = expect(value.as_object(), value, "an object")?;
-        let is_field = |name: &String| {
-            record
-                .lookup
-                .get(name)
-                .is_some_and(|it| record.fields[*it].name == *name)
-        };
-        if let Some(name) = members.keys().find(|it| !is_field(it)) {
-            return Err(EncodeError::unknown_field(name));
+        let mut given = vec![None; record.fields.len()];
+        for (name, member) in members {
+            let exact = record.lookup.get(name).copied();
+            let exact = exact.filter(|at| record.fields[*at].name == *name);
+            let names = record.fields.iter().map(|it| it.name.as_str());
+            match exact.or_else(|| cells::find_field(name, names)) {
+                Some(at) if given[at].replace(member).is_none() => {}
+                Some(_) => return Err(EncodeError::new("it is given twice").within(name)),
+                None if name == RECORD_TYPE && is_named(record, member) => {}
+                None if name == RECORD_TYPE => {
+                    return Err(mismatch(member, "a record of the schema"));
+                }
+                None => return Err(EncodeError::unknown_field(name)),
+            }
         }
-        for field in &record.fields {
-            let written = match (members.get(&field.name), &field.default) {
+        for (field, member) in record.fields.iter().zip(given) {
+            let written = match (member, &field.default) {
                 (Some(member), _) => self.value(member, &field.schema),
                 (None, Some(default)) => {
                     let before = std::mem::replace(&mut self.is_in_default, true);
@@ -114,7 +147,7 @@ impl<'a> Writer<'a> {
         for (index, branch) in branches {
             self.out.truncate(start);
             self.long(index as i64);
-            let Err(error) = self.value(value, branch) else {
+            let Err(error) = self.exactly(value, branch) else {
                 return Ok(());
             };
             deepest = deepest
@@ -148,16 +181,16 @@ impl<'a> Writer<'a> {
         let long = || parse::<i64>(value, "an integer of 64 bits");
         let uuid = || parse::<Uuid>(value, "a UUID");
         match schema {
-            // CSV has an empty cell for null.
-            Schema::Null if value.is_null() || value == "" => {}
+            Schema::Null if value.is_null() || cells::is_missing(value) => {}
             Schema::Null => return Err(mismatch(value, "null")),
             Schema::Boolean => self.out.push(parse::<bool>(value, "true or false")?.into()),
-            Schema::Int | Schema::TimeMillis => self.long(int()?.into()),
-            Schema::Long
-            | Schema::TimeMicros
-            | Schema::LocalTimestampMillis
-            | Schema::LocalTimestampMicros
-            | Schema::LocalTimestampNanos => self.long(long()?),
+            Schema::Int => self.long(int()?.into()),
+            Schema::Long => self.long(long()?),
+            Schema::TimeMillis => {
+                let millis = i32::try_from(times::time_of_day(value, units(schema))?);
+                self.long(expect(millis.ok(), value, "a time of day")?.into());
+            }
+            Schema::TimeMicros => self.long(times::time_of_day(value, units(schema))?),
             Schema::Float => self.out.extend(float(value)?.to_le_bytes()),
             Schema::Double => self
                 .out
@@ -173,15 +206,16 @@ impl<'a> Writer<'a> {
             Schema::Uuid(UuidSchema::String) => self.sized(uuid()?.to_string().as_bytes()),
             Schema::Uuid(UuidSchema::Bytes) => self.sized(uuid()?.as_bytes()),
             Schema::Uuid(UuidSchema::Fixed(_)) => self.out.extend(uuid()?.as_bytes()),
-            Schema::Date => {
-                let date = |_| {
-                    parse::<NaiveDate>(value, "a date such as 2026-11-24")
-                        .map(|it| it.to_epoch_days())
-                };
-                self.long(int().or_else(date)?.into());
-            }
+            // A default has the number itself.
+            _ if self.is_in_default && is_time(schema) && value.is_i64() => self.long(long()?),
+            Schema::Date => self.long(times::date(value)?.into()),
             Schema::TimestampMillis | Schema::TimestampMicros | Schema::TimestampNanos => {
-                self.long(long().or_else(|_| timestamp(value, schema))?);
+                self.long(self.times.timestamp(value, units(schema))?);
+            }
+            Schema::LocalTimestampMillis
+            | Schema::LocalTimestampMicros
+            | Schema::LocalTimestampNanos => {
+                self.long(times::local_timestamp(value, units(schema))?);
             }
             Schema::Duration(_) => {
                 let parts = value.as_array().filter(|it| it.len() == 3);
@@ -258,11 +292,20 @@ impl<'a> Writer<'a> {
     }
 }
 
-fn timestamp(value: &Value, schema: &Schema) -> Result<i64> {
-    let time = time(value)?;
+fn is_named(record: &RecordSchema, name: &Value) -> bool {
+    name == record.name.name() || *name == record.name.fullname(None)
+}
+
+fn is_time(schema: &Schema) -> bool {
+    matches!(schema, Schema::Date) || units(schema) > 1
+}
+
+/// Returns the number of a type's units in a second.
+fn units(schema: &Schema) -> i64 {
     match schema {
-        Schema::TimestampMillis => Ok(time.timestamp_millis()),
-        Schema::TimestampMicros => Ok(time.timestamp_micros()),
-        _ => expect(time.timestamp_nanos_opt(), value, "between 1678 and 2261"),
+        Schema::TimeMillis | Schema::TimestampMillis | Schema::LocalTimestampMillis => 1000,
+        Schema::TimeMicros | Schema::TimestampMicros | Schema::LocalTimestampMicros => 1_000_000,
+        Schema::TimestampNanos | Schema::LocalTimestampNanos => 1_000_000_000,
+        _ => 1,
     }
 }

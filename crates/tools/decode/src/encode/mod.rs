@@ -1,21 +1,31 @@
 //! Turns JSON into a value that names its schema. The JSON has the form that decoding gives.
 
 mod avro;
+mod cells;
+mod json;
 mod protobuf;
 mod scalars;
+#[cfg(test)]
+mod tests;
+mod times;
 
 use apache_avro::Schema;
 use prost_reflect::{MessageDescriptor, prost::Message};
 use serde_json::Value;
 
 pub use self::scalars::EncodeError;
-use crate::{avro::parse_with_references, decoder::SchemaId, protobuf::ProtobufSchema};
+use self::{json::JsonFormat, times::Times};
+use crate::{
+    avro::parse_with_references, decoder::SchemaId, json_schema::JsonSchema,
+    protobuf::ProtobufSchema, time::Zone,
+};
 
 /// Writes values in Confluent's wire format.
 #[derive(Debug)]
 pub struct Encoder {
     prefix: Vec<u8>,
     format: Format,
+    times: Times,
 }
 
 #[derive(Debug)]
@@ -23,13 +33,18 @@ enum Format {
     /// With the referenced schemas.
     Avro(Box<Schema>, Vec<Schema>),
     Protobuf(MessageDescriptor),
-    Json,
+    Json(JsonFormat),
 }
 
 impl Encoder {
     fn new(id: SchemaId, path: &[u8], format: Format) -> Self {
         let prefix = [&[0], &id.get().to_be_bytes()[..], path].concat();
-        Self { prefix, format }
+        let times = Times::default();
+        Self {
+            prefix,
+            format,
+            times,
+        }
     }
 
     /// Takes the arguments of [`AvroSchema::parse`](crate::AvroSchema::parse).
@@ -66,9 +81,24 @@ impl Encoder {
         ))
     }
 
-    /// Checks only the syntax of values.
-    pub fn json(id: SchemaId) -> Self {
-        Self::new(id, &[], Format::Json)
+    /// Writes JSON that is valid under the schema.
+    ///
+    /// # Errors
+    /// Returns an error if values cannot be checked against the schema.
+    pub fn json(id: SchemaId, schema: JsonSchema) -> Result<Self, EncodeError> {
+        Ok(Self::new(id, &[], Format::Json(JsonFormat::new(schema)?)))
+    }
+
+    /// Sets the zone of the times that name none. Without it, they are in UTC.
+    #[must_use]
+    pub fn with_time_zone(mut self, zone: Option<Zone>) -> Self {
+        self.times.zone = zone;
+        self
+    }
+
+    /// Returns whether a time so far was taken for UTC, because no zone was given.
+    pub fn has_assumed_utc(&self) -> bool {
+        self.times.has_assumed_utc()
     }
 
     /// Encodes one value.
@@ -78,11 +108,12 @@ impl Encoder {
     pub fn encode(&self, json: &[u8]) -> Result<Vec<u8>, EncodeError> {
         let value: Value = serde_json::from_slice(json)
             .map_err(|error| EncodeError::new(format_args!("it is not JSON: {error}")))?;
+        let times = &self.times;
         let data = match &self.format {
-            Format::Avro(root, references) => &avro::encode(&value, root, references)?,
-            Format::Protobuf(descriptor) => &protobuf::fields(&value, descriptor)?.encode_to_vec(),
-            Format::Json => json,
+            Format::Avro(root, references) => avro::encode(&value, root, references, times)?,
+            Format::Protobuf(message) => protobuf::fields(&value, message, times)?.encode_to_vec(),
+            Format::Json(format) => format.encode(&value, json, times)?,
         };
-        Ok([&self.prefix, data].concat())
+        Ok([&self.prefix[..], &data].concat())
     }
 }

@@ -9,11 +9,16 @@ use prost_reflect::{
 };
 use serde_json::{Value as Json, json};
 
-use super::scalars::{EncodeError, Result, base64, decimal, expect, float, parse, time};
+use super::{
+    cells,
+    scalars::{EncodeError, Result, base64, decimal, expect, float, parse},
+    times::Times,
+};
 use crate::protobuf::WellKnown;
 
 /// The message that stands for any JSON value, including null.
 const ANY_JSON: &str = "google.protobuf.Value";
+const ANY_TEXT: &str = "google.protobuf.StringValue";
 
 /// The name of a message needs no package.
 pub(super) fn find(file: &FileDescriptor, name: &str) -> Result<MessageDescriptor> {
@@ -40,19 +45,21 @@ pub(super) fn path(message: &MessageDescriptor) -> Vec<u8> {
     bytes
 }
 
-pub(super) fn fields(json: &Json, descriptor: &MessageDescriptor) -> Result<DynamicMessage> {
+pub(super) fn fields(
+    json: &Json,
+    descriptor: &MessageDescriptor,
+    times: &Times,
+) -> Result<DynamicMessage> {
     let mut message = DynamicMessage::new(descriptor.clone());
     for (name, member) in expect(json.as_object(), json, "an object")? {
-        let field = descriptor
-            .get_field_by_name(name)
-            .or_else(|| descriptor.get_field_by_json_name(name));
-        let field = field.ok_or_else(|| EncodeError::unknown_field(name))?;
-        let takes_null = field
-            .kind()
-            .as_message()
-            .is_some_and(|it| it.full_name() == ANY_JSON);
-        if !member.is_null() || takes_null {
-            set(&mut message, &field, member).map_err(|it| it.within(name))?;
+        let field = find_field(descriptor, name).ok_or_else(|| EncodeError::unknown_field(name))?;
+        if !is_unset(&field, member, json) {
+            let written = set(&mut message, &field, member, times).or_else(|error| {
+                let other = cells::respell(member).ok_or_else(|| error.clone())?;
+                let written = set(&mut message, &field, &other, times);
+                written.map_err(|it| if it.path.is_empty() { error } else { it })
+            });
+            written.map_err(|it| it.within(name))?;
         }
     }
     let missing = descriptor
@@ -64,7 +71,39 @@ pub(super) fn fields(json: &Json, descriptor: &MessageDescriptor) -> Result<Dyna
     }
 }
 
-fn set(message: &mut DynamicMessage, field: &FieldDescriptor, json: &Json) -> Result<()> {
+fn find_field(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
+    let exact = message.get_field_by_name(name);
+    exact
+        .or_else(|| message.get_field_by_json_name(name))
+        .or_else(|| {
+            let fields: Vec<_> = message.fields().collect();
+            let at = cells::find_field(name, fields.iter().map(FieldDescriptor::name))?;
+            fields.into_iter().nth(at)
+        })
+}
+
+/// Returns whether a member leaves its field unset. A number that cannot be absent would be read as
+/// 0, so it needs a value.
+fn is_unset(field: &FieldDescriptor, member: &Json, object: &Json) -> bool {
+    let kind = field.kind();
+    let is_other = |name: &str| kind.as_message().is_none_or(|it| it.full_name() != name);
+    let is_rival = |it: FieldDescriptor| it != *field && object.get(it.name()).is_some();
+    let has_rival = (field.containing_oneof()).is_some_and(|it| it.fields().any(is_rival));
+    let is_text = matches!(kind, Kind::String | Kind::Bytes) || !is_other(ANY_TEXT);
+    let can_be_absent = match is_text {
+        // Each row has a cell for each field of a oneof.
+        true => field.is_list() || (has_rival && member == ""),
+        false => field.supports_presence() || field.is_list() || field.is_map(),
+    };
+    is_other(ANY_JSON) && (member.is_null() || (can_be_absent && cells::is_missing(member)))
+}
+
+fn set(
+    message: &mut DynamicMessage,
+    field: &FieldDescriptor,
+    json: &Json,
+    times: &Times,
+) -> Result<()> {
     if let Some(oneof) = field.containing_oneof()
         && let Some(other) = oneof.fields().find(|it| message.has_field(it))
     {
@@ -78,8 +117,8 @@ fn set(message: &mut DynamicMessage, field: &FieldDescriptor, json: &Json) -> Re
         let mut entries = HashMap::new();
         for (name, member) in expect(json.as_object(), json, "an object")? {
             let text = Json::from(name.as_str());
-            let key = single(&text, &entry.map_entry_key_field().kind())?.into_map_key();
-            let value = single(member, &entry.map_entry_value_field().kind());
+            let key = single(&text, &entry.map_entry_key_field().kind(), times)?.into_map_key();
+            let value = single(member, &entry.map_entry_value_field().kind(), times);
             entries.insert(
                 expect(key, &text, "a key")?,
                 value.map_err(|it| it.within(name))?,
@@ -88,16 +127,20 @@ fn set(message: &mut DynamicMessage, field: &FieldDescriptor, json: &Json) -> Re
         Value::Map(entries)
     } else if field.is_list() {
         let items = expect(json.as_array(), json, "an array")?.iter();
-        Value::List(items.map(|it| single(it, &kind)).collect::<Result<_>>()?)
+        Value::List(
+            items
+                .map(|it| single(it, &kind, times))
+                .collect::<Result<_>>()?,
+        )
     } else {
-        single(json, &kind)?
+        single(json, &kind, times)?
     };
     message
         .try_set_field(field, value)
         .map_err(EncodeError::new)
 }
 
-fn single(json: &Json, kind: &Kind) -> Result<Value> {
+fn single(json: &Json, kind: &Kind, times: &Times) -> Result<Value> {
     Ok(match kind {
         Kind::Bool => Value::Bool(parse(json, "true or false")?),
         Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
@@ -117,14 +160,18 @@ fn single(json: &Json, kind: &Kind) -> Result<Value> {
             None => Value::EnumNumber(parse(json, "a value of the enum")?),
         },
         Kind::Message(descriptor) => {
-            let expanded = expand(json, descriptor)?;
-            Value::Message(fields(expanded.as_ref().unwrap_or(json), descriptor)?)
+            let expanded = expand(json, descriptor, times)?;
+            Value::Message(fields(
+                expanded.as_ref().unwrap_or(json),
+                descriptor,
+                times,
+            )?)
         }
     })
 }
 
 /// Returns the fields of a well-known message that is given in its simpler form.
-fn expand(json: &Json, descriptor: &MessageDescriptor) -> Result<Option<Json>> {
+fn expand(json: &Json, descriptor: &MessageDescriptor, times: &Times) -> Result<Option<Json>> {
     // A schema can define its own message with such a name, which may contain itself.
     let file = descriptor.parent_file();
     let is_built_in = ["google/", "confluent/"]
@@ -145,7 +192,7 @@ fn expand(json: &Json, descriptor: &MessageDescriptor) -> Result<Option<Json>> {
         (_, _, Json::Object(_)) => return Ok(None),
         (WellKnown::Wrapper, ..) => json!({"value": json}),
         (WellKnown::Timestamp, ..) => {
-            let time = time(json)?;
+            let time = times.instant(json)?;
             json!({"seconds": time.timestamp(), "nanos": time.timestamp_subsec_nanos()})
         }
         (WellKnown::Decimal, ..) => {

@@ -7,7 +7,6 @@ use std::{
 
 use apache_avro::BigDecimal;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use chrono::{DateTime, FixedOffset};
 use serde_json::Value;
 
 const MAX_QUOTED_CHARS: usize = 60;
@@ -98,16 +97,15 @@ pub(super) fn decimal(value: &Value) -> Result<BigDecimal> {
     )
 }
 
+/// Also reads `\x` and hexadecimal digits, as PostgreSQL writes bytes.
 pub(super) fn base64(value: &Value) -> Result<Vec<u8>> {
-    let bytes = value
-        .as_str()
-        .and_then(|it| BASE64_STANDARD.decode(it).ok());
+    let byte = |pair: &[u8]| {
+        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
+        u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+    };
+    let bytes = value.as_str().and_then(|it| match it.strip_prefix("\\x") {
+        Some(digits) => digits.as_bytes().chunks(2).map(byte).collect(),
+        None => BASE64_STANDARD.decode(it).ok(),
+    });
     expect(bytes, value, "Base64")
-}
-
-pub(super) fn time(value: &Value) -> Result<DateTime<FixedOffset>> {
-    let time = value
-        .as_str()
-        .and_then(|it| DateTime::parse_from_rfc3339(it).ok());
-    expect(time, value, "a time such as 2026-11-24T10:00:00Z")
 }
