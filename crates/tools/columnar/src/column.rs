@@ -13,12 +13,13 @@ use arrow_buffer::{Buffer, NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, Field};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use jiter::{Jiter, Peek};
+use quipu_decode::time::{self, Time};
 
 use crate::{
     notation::Notation,
+    object::parser,
     scalar,
     schema::{Fields, Scalar, Type},
-    time::{self, Time},
 };
 
 /// The most values that the arrays of one record can add. An empty object takes two bytes in a
@@ -89,7 +90,7 @@ impl Values {
 }
 
 impl Column {
-    fn new(column_type: &Type) -> Self {
+    pub(crate) fn new(column_type: &Type) -> Self {
         let values = match *column_type {
             Type::Scalar(Scalar::Boolean) => Values::Boolean(Vec::new()),
             Type::Scalar(Scalar::Integer) => Values::Integer(Vec::new()),
@@ -136,7 +137,7 @@ impl Column {
         }
         match &mut self.values {
             Values::Boolean(values) => values.push(json.known_bool(peek).ok()?),
-            Values::Integer(values) => values.push(scalar::integer(number(json, peek)?)?),
+            Values::Integer(values) => values.push(scalar::whole(number(json, peek)?)?),
             Values::Float(values) => values.push(scalar::float(number(json, peek)?)?),
             Values::Timestamp(values) => {
                 values.push(tally.accept(scalar::time_of_number(number(json, peek)?)?));
@@ -178,6 +179,13 @@ impl Column {
         }
         self.valid.append_non_null();
         Some(())
+    }
+
+    /// Returns whether a value fits this column, which must be empty.
+    pub(crate) fn takes(&mut self, json: &str, notation: &Notation) -> bool {
+        let pushed = self.push(&mut parser(json), notation, &mut Tally::default());
+        self.truncate(0);
+        pushed.is_some()
     }
 
     /// Appends the value in a cell of a CSV row, or in a field of a stream's entry.

@@ -1,30 +1,33 @@
 //! Derives a schema from a sample of records.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
 use jiter::{Jiter, JiterResult, Peek};
-use quipu_decode::{DecodeError, Decoder, Expected, SchemaId, Writer};
+use quipu_decode::{DecodeError, Decoder, Expected, SchemaId, Writer, outline::Outline};
 
 use crate::{
-    avro,
+    description::{Description, Part},
+    lineage::Lineage,
     notation::Notation,
-    object::{Object, parser, syntax_error},
-    protobuf, scalar,
+    object::{self, parser, syntax_error},
+    scalar,
     schema::{Scalar, Schema},
     shape::{Members, Shape},
 };
 
 /// Collects the types of the fields in a sample of values.
 ///
-/// Avro and Protobuf contribute the types of their writer's schema. JSON values contribute the
-/// types that they have: integers widen to floats, and other contradictions become JSON text. The
-/// memory grows with the number of different fields, so the caller must limit the sample.
+/// A writer's schema contributes the types that it declares. JSON values contribute those of their
+/// other fields: integers widen to floats, and other contradictions become JSON text. The memory
+/// grows with the number of different fields, so the caller must limit the sample.
 #[derive(Debug, Default)]
 pub struct Inference {
     members: Members,
-    /// The schemas that `members` contains, with the name of the message for Protobuf. A schema
-    /// outside of a registry has no id.
-    known_schemas: HashSet<(Option<SchemaId>, String)>,
+    /// The schemas of the sample, in the order of their appearance.
+    descriptions: Vec<(Part, Description)>,
+    /// The position of each, with the name of the message for Protobuf. A schema outside of a
+    /// registry has no id.
+    positions: HashMap<(Part, Option<SchemaId>, String), usize>,
     buffer: Vec<u8>,
     texts: Texts,
 }
@@ -60,28 +63,68 @@ impl Inference {
     /// # Errors
     /// Returns an error if the value cannot be decoded. It then has no effect on the schema.
     pub fn observe(&mut self, decoder: &Decoder, value: &[u8]) -> Result<(), DecodeError> {
-        let Some(object) = Object::decode(decoder, value, &Expected::Any, &mut self.buffer)? else {
+        self.observe_part(Part::Value, decoder, value)
+    }
+
+    /// Adds a key to the sample, if it names its schema and matches it.
+    pub fn observe_key(&mut self, decoder: &Decoder, key: &[u8]) {
+        // A number in big-endian bytes looks like a header too, so an error means nothing.
+        let _ = self.observe_part(Part::Key, decoder, key);
+    }
+
+    fn observe_part(
+        &mut self,
+        part: Part,
+        decoder: &Decoder,
+        bytes: &[u8],
+    ) -> Result<(), DecodeError> {
+        let encoded = decoder.select(bytes)?;
+        let Some(encoded) = encoded.filter(|it| part == Part::Value || it.id.is_some()) else {
             return Ok(());
         };
-        let mut json = parser(&object.json);
-        json.next_skip().map_err(syntax_error)?;
-        json.finish().map_err(syntax_error)?;
-        let mut is_new = |name: &str| self.known_schemas.insert((object.id, name.to_owned()));
-        match &object.writer {
-            Some(Writer::Avro(schema)) if is_new("") => avro::describe(schema, &mut self.members),
-            Some(Writer::Protobuf(message)) if is_new(message.descriptor().full_name()) => {
-                protobuf::describe(message, &mut self.members);
+        let json = object::decode(part, &encoded, &Expected::Any, &mut self.buffer)?;
+        object::check_syntax(&json)?;
+        let mut declared = &Outline::Any;
+        if let Some(writer) = &encoded.writer {
+            let name = (part, encoded.id, writer.message().to_owned());
+            let at = *self.positions.entry(name).or_insert_with(|| {
+                let description = Description::of(part, &encoded);
+                self.descriptions.extend(description.map(|it| (part, it)));
+                self.descriptions.len() - 1
+            });
+            if part == Part::Key || !matches!(writer, Writer::Json(_)) {
+                return Ok(());
             }
-            Some(_) => {}
-            None => observe_object(&mut self.members, &mut parser(&object.json), 0, &self.texts)
-                .map_err(syntax_error)?,
+            declared = &self.descriptions[at].1.row;
         }
-        Ok(())
+        observe_object(
+            &mut self.members,
+            &mut parser(&json),
+            0,
+            &self.texts,
+            declared,
+        )
+        .map_err(syntax_error)
     }
 
     /// Returns a schema with a column for each field of the sample, within the limits of a schema.
-    pub fn finish(self) -> Schema {
-        self.members.into_schema()
+    pub fn finish(mut self) -> Schema {
+        self.descriptions.sort_by_key(|it| it.0 == Part::Key);
+        let mut newest_first: Vec<_> = self.descriptions.iter().map(|it| &it.1).collect();
+        newest_first.sort_by_key(|it| std::cmp::Reverse(it.id.map(SchemaId::get)));
+        let mut lineage = Lineage::default();
+        for description in newest_first {
+            lineage.learn(&description.row, description.id);
+        }
+        for record in self.descriptions.iter().flat_map(|it| it.1.row.records()) {
+            self.members.describe(record, &lineage, 0);
+        }
+        let fields = self.members.into_columns();
+        let mut schema = Schema { fields, lineage };
+        for (_, description) in &self.descriptions {
+            schema.follow(description);
+        }
+        schema
     }
 }
 
@@ -90,13 +133,18 @@ fn observe_object(
     json: &mut Jiter<'_>,
     depth: usize,
     texts: &Texts,
+    declared: &Outline,
 ) -> JiterResult<()> {
     let mut key = json.next_object()?;
     while let Some(name) = key {
+        let mut fields = declared.records().flat_map(|it| &it.fields);
+        let declared = fields
+            .find(|it| it.name == name)
+            .map_or(&Outline::Any, |it| &it.outline);
         let shape = members.entry(name);
         let peek = json.peek()?;
         match shape {
-            Some(shape) => observe_value(shape, json, peek, depth, texts)?,
+            Some(shape) => observe_value(shape, json, peek, depth, texts, declared)?,
             None => json.known_skip(peek)?,
         }
         key = json.next_key()?;
@@ -110,8 +158,17 @@ fn observe_value(
     peek: Peek,
     depth: usize,
     texts: &Texts,
+    declared: &Outline,
 ) -> JiterResult<()> {
+    let is_open = match (peek, declared.single()) {
+        (_, Some(Outline::Any)) => true,
+        (Peek::String, Some(Outline::Text)) => texts.have_types,
+        (Peek::Object, _) => declared.records().next().is_some(),
+        (Peek::Array, _) => declared.item().is_some(),
+        _ => false,
+    };
     match peek {
+        _ if !is_open => {}
         Peek::Null => {}
         Peek::True | Peek::False => shape.add_scalar(Scalar::Boolean),
         _ if texts.notation.is_null_marker(json, peek) => shape.add_null_marker(),
@@ -122,14 +179,15 @@ fn observe_value(
         Peek::String => shape.add_scalar(Scalar::String),
         Peek::Object => {
             if let Some(members) = shape.add_object(depth) {
-                return observe_object(members, json, depth + 1, texts);
+                return observe_object(members, json, depth + 1, texts, declared);
             }
         }
         Peek::Array => {
             if let Some(item) = shape.add_list(depth) {
                 let mut next = json.known_array()?;
                 while let Some(peek) = next {
-                    observe_value(item, json, peek, depth + 1, texts)?;
+                    let declared = declared.item().unwrap_or(&Outline::Any);
+                    observe_value(item, json, peek, depth + 1, texts, declared)?;
                     next = json.array_step()?;
                 }
                 return Ok(());

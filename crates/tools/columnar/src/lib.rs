@@ -13,27 +13,34 @@
 //! | `_error` | why the value was not decoded, or why a field does not fit its column |
 //! | `_tombstone` | whether the record has no value |
 //!
+//! A schema for registered values also has `_record_type`, `_schema_id` and `_decoded_key`. It
+//! [follows](Schema::follow) their new versions by gaining columns.
+//!
 //! No record fails the conversion. `docs/export.md` describes the types and the limits.
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
-mod avro;
 mod column;
+mod description;
+mod evolve;
 mod infer;
+mod lineage;
 mod notation;
 mod object;
-mod protobuf;
+mod plan;
+mod readings;
 mod scalar;
 mod schema;
 mod shape;
 mod table;
-mod time;
 
+pub use description::Description;
 pub use infer::Inference;
+pub use lineage::Lineage;
 pub use notation::Notation;
 pub use quipu_decode::{
     AvroSchema, DecodeError, Decoder, ProtobufMessage, RegisteredSchema, SchemaId,
+    time::{UnknownZone, Zone},
 };
 pub use schema::{IncompatibleSchema, Schema};
-pub use table::TableBuilder;
-pub use time::{UnknownZone, Zone};
+pub use table::{Decoders, Pushed, TableBuilder};

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use jiter::{Jiter, Peek};
+use quipu_decode::time::Zone;
 use serde::{Deserialize, Serialize};
-
-use crate::time::Zone;
 
 /// How the writer of the values has written times and missing values as text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

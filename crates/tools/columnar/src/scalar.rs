@@ -1,10 +1,9 @@
 //! Converts the text of JSON numbers and strings to the values of columns. Each function returns
 //! `None` if the column cannot hold the value.
 
-use crate::{
-    schema::Scalar,
-    time::{self, Time, Zone},
-};
+use quipu_decode::time::{self, Time, Zone, is_compact_date};
+
+use crate::schema::Scalar;
 
 /// A float holds every integer that has at most this many digits.
 const EXACT_FLOAT_DIGITS: usize = 15;
@@ -17,6 +16,15 @@ const MAX_COMPARED_DIGITS: usize = 100;
 
 pub(crate) fn integer(number: &[u8]) -> Option<i64> {
     str::from_utf8(number).ok()?.parse().ok()
+}
+
+/// Also takes `2.0`, which JSON Schema counts as an integer.
+pub(crate) fn whole(number: &[u8]) -> Option<i64> {
+    integer(number).or_else(|| {
+        let (whole, fraction) = str::from_utf8(number).ok()?.split_once('.')?;
+        let is_whole = whole.len() <= EXACT_FLOAT_DIGITS && fraction.bytes().all(|it| it == b'0');
+        whole.parse().ok().filter(|_| is_whole)
+    })
 }
 
 /// Converts a JSON number, unless the float would lose one of its digits.
@@ -155,16 +163,6 @@ pub(crate) fn time_of_number(number: &[u8]) -> Option<Time> {
 /// Converts a text with a time or a number. `zone` applies to a time that names none.
 pub(crate) fn timestamp(text: &str, zone: Option<&Zone>) -> Option<Time> {
     time::parse(text, zone).or_else(|| time_of_number(number_in(text)?))
-}
-
-/// Returns whether a number can be `YYYYMMDD` or `YYYYMMDDhhmmss`, from 1900 to 2099. As
-/// milliseconds, these are in 1970 or after 2500.
-fn is_compact_date(number: i64) -> bool {
-    [number, number / 1_000_000].into_iter().any(|date| {
-        (1900..2100).contains(&(date / 10_000))
-            && (1..=12).contains(&(date / 100 % 100))
-            && (1..=31).contains(&(date % 100))
-    })
 }
 
 /// Converts a number to microseconds since 1970. It is in seconds if that gives a date from 1971 to

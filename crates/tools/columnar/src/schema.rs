@@ -2,10 +2,13 @@
 
 use std::{collections::HashSet, fmt, str::FromStr};
 
+use quipu_decode::outline::Outline;
 use serde::{
     Deserialize, Deserializer, Serialize, Serializer,
     de::{self, MapAccess, SeqAccess, Visitor},
 };
+
+use crate::lineage::Lineage;
 
 /// The most columns that a schema can have, counting each field of a nested object.
 pub(crate) const MAX_COLUMNS: usize = 1000;
@@ -41,6 +44,8 @@ const RESERVED_NAMES: [&str; 10] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Schema {
     pub(crate) fields: Fields,
+    /// It is not a part of the notation in JSON.
+    pub lineage: Lineage,
 }
 
 pub(crate) type Fields = Vec<(String, Type)>;
@@ -82,7 +87,7 @@ impl Schema {
     /// Returns the first column that is missing or has another type.
     pub fn check_extends(&self, earlier: &Self) -> Result<(), IncompatibleSchema> {
         let mut fields = earlier.fields.iter();
-        match fields.find(|field| !self.fields.contains(field)) {
+        match fields.find(|field| !extends(&self.fields, field)) {
             None => Ok(()),
             Some((column, earlier)) => Err(IncompatibleSchema {
                 column: column.clone(),
@@ -92,7 +97,24 @@ impl Schema {
     }
 }
 
+/// Returns whether `fields` have an earlier column. Its objects can have gained fields.
+fn extends(fields: &Fields, (name, earlier): &(String, Type)) -> bool {
+    fields
+        .iter()
+        .any(|it| it.0 == *name && it.1.extends(earlier))
+}
+
 impl Type {
+    fn extends(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::List(item), Self::List(earlier)) => item.extends(earlier),
+            (Self::Struct(fields), Self::Struct(earlier)) => {
+                earlier.iter().all(|it| extends(fields, it))
+            }
+            _ => self == earlier,
+        }
+    }
+
     fn levels(&self) -> usize {
         match self {
             Self::Scalar(_) => 0,
@@ -182,6 +204,44 @@ impl FromStr for Scalar {
 }
 
 impl Scalar {
+    /// Returns the column for a type that is neither an array nor an object.
+    pub(crate) fn of(outline: &Outline) -> Self {
+        match outline {
+            Outline::Boolean => Self::Boolean,
+            Outline::Integer => Self::Integer,
+            Outline::Float => Self::Float,
+            Outline::Text | Outline::Digits => Self::String,
+            Outline::Bytes => Self::Bytes,
+            Outline::Timestamp => Self::Timestamp,
+            Outline::Date => Self::Date,
+            Outline::Decimal { precision, scale } => {
+                Self::decimal(*precision, *scale).unwrap_or(Self::String)
+            }
+            Outline::Coded(coded) => Self::of(&coded.meaning()),
+            _ => Self::Json,
+        }
+    }
+
+    /// Returns the narrowest type that holds the values of both, unless that is JSON text.
+    pub(crate) fn common(self, other: Self) -> Option<Self> {
+        let digits = |it: Self| match it {
+            Self::Integer => Some((19, 0)),
+            Self::Decimal { precision, scale } => Some((precision - scale, scale)),
+            _ => None,
+        };
+        match (self, other) {
+            _ if self == other => Some(self),
+            (Self::Integer, Self::Float) | (Self::Float, Self::Integer) => Some(Self::Float),
+            // Avro lets a field change between these types.
+            (Self::String, Self::Bytes) | (Self::Bytes, Self::String) => Some(Self::Bytes),
+            _ => {
+                let (own, other) = (digits(self)?, digits(other)?);
+                let scale = own.1.max(other.1);
+                Self::decimal((own.0.max(other.0) + scale).into(), scale.into())
+            }
+        }
+    }
+
     /// Returns `None` if Arrow has no such decimal.
     pub(crate) fn decimal(precision: usize, scale: usize) -> Option<Self> {
         let (precision, scale) = (u8::try_from(precision).ok()?, u8::try_from(scale).ok()?);
@@ -222,7 +282,8 @@ impl<'de> Deserialize<'de> for Schema {
                 "the schema has more than {MAX_LEVELS} levels: give deep objects the type json"
             )));
         }
-        Ok(Self { fields })
+        let lineage = Lineage::default();
+        Ok(Self { fields, lineage })
     }
 }
 

@@ -2,13 +2,16 @@
 
 use std::collections::HashMap;
 
-use crate::schema::{Fields, MAX_COLUMNS, Names, Scalar, Schema, Type};
+use quipu_decode::outline::{Outline, Record};
+
+use crate::{
+    lineage::Lineage,
+    schema::{Fields, MAX_COLUMNS, Names, Scalar, Type},
+};
 
 /// Objects and arrays below this depth stay JSON text.
 pub(crate) const MAX_DEPTH: usize = 8;
-/// A short schema can use its named types so often that it expands to billions of fields.
-pub(crate) const MAX_EXPANDED_FIELDS: usize = 10_000;
-/// A nested object with more fields than this is probably a map with data in its keys.
+/// A sampled object with more fields than this is probably a map with data in its keys.
 const MAX_NESTED_FIELDS: usize = 100;
 
 #[derive(Debug, Default)]
@@ -37,12 +40,7 @@ impl Shape {
     pub(crate) fn add_scalar(&mut self, scalar: Scalar) {
         *self = Self::Scalar(match (&*self, scalar) {
             (Self::Unknown | Self::Marked, _) => scalar,
-            (Self::Scalar(known), _) if *known == scalar => scalar,
-            (Self::Scalar(Scalar::Integer), Scalar::Float)
-            | (Self::Scalar(Scalar::Float), Scalar::Integer) => Scalar::Float,
-            // Avro lets a field change between these types.
-            (Self::Scalar(Scalar::String), Scalar::Bytes)
-            | (Self::Scalar(Scalar::Bytes), Scalar::String) => Scalar::Bytes,
+            (Self::Scalar(known), _) => known.common(scalar).unwrap_or(Scalar::Json),
             _ => Scalar::Json,
         });
     }
@@ -90,7 +88,29 @@ impl Shape {
         }
     }
 
-    fn into_type(self) -> Type {
+    /// Records the types that a schema declares.
+    pub(crate) fn describe(&mut self, outline: &Outline, lineage: &Lineage, depth: usize) {
+        for branch in outline.branches() {
+            match branch {
+                Outline::Any => {}
+                // The user has asked for the types within texts.
+                Outline::Text if matches!(self, Self::Text(_)) => {}
+                Outline::List(item) => {
+                    if let Some(shape) = self.add_list(depth) {
+                        shape.describe(item, lineage, depth + 1);
+                    }
+                }
+                Outline::Record(record) => {
+                    if let Some(members) = self.add_object(depth) {
+                        members.describe(record, lineage, depth + 1);
+                    }
+                }
+                scalar => self.add_scalar(Scalar::of(scalar)),
+            }
+        }
+    }
+
+    pub(crate) fn into_type(self) -> Type {
         let json = Type::Scalar(Scalar::Json);
         match self {
             Self::Unknown => json,
@@ -98,7 +118,11 @@ impl Shape {
             Self::Scalar(scalar) => Type::Scalar(scalar),
             Self::Text(scalar) => Type::Scalar(scalar.unwrap_or(Scalar::String)),
             Self::List(item) => Type::List(Box::new(item.into_type())),
-            Self::Object(members) if members.shapes.len() > MAX_NESTED_FIELDS => json,
+            Self::Object(members)
+                if !members.is_declared && members.shapes.len() > MAX_NESTED_FIELDS =>
+            {
+                json
+            }
             Self::Object(members) => match members.into_fields(Names::default()) {
                 fields if fields.is_empty() => json,
                 fields => Type::Struct(fields),
@@ -112,6 +136,7 @@ impl Shape {
 pub(crate) struct Members {
     shapes: Vec<(String, Shape)>,
     positions: HashMap<String, usize>,
+    is_declared: bool,
 }
 
 impl Members {
@@ -129,9 +154,19 @@ impl Members {
         Some(&mut self.shapes[position].1)
     }
 
-    /// Returns the schema of a table for objects with these members. Fields that would exceed
+    /// Records the fields that a schema declares, each under its newest name.
+    pub(crate) fn describe(&mut self, record: &Record, lineage: &Lineage, depth: usize) {
+        self.is_declared = true;
+        for field in &record.fields {
+            if let Some(shape) = self.entry(lineage.first_name(record, field)) {
+                shape.describe(&field.outline, lineage, depth);
+            }
+        }
+    }
+
+    /// Returns the columns of a table for objects with these members. Fields that would exceed
     /// [`MAX_COLUMNS`] get no column.
-    pub(crate) fn into_schema(self) -> Schema {
+    pub(crate) fn into_columns(self) -> Fields {
         let mut fields = self.into_fields(Names::of_table());
         let mut free = MAX_COLUMNS;
         fields.retain(|(_, field)| {
@@ -139,7 +174,7 @@ impl Members {
             free = left.unwrap_or(free);
             left.is_some()
         });
-        Schema { fields }
+        fields
     }
 
     fn into_fields(self, mut names: Names) -> Fields {

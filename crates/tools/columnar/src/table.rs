@@ -12,13 +12,15 @@ use arrow_array::{
 use arrow_buffer::OffsetBuffer;
 use arrow_schema::Field;
 use jiter::JiterResult;
-use quipu_decode::{DecodeError, Decoder, Expected};
+use quipu_decode::Decoder;
 use quipu_model::{TimestampMs, batch::Record};
 
 use crate::{
     column::{Columns, Tally, list_item},
+    description::{Description, KEY_FIELD, Part},
     notation::Notation,
-    object::{self, Object, parser, syntax_error},
+    object::{parser, syntax_error},
+    readings::{Object, Readings, Unread},
     schema::{Schema, Type},
 };
 
@@ -28,6 +30,30 @@ const BATCH_BYTES: usize = 2 << 20;
 const CELL_BYTES: usize = 8;
 /// The number of columns that do not depend on the schema.
 const FIXED_COLUMNS: usize = 9;
+
+/// The decoders for one record.
+#[derive(Clone, Copy, Debug)]
+pub struct Decoders<'a> {
+    /// It applies only to a key that names its schema.
+    pub key: Option<&'a Decoder>,
+    /// The decoder of the value.
+    pub value: &'a Decoder,
+}
+
+impl<'a> From<&'a Decoder> for Decoders<'a> {
+    fn from(value: &'a Decoder) -> Self {
+        Self { key: None, value }
+    }
+}
+
+/// The outcome of [`TableBuilder::push`].
+#[derive(Debug)]
+pub enum Pushed {
+    /// The record has a row.
+    Added,
+    /// The record has no row yet. It needs a builder whose schema [follows](Schema::follow) this.
+    NeedsColumns(Description),
+}
 
 /// Collects records as the rows of an Arrow record batch. The crate's documentation lists the
 /// columns.
@@ -46,9 +72,10 @@ pub struct TableBuilder {
     values: BinaryBuilder,
     errors: StringBuilder,
     tombstones: BooleanBuilder,
-    expected: Expected,
-    /// The JSON of a value in Avro or Protobuf.
-    buffer: Vec<u8>,
+    readings: Readings,
+    has_key_column: bool,
+    /// The JSON of a key and of a value in Avro or Protobuf.
+    buffers: [Vec<u8>; 2],
     /// The number of columns.
     width: usize,
     /// An estimate of the memory that the rows take.
@@ -60,6 +87,8 @@ impl TableBuilder {
     /// Creates an empty builder.
     pub fn new(schema: &Schema) -> Self {
         let widths = schema.fields.iter().map(|(_, field)| field.width());
+        let mut readings = Readings::default();
+        readings.schema = schema.clone();
         Self {
             partitions: Int32Builder::new(),
             offsets: Int64Builder::new(),
@@ -78,8 +107,9 @@ impl TableBuilder {
             values: BinaryBuilder::new(),
             errors: StringBuilder::new(),
             tombstones: BooleanBuilder::new(),
-            expected: object::expected(&schema.fields),
-            buffer: Vec::new(),
+            readings,
+            has_key_column: schema.fields.iter().any(|it| it.0 == KEY_FIELD),
+            buffers: Default::default(),
             width: FIXED_COLUMNS + widths.sum::<usize>(),
             bytes: 0,
             has_assumed_utc: false,
@@ -90,7 +120,20 @@ impl TableBuilder {
     #[must_use]
     pub fn with_notation(mut self, notation: &Notation) -> Self {
         self.fields.notation = notation.clone();
+        self.readings.notation = notation.clone();
         self
+    }
+
+    /// Refuses a record whose schema needs more columns, instead of putting its fields in `_rest`.
+    #[must_use]
+    pub fn following(mut self, follows: bool) -> Self {
+        self.readings.follows = follows;
+        self
+    }
+
+    /// Returns a sentence for each field that has lost its name or its type since the last call.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        take(&mut self.readings.warnings)
     }
 
     /// Returns whether any time so far was taken for UTC, because the notation has no zone either.
@@ -98,9 +141,76 @@ impl TableBuilder {
         self.has_assumed_utc
     }
 
-    /// Adds a row.
-    pub fn push(&mut self, decoder: &Decoder, partition: u32, record: &Record) {
+    /// Adds a row. Only a [following](Self::following) builder can refuse it.
+    pub fn push<'a>(
+        &mut self,
+        decoders: impl Into<Decoders<'a>>,
+        partition: u32,
+        record: &Record,
+    ) -> Pushed {
+        let mut buffers = take(&mut self.buffers);
+        let pushed = self.push_with(decoders.into(), partition, record, &mut buffers);
+        self.buffers = buffers;
+        pushed.map_or_else(Pushed::NeedsColumns, |()| Pushed::Added)
+    }
+
+    fn push_with(
+        &mut self,
+        decoders: Decoders<'_>,
+        partition: u32,
+        record: &Record,
+        [key_buffer, value_buffer]: &mut [Vec<u8>; 2],
+    ) -> Result<(), Description> {
+        let wants_key = self.has_key_column || self.readings.follows;
+        let mut read =
+            |part, decoder, bytes, buffer| match self.readings.read(part, decoder, bytes, buffer) {
+                Ok(object) => Ok(Ok(object)),
+                Err(Unread::Invalid(error)) => Ok(Err(error)),
+                Err(Unread::NeedsColumns(description)) => Err(description),
+            };
+        let value = record.value.as_deref();
+        let decoded = value.map_or(Ok(Ok(None)), |it| {
+            read(Part::Value, decoders.value, it, value_buffer)
+        })?;
+        let key = match decoders
+            .key
+            .zip(record.key.as_deref())
+            .filter(|_| wants_key)
+        {
+            // A number in big-endian bytes looks like a header too, so an error means nothing.
+            Some((decoder, key)) => read(Part::Key, decoder, key, key_buffer)?.ok().flatten(),
+            None => None,
+        };
+
         let row = self.offsets.len();
+        self.push_envelope(partition, record);
+        self.fields.clear();
+        let pushed = decoded.and_then(|object| {
+            let pushed = object.map(|it| self.push_fields(&it, row));
+            pushed.transpose().map_err(syntax_error)
+        });
+        let mut error = None;
+        if let Ok(Some(())) = pushed {
+            self.values.append_null();
+        } else {
+            self.fields.columns.truncate(row);
+            self.fields.clear();
+            self.values.append_option(value);
+            error = pushed.err().map(|error| error.to_string());
+            self.bytes += value.map_or(0, <[u8]>::len) + error.as_ref().map_or(0, String::len);
+        }
+        if let Some(key) = key.filter(|_| self.has_key_column) {
+            let pushed = self.push_fields(&key, row);
+            debug_assert!(pushed.is_ok(), "the syntax of a key is checked");
+        }
+        self.rests.append_option(self.fields.rest());
+        self.errors
+            .append_option(error.or_else(|| self.fields.misfit()));
+        self.fields.columns.pad(row + 1);
+        Ok(())
+    }
+
+    fn push_envelope(&mut self, partition: u32, record: &Record) {
         self.partitions.append_value(partition.cast_signed());
         self.offsets.append_value(record.offset.get().cast_signed());
         let timestamp = (record.timestamp != TimestampMs::NONE).then_some(record.timestamp.get());
@@ -108,41 +218,17 @@ impl TableBuilder {
         self.keys.append_option(record.key.as_ref());
         self.bytes += self.width * CELL_BYTES + record.key.as_ref().map_or(0, |key| key.len());
         self.bytes += self.headers.push(record);
-
-        let value = record.value.as_deref();
-        self.tombstones.append_value(value.is_none());
-        match value.map_or(Ok(false), |value| self.push_fields(decoder, value, row)) {
-            Ok(true) => {
-                self.rests.append_option(self.fields.rest());
-                self.values.append_null();
-                self.errors.append_option(self.fields.misfit());
-            }
-            undecoded => {
-                self.fields.columns.truncate(row);
-                self.rests.append_null();
-                self.values.append_option(value);
-                let error = undecoded.err().map(|error| error.to_string());
-                self.bytes += value.map_or(0, <[u8]>::len) + error.as_ref().map_or(0, String::len);
-                self.errors.append_option(error);
-            }
-        }
-        self.fields.columns.pad(row + 1);
+        self.tombstones.append_value(record.value.is_none());
     }
 
-    /// Returns whether the decoder decodes values at all.
-    fn push_fields(
-        &mut self,
-        decoder: &Decoder,
-        value: &[u8],
-        row: usize,
-    ) -> Result<bool, DecodeError> {
-        let Some(object) = Object::decode(decoder, value, &self.expected, &mut self.buffer)? else {
-            return Ok(false);
-        };
-        self.fields.push(&object.json, row).map_err(syntax_error)?;
+    fn push_fields(&mut self, object: &Object<'_>, row: usize) -> JiterResult<()> {
+        self.fields.push(&object.json, row)?;
         self.bytes += object.json.len() + self.fields.tally.cells * CELL_BYTES;
         self.has_assumed_utc |= self.fields.tally.has_assumed_utc;
-        Ok(true)
+        for (name, json) in object.labels.iter().flat_map(|it| it.iter()) {
+            self.fields.push_label(name, json, row);
+        }
+        Ok(())
     }
 
     /// Returns whether the builder has no rows.
@@ -188,7 +274,7 @@ struct Fields {
     columns: Columns,
     schema: Schema,
     notation: Notation,
-    /// The JSON object for `_rest`, or nothing.
+    /// The JSON object for `_rest` without its closing brace, or nothing.
     rest: String,
     /// The position of the first field that did not fit its column.
     misfit: Option<usize>,
@@ -196,11 +282,26 @@ struct Fields {
 }
 
 impl Fields {
+    /// Begins a row.
+    fn clear(&mut self) {
+        self.rest.clear();
+        self.misfit = None;
+    }
+
+    /// Fills a column, unless the schema lacks it or the value has a field with that name.
+    fn push_label(&mut self, name: &str, json: &str, row: usize) {
+        if let Some((_, column)) = self.columns.vacant(name, row)
+            && column
+                .push(&mut parser(json), &self.notation, &mut self.tally)
+                .is_none()
+        {
+            column.truncate(row);
+        }
+    }
+
     /// Distributes the fields of an object to their columns. After an error, the caller must
     /// truncate the columns.
     fn push(&mut self, object: &str, row: usize) -> JiterResult<()> {
-        self.rest.clear();
-        self.misfit = None;
         self.tally = Tally::default();
         let mut json = parser(object);
         let mut start = 0;
@@ -233,14 +334,14 @@ impl Fields {
             start = end;
             key = json.next_key()?;
         }
-        if !self.rest.is_empty() {
-            self.rest.push('}');
-        }
         json.finish()
     }
 
-    fn rest(&self) -> Option<&str> {
-        (!self.rest.is_empty()).then_some(&self.rest)
+    /// Ends the row's object for `_rest`.
+    fn rest(&mut self) -> Option<&str> {
+        let has_fields = !self.rest.is_empty();
+        self.rest.extend(has_fields.then_some('}'));
+        has_fields.then_some(&self.rest)
     }
 
     fn misfit(&self) -> Option<String> {
