@@ -91,16 +91,16 @@ fn each_value_is_decoded_with_the_schema_that_it_names() {
     let schemas = [
         RegisteredSchema::Avro(parse(&first)),
         RegisteredSchema::Avro(parse(&second)),
-        RegisteredSchema::Json,
+        RegisteredSchema::Json(Arc::default()),
         RegisteredSchema::Unusable("which is unusable".into()),
     ];
     let ids = values.iter().filter_map(|value| SchemaId::split(value));
     let decoder = Decoder::Confluent(HashMap::from_iter(ids.map(|(id, _)| id).zip(schemas)));
     let error = "the value refers to schema 4, which is unusable";
     let expected = [
-        json!({"id": 1}),
-        json!({"id": 2, "name": "a"}),
-        json!({"id": 3}),
+        json!({"id": 1, "_record_type": "User", "_schema_id": 1}),
+        json!({"id": 2, "name": "a", "_record_type": "User", "_schema_id": 2}),
+        json!({"id": 3, "_schema_id": 3}),
         json!({"_value": bytes(values[3]), "_error": error}),
         json!({"id": 5}),
     ];
@@ -109,7 +109,10 @@ fn each_value_is_decoded_with_the_schema_that_it_names() {
         expected
     );
     let later_field = convert(&decoder, &infer(&decoder, &values[..1]), &values[1..2]);
-    assert_eq!(later_field, [json!({"id": 2, "_rest": r#"{"name":"a"}"#})]);
+    assert_eq!(
+        later_field,
+        [json!({"id": 2, "_rest": r#"{"name":"a"}"#, "_record_type": "User", "_schema_id": 2})]
+    );
 }
 
 #[test]
@@ -122,7 +125,13 @@ fn a_union_of_referenced_records_has_the_columns_of_all() {
     let decoder = Decoder::Avro(Arc::new(schema));
     let values: [&[u8]; 2] = [b"\x00\x0a", b"\x02\x02x"];
     let rows = convert(&decoder, &infer(&decoder, &values[..1]), &values);
-    assert_eq!(rows, [json!({"cents": 5}), json!({"city": "x"})]);
+    assert_eq!(
+        rows,
+        [
+            json!({"cents": 5, "_record_type": "shop.Paid"}),
+            json!({"city": "x", "_record_type": "shop.Sent"})
+        ]
+    );
 }
 
 #[test]
@@ -202,7 +211,7 @@ fn a_value_that_is_no_record_gets_one_column() {
     ] {
         let decoder = registered(&[schema]);
         let rows = convert(&decoder, &infer(&decoder, &[value]), &[value]);
-        assert_eq!(rows, [json!({"value": expected})]);
+        assert_eq!(rows, [json!({"value": expected, "_schema_id": 1})]);
     }
 }
 
@@ -217,10 +226,11 @@ fn a_field_keeps_its_value_if_it_changes_between_string_and_bytes() {
         b"\0\0\0\0\x01\x08paid\x02\x02\x08gift\0",
         b"\0\0\0\0\x02\x08paid\x02\x02\x08gift\0",
     ];
-    let row = json!({"code": "paid", "tags": ["gift"]});
+    let row =
+        |id| json!({"code": "paid", "tags": ["gift"], "_record_type": "Order", "_schema_id": id});
     for sample in [&values[..1], &values[1..], &values[..]] {
         let rows = convert(&decoder, &infer(&decoder, sample), &values);
-        assert_eq!(rows, [row.clone(), row.clone()]);
+        assert_eq!(rows, [row(1), row(2)]);
     }
     let not_text = [b"\0\0\0\0\x01\x02\xff\0"];
     let rows = convert(&decoder, &infer(&decoder, &values[1..]), &not_text);

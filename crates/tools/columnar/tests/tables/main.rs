@@ -1,6 +1,7 @@
 //! Tests the conversion of records to tables.
 
 mod avro;
+mod evolution;
 mod json;
 mod notation;
 mod protobuf;

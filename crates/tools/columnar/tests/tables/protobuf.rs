@@ -54,7 +54,7 @@ fn encode(message: &ProtobufMessage, text: &str) -> Vec<u8> {
     value.expect("the text is valid").encode_to_vec()
 }
 
-fn registered(source: &str) -> ProtobufFile {
+pub(crate) fn registered(source: &str) -> ProtobufFile {
     let set = FileDescriptorSet::decode(&compile(source)[..]).expect("it is a set");
     let text = BASE64_STANDARD.encode(set.file[0].encode_to_vec());
     ProtobufFile::from_base64(&text).expect("it is compiled")
@@ -146,10 +146,10 @@ fn the_header_selects_a_message_of_the_schema() {
     assert_eq!(
         convert(&decoder, &infer(&decoder, &values), &values),
         [
-            json!({"a": 5}),
-            json!({"a": 5}),
-            json!({"c": 5}),
-            json!({"d": "X"})
+            json!({"a": 5, "_record_type": "A", "_schema_id": 1}),
+            json!({"a": 5, "_record_type": "A", "_schema_id": 1}),
+            json!({"c": 5, "_record_type": "B.C", "_schema_id": 1}),
+            json!({"d": "X", "_record_type": "B.D", "_schema_id": 1})
         ]
     );
     let without_path = framed(b"");
