@@ -138,8 +138,8 @@ enum Command {
     Produce(produce::ProduceArgs),
     /// Print the records of a topic
     Consume(consume::ConsumeArgs),
-    /// Write the records of a topic to Parquet files, each record exactly once
-    Export(ExportArgs),
+    /// Write the records of a topic to Parquet files or an Iceberg table, each record exactly once
+    Export(Box<ExportArgs>),
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Store the addresses and credentials of clusters, and switch between them

@@ -17,7 +17,7 @@ use parquet::{
 };
 use quipu_client::Offset;
 
-use crate::store::Store;
+use crate::{rows::RowWriter, store::Store};
 
 const END_KEY: &str = "quipu.end_offset";
 const OPEN_KEY: &str = "quipu.open";
@@ -27,7 +27,7 @@ const ROW_GROUP_BYTES: usize = 64 << 20;
 /// Rows that compress very well close a file too, because each addition decodes them again.
 const MAX_OPEN_DECODED_BYTES: usize = 512 << 20;
 /// Rows can have megabytes each.
-const REOPEN_BATCH_ROWS: usize = 32;
+pub(crate) const REOPEN_BATCH_ROWS: usize = 32;
 const NAME_DIGITS: usize = 20;
 
 /// PyArrow would skip a directory that is called `_partition=…`.
@@ -139,14 +139,9 @@ impl FileWriter {
         Ok((writer, footer))
     }
 
-    pub(crate) fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        self.decoded_bytes += batch.get_array_memory_size();
-        Ok(self.writer.write(batch)?)
-    }
-
-    /// Estimates the size of the file. The pages that are not yet compressed count in full.
-    pub(crate) fn size(&self) -> usize {
-        self.writer.bytes_written() + self.writer.in_progress_size()
+    /// Completes a file that has no place in a chain.
+    pub(crate) fn close(self) -> Result<Bytes> {
+        Ok(self.writer.into_inner()?.into())
     }
 
     /// Completes a file that ends at `end`. It is open if its rows take less than `open_below`
@@ -159,6 +154,18 @@ impl FileWriter {
             let pair = KeyValue::new(key.to_owned(), value);
             self.writer.append_key_value_metadata(pair);
         }
-        Ok((self.writer.into_inner()?.into(), Footer { end, is_open }))
+        Ok((self.close()?, Footer { end, is_open }))
+    }
+}
+
+impl RowWriter for FileWriter {
+    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        self.decoded_bytes += batch.get_array_memory_size();
+        Ok(self.writer.write(batch)?)
+    }
+
+    /// The pages that are not yet compressed count in full.
+    fn size(&self) -> usize {
+        self.writer.bytes_written() + self.writer.in_progress_size()
     }
 }

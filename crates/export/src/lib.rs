@@ -1,4 +1,5 @@
-//! The exporter, which writes the records of a topic as an Arrow stream or as Parquet files.
+//! The exporter, which writes the records of a topic as an Arrow stream, as Parquet files or as
+//! an Iceberg table.
 //!
 //! The exporter is a client of the cluster, or reads the cluster's bucket. It stores no state in
 //! either: the files themselves record how far an export has come. `docs/export.md` describes its
@@ -6,15 +7,21 @@
 #![forbid(unsafe_code)]
 #![warn(missing_docs)]
 
+mod agreement;
+mod destination;
 mod export;
 mod file;
+mod files;
+mod iceberg;
 mod manifest;
 mod partition;
 mod report;
+mod rows;
 mod sample;
 mod source;
 mod store;
 mod stream;
+mod task;
 mod transient;
 mod values;
 

@@ -12,7 +12,8 @@ use tracing_subscriber::{layer::SubscriberExt, util::SubscriberInitExt};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Exports the topics of Quipu as Arrow streams and Parquet files. `quipu` starts this program
+/// Exports the topics of Quipu as Arrow streams, Parquet files and Iceberg tables. `quipu`
+/// starts this program
 #[derive(Debug, Parser)]
 #[command(name = "quipu-export", version, max_term_width = 110)]
 struct Cli {
@@ -24,14 +25,14 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write the records of a topic to Parquet files, each record exactly once
-    Export(ExportArgs),
+    /// Write the records of a topic to Parquet files or an Iceberg table, each record exactly once
+    Export(Box<ExportArgs>),
     /// Write the records of a topic to standard output as an Arrow IPC stream
     Consume {
         #[command(flatten)]
-        read: ReadArgs,
+        read: Box<ReadArgs>,
         #[command(flatten)]
-        decode: DecodeArgs,
+        decode: Box<DecodeArgs>,
         #[arg(long, hide = true, value_parser = ["arrow"])]
         format: Option<String>,
     },
@@ -48,7 +49,7 @@ fn start(cli: Cli) -> Result<()> {
     subscriber.with(cli.log.layer()).init();
     let runtime = tokio::runtime::Runtime::new()?;
     let result = match cli.command {
-        Command::Export(args) => runtime.block_on(quipu_export::export(args)),
+        Command::Export(args) => runtime.block_on(quipu_export::export(*args)),
         Command::Consume {
             mut read, decode, ..
         } => runtime.block_on(quipu_export::stream(&mut read, &decode)),

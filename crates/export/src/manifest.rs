@@ -1,16 +1,17 @@
-//! `_export.json`: the decisions that all exporters of one directory must share.
+//! The decisions that all exporters of one place must share. A directory has them in
+//! `_export.json`, and an Iceberg table in a property.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use anyhow::{Context, Result, bail, ensure};
 use quipu_client::{Offset, TimestampMs};
-use quipu_columnar::{Notation, Schema};
+use quipu_columnar::{Lineage, Notation, Schema};
 use quipu_options::ExportArgs;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     source::Topic,
-    store::{Object, Store, Write},
+    store::Store,
     values::{Encoding, Values},
 };
 
@@ -21,6 +22,27 @@ const VERSION: u32 = 1;
 const VERSION_WITH_TIMES: u32 = 2;
 /// An exporter that does not know [`Manifest::notation`] would read the same texts differently.
 const VERSION_WITH_NOTATION: u32 = 3;
+
+/// The name of an export in messages.
+#[derive(Clone, Debug)]
+pub(crate) struct Place {
+    pub(crate) name: String,
+    /// The option that selects it.
+    pub(crate) option: &'static str,
+}
+
+impl Place {
+    pub(crate) fn of(store: &Store) -> Self {
+        let (name, option) = (store.to_string(), "--out");
+        Self { name, option }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -43,7 +65,10 @@ pub(crate) struct Manifest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     protobuf_message: Option<String>,
     /// The schema of the record values. It is unknown until the topic has a record with a value.
-    pub(crate) schema: Option<Schema>,
+    schema: Option<Schema>,
+    /// An exporter that does not know it puts a renamed field into `_rest`.
+    #[serde(default, skip_serializing_if = "Lineage::is_empty")]
+    lineage: Lineage,
     /// Whether `schema` was inferred with `--infer-types`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     reads_text: bool,
@@ -91,61 +116,70 @@ impl Manifest {
             encoding: Encoding::Raw,
             protobuf_message: None,
             schema: None,
+            lineage: Lineage::default(),
             reads_text: false,
             notation: Notation::default(),
         }
     }
 
-    pub(crate) async fn read(store: &Store) -> Result<Option<(Self, Object)>> {
+    /// `name` is that of the stored manifest, and `option` selects its export.
+    pub(crate) fn parse(bytes: &[u8], name: &str, option: &str) -> Result<Self> {
         #[derive(Deserialize)]
         struct Header {
             version: u32,
         }
-        let Some(object) = store.read(PATH).await? else {
-            return Ok(None);
-        };
-        let corrupt = || format!("{store}/{PATH} is corrupt (restore it, or use another --out)");
-        let Header { version } = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
+        let corrupt = || format!("{name} is corrupt (restore it, or use another {option})");
+        let Header { version } = serde_json::from_slice(bytes).with_context(corrupt)?;
         ensure!(
             matches!(version, VERSION..=VERSION_WITH_NOTATION),
-            "{store}/{PATH} has version {version}: use a newer quipu-export"
+            "{name} has version {version}: use a newer quipu-export"
         );
-        let manifest = serde_json::from_slice(&object.bytes).with_context(corrupt)?;
-        Ok(Some((manifest, object)))
+        serde_json::from_slice(bytes).with_context(corrupt)
     }
 
-    /// Creates the manifest, or replaces the one that was read.
-    pub(crate) async fn write(&self, store: &Store, replaced: Option<&Object>) -> Result<Write> {
-        let text = serde_json::to_string_pretty(self)? + "\n";
-        store.write(PATH, text.into(), replaced).await
+    pub(crate) fn schema(&self) -> Option<Schema> {
+        let mut schema = self.schema.clone()?;
+        schema.lineage = self.lineage.clone();
+        Some(schema)
     }
 
-    pub(crate) fn check_topic(&self, store: &Store, topic: &Topic) -> Result<()> {
+    pub(crate) fn set_schema(&mut self, mut schema: Schema) {
+        self.lineage = std::mem::take(&mut schema.lineage);
+        self.schema = Some(schema);
+    }
+
+    pub(crate) fn check_topic(&self, place: &Place, topic: &Topic) -> Result<()> {
+        let option = place.option;
         let wait = match topic.lags {
             true => ", or wait for the next restore point if the export has the newer topic",
             false => "",
         };
         ensure!(
             self.topic_id == topic.id,
-            "{store} contains the export of another topic with this name, which was deleted or is in another cluster: use another --out{wait}"
+            "{place} contains the export of another topic with this name, which was deleted or is in another cluster: use another {option}{wait}"
         );
         Ok(())
     }
 
-    pub(crate) fn check_times(&self, store: &Store, args: &ExportArgs) -> Result<()> {
+    pub(crate) fn check_times(&self, place: &Place, args: &ExportArgs) -> Result<()> {
+        let option = place.option;
         match self.times {
             stored if stored == Times::of(args) => Ok(()),
             Some(stored) => bail!(
-                "the export in {store} has only the records of {}: use these options, or another --out",
+                "the export in {place} has only the records of {}: use these options, or another {option}",
                 stored.options()
             ),
-            None => bail!("the export in {store} began without --exact-times: use another --out"),
+            None => {
+                bail!("the export in {place} began without --exact-times: use another {option}")
+            }
         }
     }
 
     /// Takes the schema and the encoding from a sample.
-    pub(crate) fn set_schema(&mut self, schema: Option<Schema>, values: &Values) {
-        self.schema = schema;
+    pub(crate) fn set_sample(&mut self, schema: Option<Schema>, values: &Values) {
+        if let Some(schema) = schema {
+            self.set_schema(schema);
+        }
         self.encoding = values.encoding();
         self.protobuf_message = values.protobuf_message().map(str::to_owned);
         self.reads_text = values.reads_text;
@@ -156,7 +190,8 @@ impl Manifest {
     }
 
     /// Makes the options and the manifest agree. `--schema` can add columns.
-    pub(crate) fn reconcile(&mut self, store: &Store, values: &mut Values) -> Result<()> {
+    pub(crate) fn reconcile(&mut self, place: &Place, values: &mut Values) -> Result<()> {
+        let option = place.option;
         match (self.encoding, values.encoding()) {
             (stored, given) if stored == given => {}
             // A decoder with a registry reads plain JSON too.
@@ -165,7 +200,7 @@ impl Manifest {
             (Encoding::Confluent, Encoding::Json) if values.expects_schemas => {}
             (Encoding::Raw, _) if values.may_be_raw => values.stop_decoding(),
             (stored, given) => bail!(
-                "the export in {store} uses {stored}, not {given}: use the same option, or another --out"
+                "the export in {place} uses {stored}, not {given}: use the same option, or another {option}"
             ),
         }
         if let Some(given) = values.protobuf_message() {
@@ -174,24 +209,25 @@ impl Manifest {
                 .get_or_insert_with(|| given.to_owned());
             ensure!(
                 stored.as_str() == given,
-                "the export in {store} uses the message {stored}, not {given}: use --protobuf-message {stored}, or another --out"
+                "the export in {place} uses the message {stored}, not {given}: use --protobuf-message {stored}, or another {option}"
             );
         }
         ensure!(
             self.reads_text || !values.reads_text,
-            "the export in {store} has its columns already, and --infer-types cannot change them: use another --out"
+            "the export in {place} has its columns already, and --infer-types cannot change them: use another {option}"
         );
         if let (Some(given), Some(stored)) = (&values.schema, &mut self.schema) {
             given.check_extends(stored).with_context(|| {
-                format!("--schema does not match the export in {store} (use another --out)")
+                format!("--schema does not match the export in {place} (use another {option})")
             })?;
             stored.clone_from(given);
         }
-        self.reconcile_notation(store, &mut values.notation)
+        self.reconcile_notation(place, &mut values.notation)
     }
 
     /// An option that is left out has its stored value.
-    fn reconcile_notation(&self, store: &Store, given: &mut Notation) -> Result<()> {
+    fn reconcile_notation(&self, place: &Place, given: &mut Notation) -> Result<()> {
+        let option = place.option;
         let Notation {
             time_zone,
             null_markers,
@@ -200,16 +236,16 @@ impl Manifest {
             (_, None) => given.time_zone.clone_from(time_zone),
             (Some(stored), Some(zone)) => ensure!(
                 stored == zone,
-                "the export in {store} uses --time-zone {stored}, not {zone}: use the same zone, or another --out"
+                "the export in {place} uses --time-zone {stored}, not {zone}: use the same zone, or another {option}"
             ),
             (None, Some(zone)) => ensure!(
                 zone.is_utc(),
-                "the export in {store} began without --time-zone, so it uses UTC: use another --out"
+                "the export in {place} began without --time-zone, so it uses UTC: use another {option}"
             ),
         }
         ensure!(
             given.null_markers.is_empty() || given.null_markers == *null_markers,
-            "the export in {store} has the null markers {:?}, and --null cannot change them: use another --out",
+            "the export in {place} has the null markers {:?}, and --null cannot change them: use another {option}",
             Vec::from_iter(null_markers)
         );
         given.null_markers.clone_from(null_markers);

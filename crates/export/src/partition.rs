@@ -10,45 +10,33 @@
 //! refused, and that exporter continues from the other's file. No step deletes a file, so a reader
 //! never sees a record twice, and a crash leaves nothing to repair.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use quipu_client::{Offset, StartOffset};
-use quipu_columnar::{Schema, TableBuilder};
-use quipu_options::ExportArgs;
+use quipu_client::Offset;
+use quipu_columnar::Description;
 
 use crate::{
     file::{self, FileWriter, Footer},
-    report::{Report, note_assumed_zone},
-    source::{Part, Purpose, Source},
+    report::Report,
+    rows::{self, Rows, Stop},
+    source::Source,
     store::{Object, Store, Write},
+    task::Task,
     transient::Transient,
-    values::Values,
 };
-
-/// The things that all partitions of an export share.
-#[derive(Debug)]
-pub(crate) struct Shared {
-    pub(crate) args: ExportArgs,
-    pub(crate) store: Store,
-    pub(crate) values: Values,
-    pub(crate) schema: Schema,
-    pub(crate) topic_id: String,
-    /// The number of partitions to export.
-    pub(crate) partitions: usize,
-}
 
 /// The end of a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Tail {
+pub(crate) struct Tail {
     /// The first offset of the file to write next. If it is before `end`, that file is open.
     file: Offset,
     /// The first offset that is not exported.
-    end: Offset,
+    pub(crate) end: Offset,
 }
 
 impl Tail {
-    fn at(end: Offset) -> Self {
+    pub(crate) fn at(end: Offset) -> Self {
         Self { file: end, end }
     }
 
@@ -64,38 +52,37 @@ impl Tail {
 
 #[derive(Debug)]
 pub(crate) struct Partition {
-    shared: Arc<Shared>,
+    task: Arc<Task>,
+    store: Store,
     pub(crate) number: u32,
-    /// The offset of `--from`. The chain of an earlier export can end before it.
-    from: Offset,
     /// The end of the chain when this exporter last saw it.
-    tail: Tail,
-    /// The files that this exporter has written since the report was last taken.
+    pub(crate) tail: Tail,
+    /// The files that were written.
     pub(crate) report: Report,
+    /// The schema of the next record, if it needs more columns.
+    pub(crate) needed: Option<Description>,
 }
 
 impl Partition {
-    pub(crate) fn new(shared: Arc<Shared>, number: u32, start: Offset, from: Offset) -> Self {
+    pub(crate) fn new(task: Arc<Task>, store: Store, number: u32, tail: Tail) -> Self {
         Self {
-            shared,
+            task,
+            store,
             number,
-            from,
-            tail: Tail::at(start),
+            tail,
             report: Report::default(),
+            needed: None,
         }
     }
 
     /// Extends the chain to `--to`, or to the end of the source if that is earlier.
     pub(crate) async fn export(&mut self, source: &Source) -> Result<()> {
-        let end = self.end(source).await?;
+        let end = self.task.end(source, self.number).await?;
         self.extend_to(source, end).await?;
-        if self.shared.args.times().may_miss()
-            && let Err(error) = self.look_for_missing(source).await
-        {
-            eprintln!(
-                "warning: cannot check whether records of the range follow its end in partition {}: {error:#}",
-                self.number
-            );
+        if self.needed.is_none() {
+            self.task
+                .warn_of_missing(source, self.number, self.tail.end)
+                .await;
         }
         Ok(())
     }
@@ -105,7 +92,7 @@ impl Partition {
             return Ok(());
         }
         self.tail = self.find_tail().await?;
-        while self.tail.end < end {
+        while self.tail.end < end && self.needed.is_none() {
             self.tail = match self.extend(source, self.tail, end).await? {
                 Some(extended) => extended,
                 None => {
@@ -120,42 +107,9 @@ impl Partition {
         Ok(())
     }
 
-    async fn end(&self, source: &Source) -> Result<Offset> {
-        let resolve = |position| source.resolve_bound(self.number, position);
-        let latest = resolve(StartOffset::Latest).await?;
-        let args = &self.shared.args;
-        Ok(match args.times().end(args.to) {
-            StartOffset::Latest => latest,
-            StartOffset::Offset(offset) => latest.min(offset),
-            time => latest.min(resolve(time).await?),
-        })
-    }
-
-    /// Warns if records from before `--to` follow the end of the chain.
-    async fn look_for_missing(&self, source: &Source) -> Result<()> {
-        let times = self.shared.args.times();
-        let latest = source
-            .resolve_bound(self.number, StartOffset::Latest)
-            .await?;
-        for probe in times.probes(self.tail.end..latest) {
-            let mut reader = source.read(self.number, probe, Purpose::Sample).await?;
-            let mut bytes = 0;
-            while bytes <= times.probe_bytes(self.shared.partitions)
-                && let Some(Part::Records(records)) = reader.next().await?
-            {
-                if times.warn_of_missing(self.number, &records) {
-                    return Ok(());
-                }
-                let values = records.iter().filter_map(|it| it.value.as_ref());
-                bytes += values.map(|value| value.len()).sum::<usize>();
-            }
-        }
-        Ok(())
-    }
-
     /// Follows the chain from the last listed file, because a listing can be outdated.
     async fn find_tail(&self) -> Result<Tail> {
-        let store = &self.shared.store;
+        let store = &self.store;
         let last = file::last(store, self.number, self.tail.file).await?;
         let mut tail = Tail::at(last.unwrap_or(self.tail.file));
         while !tail.is_open()
@@ -168,15 +122,9 @@ impl Partition {
 
     /// Takes one step. Returns `None` if another exporter has changed the chain.
     async fn extend(&mut self, source: &Source, tail: Tail, end: Offset) -> Result<Option<Tail>> {
-        let Shared {
-            args,
-            store,
-            schema,
-            ..
-        } = &*self.shared;
+        let Task { args, schema, .. } = &*self.task;
+        let (store, columns) = (&self.store, rows::columns(schema));
         let path = file::path(self.number, tail.file);
-        let mut table = TableBuilder::new(schema).with_notation(&self.shared.values.notation);
-        let columns = table.finish().schema().fields().clone();
         let (mut writer, replaced) = match tail.is_open() {
             false => (FileWriter::new(columns.clone())?, None),
             true => match self.reopen(tail, &path).await? {
@@ -184,13 +132,19 @@ impl Partition {
                 None => return Ok(None),
             },
         };
-        let mut report = Report::default();
+        let mut rows = Rows::new(&self.task, source);
         let (bytes, footer) =
             if writer.columns == columns && !(tail.is_open() && args.merge_below == 0) {
-                let range = tail.end..end;
-                let copied = self.copy(source, range, &mut table, &mut writer, &mut report);
-                let reached = copied.await?;
-                note_assumed_zone(&table);
+                let mut range = tail.end..end;
+                match rows.copy(self.number, &mut range, &mut writer).await? {
+                    Stop::Done => {}
+                    Stop::NeedsColumns(schema) => self.needed = Some(schema),
+                    Stop::Failed(error) => return Err(error),
+                }
+                let reached = range.start;
+                if reached == tail.end {
+                    return Ok(Some(tail));
+                }
                 let may_grow = args.follow && reached == end;
                 let open_below = args.merge_below.min(args.file_size);
                 writer.finish(reached, if may_grow { open_below } else { 0 })?
@@ -198,11 +152,12 @@ impl Partition {
                 // The open file has another schema, or its readers would miss added rows.
                 writer.finish(tail.end, 0)?
             };
-        self.check_topic(source).await?;
+        self.task.check_topic(source).await?;
         // Another exporter may have created this file long ago, and the user may have deleted it.
         if replaced.is_none() && file::last(store, self.number, tail.file).await?.is_some() {
             return Ok(None);
         }
+        let mut report = rows.report;
         report.files = 1;
         report.bytes = bytes.len();
         Ok(match store.write(&path, bytes, replaced.as_ref()).await? {
@@ -214,82 +169,14 @@ impl Partition {
         })
     }
 
-    /// Consumers find a topic by its name, so they can have read from a new topic with that name.
-    async fn check_topic(&self, source: &Source) -> Result<()> {
-        ensure!(
-            source.describe().await?.id == self.shared.topic_id,
-            "the topic was deleted and created again: use another --out"
-        );
-        Ok(())
-    }
-
     /// Reads the open file. Returns `None` if it is no longer the file that `tail` describes.
     async fn reopen(&self, tail: Tail, path: &str) -> Result<Option<(FileWriter, Object)>> {
-        let store = &self.shared.store;
+        let store = &self.store;
         let Some(object) = store.read(path).await? else {
             return Ok(None);
         };
         let (writer, footer) = FileWriter::reopen(object.bytes.clone(), tail.file)
             .with_context(|| file::invalid(store, path))?;
         Ok((Tail::after(tail.file, footer) == tail).then_some((writer, object)))
-    }
-
-    /// Writes the records of a range until the file is full. Returns the offset that it reached.
-    async fn copy(
-        &self,
-        source: &Source,
-        range: Range<Offset>,
-        table: &mut TableBuilder,
-        writer: &mut FileWriter,
-        report: &mut Report,
-    ) -> Result<Offset> {
-        let Shared { args, values, .. } = &*self.shared;
-        let mut values = values.clone();
-        values.read_from(source);
-        let reader = source.read(self.number, range.clone(), Purpose::Copy);
-        let mut reader = reader.await?;
-        let mut flush = |table: &mut TableBuilder| {
-            let batch = table.finish();
-            report.count(&batch);
-            writer.write(&batch).map(|()| writer.size())
-        };
-        while let Some(part) = reader.next().await? {
-            let mut records = match part {
-                Part::Records(records) => records,
-                Part::Deleted(offsets) => {
-                    self.skip(offsets)?;
-                    continue;
-                }
-            };
-            args.times().filter(&mut records);
-            let earlier = records.partition_point(|it| it.offset < self.from);
-            args.times()
-                .warn_of_surplus(self.number, &records[earlier..]);
-            for record in &records {
-                let decoder = values.decoder_for(record).await?;
-                table.push(decoder, self.number, record);
-                if table.is_full() && flush(table)? >= args.file_size {
-                    return Ok(record.offset.plus(1));
-                }
-            }
-        }
-        flush(table)?;
-        Ok(range.end)
-    }
-
-    /// Fails unless `--skip-deleted` allows the loss of these records.
-    fn skip(&self, deleted: Range<Offset>) -> Result<()> {
-        let (args, number) = (&self.shared.args, self.number);
-        let (first, last) = (deleted.start, deleted.end.get() - 1);
-        let loss = format!("offsets {first} to {last} were deleted before they were exported");
-        ensure!(
-            args.skip_deleted,
-            "{loss}: use --skip-deleted to continue without them"
-        );
-        eprintln!(
-            "warning: partition {number} of topic {:?}: {loss}",
-            args.topic
-        );
-        Ok(())
     }
 }

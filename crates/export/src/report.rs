@@ -1,6 +1,6 @@
-//! Counts the rows that were written, and warns about rows with an error.
+//! Counts the rows that were written, and warns about those that their columns do not hold.
 
-use std::{ops::AddAssign, sync::Once};
+use std::{collections::BTreeSet, ops::AddAssign, sync::Mutex};
 
 use arrow_array::{
     Array, RecordBatch,
@@ -9,13 +9,37 @@ use arrow_array::{
 };
 use quipu_columnar::TableBuilder;
 
-/// Says once that times were taken for UTC.
-pub(crate) fn note_assumed_zone(table: &TableBuilder) {
-    static NOTE: Once = Once::new();
+/// A schema can have thousands of fields without a column.
+const MAX_WARNINGS: usize = 20;
+const MAX_SHOWN_CHARS: usize = 60;
+
+/// Prints a line, unless this process has printed it before.
+pub(crate) fn say_once(line: String) {
+    static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if let Ok(mut said) = SAID.lock()
+        && !said.contains(&line)
+    {
+        eprintln!("{line}");
+        said.insert(line);
+    }
+}
+
+/// Says which fields have lost their names or their types, and that times were taken for UTC.
+pub(crate) fn note_doubts(topic: &str, table: &mut TableBuilder) {
+    let mut warnings = table.take_warnings();
+    if warnings.len() > MAX_WARNINGS {
+        let more = warnings.drain(MAX_WARNINGS - 1..).count();
+        warnings.push(format!(
+            "{more} more fields have such a warning: see --print-schema"
+        ));
+    }
+    for warning in warnings {
+        say_once(format!("warning: topic {topic:?}: {warning}"));
+    }
     if table.has_assumed_utc() {
-        NOTE.call_once(|| {
-            eprintln!("note: times without a zone are taken for UTC; --time-zone names their zone");
-        });
+        say_once(
+            "note: times without a zone are taken for UTC; --time-zone names their zone".into(),
+        );
     }
 }
 
@@ -26,6 +50,8 @@ pub(crate) struct Report {
     pub(crate) bytes: usize,
     errors: usize,
     first_error: Option<String>,
+    /// The number of rows that have a `_rest` but no error, and the start of the first such object.
+    rests: (usize, Option<String>),
 }
 
 impl Report {
@@ -44,6 +70,15 @@ impl Report {
                 ))
             });
         }
+        let rests = batch["_rest"].as_string::<i32>();
+        if rests.null_count() < rests.len() {
+            let rows = rests.iter().zip(errors).filter(|it| it.1.is_none());
+            let mut rests = rows.filter_map(|it| it.0).peekable();
+            // Only the name of the first field is shown, because a value can be a secret.
+            let name = rests.peek().and_then(|it| it.split('"').nth(1));
+            let name = name.map(|it| format!("{it:.MAX_SHOWN_CHARS$}"));
+            self.rests = (self.rests.0 + rests.count(), self.rests.1.take().or(name));
+        }
     }
 
     pub(crate) fn warn_about_errors(&self) {
@@ -51,6 +86,12 @@ impl Report {
             eprintln!(
                 "warning: the column _error is set in {} of {} rows, for example at {first}",
                 self.errors, self.rows
+            );
+        }
+        if let (count, Some(name)) = &self.rests {
+            eprintln!(
+                "warning: {count} of {} rows have fields in the column _rest, for example {name:?}: --schema can add columns",
+                self.rows
             );
         }
     }
@@ -63,5 +104,9 @@ impl AddAssign for Report {
         self.bytes += other.bytes;
         self.errors += other.errors;
         self.first_error = self.first_error.take().or(other.first_error);
+        self.rests = (
+            self.rests.0 + other.rests.0,
+            self.rests.1.take().or(other.rests.1),
+        );
     }
 }

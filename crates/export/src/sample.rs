@@ -52,7 +52,11 @@ pub(crate) async fn find_schema(
     match sample.error.filter(|_| sample.decoded == 0) {
         None => {
             let inferred = (count > 0).then(|| sample.inference.finish());
-            Ok(values.schema.clone().or(inferred))
+            let Some(mut given) = values.schema.clone() else {
+                return Ok(inferred);
+            };
+            given.lineage = inferred.unwrap_or_default().lineage;
+            Ok(Some(given))
         }
         Some(error) if is_not_json(&error) && values.may_be_raw => {
             eprintln!("The values of topic {topic:?} are not JSON objects. They are in _value.");
@@ -144,10 +148,14 @@ impl Selection<'_> {
                     continue;
                 };
                 for record in &records {
+                    let decoders = values.decoders_for(record).await?;
+                    if let Some((decoder, key)) = decoders.key.zip(record.key.as_ref()) {
+                        sample.inference.observe_key(decoder, key);
+                    }
                     let Some(value) = &record.value else {
                         continue;
                     };
-                    sample.observe(values.decoder_for(record).await?, value);
+                    sample.observe(decoders.value, value);
                     bytes_left = bytes_left.saturating_sub(value.len());
                 }
             }

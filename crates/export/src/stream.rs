@@ -16,7 +16,7 @@ use quipu_options::{DecodeArgs, ReadArgs};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
-    report::{Report, note_assumed_zone},
+    report::{Report, note_doubts},
     sample::{Selection, find_schema},
     source::Source,
     transient::in_time,
@@ -62,7 +62,10 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
         }
     };
 
-    let mut output = Output::new(TableBuilder::new(&schema).with_notation(&values.notation))?;
+    let mut output = Output::new(
+        &args.topic,
+        TableBuilder::new(&schema).with_notation(&values.notation),
+    )?;
     let copied = copy(args, batches, &mut values, &mut output).await;
     output.finish(copied)
 }
@@ -89,8 +92,8 @@ async fn copy(
         };
         let Some(batch) = batch else { break };
         for record in &batch.records {
-            let decoder = values.decoder_for(record).await?;
-            output.table.push(decoder, batch.partition, record);
+            let decoders = values.decoders_for(record).await?;
+            output.table.push(decoders, batch.partition, record);
             if output.table.is_full() {
                 output.flush()?;
             }
@@ -100,13 +103,14 @@ async fn copy(
 }
 
 struct Output {
+    topic: String,
     table: TableBuilder,
     writer: StreamWriter<BufWriter<File>>,
     report: Report,
 }
 
 impl Output {
-    fn new(mut table: TableBuilder) -> Result<Self> {
+    fn new(topic: &str, mut table: TableBuilder) -> Result<Self> {
         // `Stdout` would search all bytes for line breaks.
         let out = File::from(stdout().as_fd().try_clone_to_owned()?);
         // A larger pipe saves context switches. This fails for a file, which needs none.
@@ -116,6 +120,7 @@ impl Output {
         writer.flush()?;
         let report = Report::default();
         Ok(Self {
+            topic: topic.to_owned(),
             table,
             writer,
             report,
@@ -126,7 +131,7 @@ impl Output {
         if !self.table.is_empty() {
             let batch = self.table.finish();
             self.report.count(&batch);
-            note_assumed_zone(&self.table);
+            note_doubts(&self.topic, &mut self.table);
             self.writer.write(&batch)?;
         }
         Ok(self.writer.flush()?)

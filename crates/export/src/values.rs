@@ -4,12 +4,12 @@ use std::fmt;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::StoredRecord;
-use quipu_columnar::{Decoder, Notation, Schema};
+use quipu_columnar::{Decoder, Decoders, Notation, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
-use quipu_registry::ValueDecoder;
+use quipu_registry::{Forbidden, ValueDecoder};
 use serde::{Deserialize, Serialize};
 
-use crate::source::Source;
+use crate::{report::say_once, source::Source};
 
 /// The kind of a [`Decoder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,10 @@ impl fmt::Display for Encoding {
 #[derive(Clone, Debug)]
 pub(crate) struct Values {
     decoder: ValueDecoder,
+    /// The decoder for keys that name a schema, if the values use a registry.
+    keys: Option<ValueDecoder>,
+    /// An export needs no right to the schemas of keys.
+    may_read_keys: bool,
     /// Whether values that name a schema of the cluster's registry are decoded with it.
     uses_cluster_registry: bool,
     /// Whether `--decode` asks for schemas.
@@ -73,7 +77,11 @@ impl Values {
             uses_cluster_registry: decoder.is_none()
                 && !matches!(args.decode, Decode::Raw | Decode::Json),
             expects_schemas: args.expects_schemas(),
+            keys: decoder
+                .clone()
+                .filter(|it| matches!(it.decoder(), Decoder::Confluent(_))),
             decoder: decoder.unwrap_or(without_schema.into()),
+            may_read_keys: true,
             schema,
             reads_text: args.infer_types,
             notation: Notation {
@@ -88,6 +96,7 @@ impl Values {
     pub(crate) fn read_from(&mut self, source: &Source) {
         if self.uses_cluster_registry {
             self.decoder = source.registry().into();
+            self.keys = Some(self.decoder.clone());
         }
     }
 
@@ -113,11 +122,25 @@ impl Values {
 
     pub(crate) fn stop_decoding(&mut self) {
         self.decoder = Decoder::Raw.into();
+        self.keys = None;
         self.uses_cluster_registry = false;
     }
 
-    /// Returns a decoder that knows the schema of the value, if the record names one.
-    pub(crate) async fn decoder_for(&mut self, record: &StoredRecord) -> Result<&Decoder> {
-        self.decoder.decoder_for(record).await
+    /// Returns decoders that know the schemas that the record names.
+    pub(crate) async fn decoders_for(&mut self, record: &StoredRecord) -> Result<Decoders<'_>> {
+        let value = self.decoder.decoder_for(record).await?;
+        let (Some(keys), Some(key), true) = (&mut self.keys, &record.key, self.may_read_keys)
+        else {
+            return Ok(value.into());
+        };
+        let key = match keys.decoder_for_key(record, key).await {
+            Err(error) if error.is::<Forbidden>() => {
+                say_once(format!("warning: keys are not decoded: {error:#}"));
+                self.may_read_keys = false;
+                None
+            }
+            decoder => Some(decoder?),
+        };
+        Ok(Decoders { key, value })
     }
 }

@@ -16,10 +16,7 @@ const FILES: [&str; 2] = ["SERVICE_ACCOUNT_KEY", "CA_CERTIFICATE"];
 const HOST_PARTS: [&str; 2] = ["REGION", "ACCOUNT_NAME"];
 
 /// Returns a builder with the trimmed values of the `AWS_…` variables.
-///
-/// # Errors
-/// Returns a message without the value if a variable has a character that it cannot have.
-pub fn s3_from_env() -> Result<AmazonS3Builder, String> {
+pub(crate) fn s3_from_env() -> Result<AmazonS3Builder, String> {
     let settings = read("AWS_", std::env::vars_os())?.into_iter();
     // Some servers lack DeleteObjects, and each request deletes only one object.
     let builder = AmazonS3Builder::new()

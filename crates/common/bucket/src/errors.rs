@@ -61,11 +61,7 @@ fn status(text: &str) -> Option<u16> {
 }
 
 pub(crate) fn classify(url: &str, verb: &str, path: &str, error: &Error) -> BucketError {
-    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
-    let (text, root) = (
-        error.to_string(),
-        causes.last().map(ToString::to_string).unwrap_or_default(),
-    );
+    let (text, root) = (error.to_string(), root_cause(error));
     let has_no_bucket = ["NoSuchBucket", "ContainerNotFound"]
         .iter()
         .any(|it| text.contains(it));
@@ -92,6 +88,16 @@ pub(crate) fn classify(url: &str, verb: &str, path: &str, error: &Error) -> Buck
         detail(&text, &root)
     );
     BucketError::new(kind, message)
+}
+
+fn root_cause(error: &Error) -> String {
+    let causes = std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Returns the cause of an error without the secrets that its text can have.
+pub fn describe_error(error: &Error) -> String {
+    detail(&error.to_string(), &root_cause(error))
 }
 
 /// The body of a refusal can repeat the signed request, with its session token. Only the code and

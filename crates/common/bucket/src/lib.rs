@@ -31,10 +31,9 @@ mod store;
 pub use audit::find_lacking_partitions;
 pub use aws_identity::AwsIdentity;
 pub use claims::{Claims, next_claim};
-pub use environment::s3_from_env;
-pub use errors::is_refusal;
+pub use errors::{describe_error, is_refusal};
 pub use inquiry::{INQUIRY_INTERVAL, answer_inquiry, is_owner_alive};
-pub use location::{BucketOpener, ObjectStores};
+pub use location::{BucketOpener, ObjectStores, open_store, s3_builder};
 pub use object_store::aws::AwsCredential;
 pub use owner::{create_owner, read_owner, write_owner};
 pub use points::{

@@ -44,7 +44,13 @@ impl BucketOpener for ObjectStores {
         if url.contains("://") && url.contains(['@', '?', '#']) {
             return Err(refused("the URL of a bucket has no credentials or options: give them to the nodes in environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL".to_owned()));
         }
-        let (store, prefix) = open(url)
+        // The callers retry for longer, and report the failure meanwhile.
+        let retry = RetryConfig {
+            max_retries: 3,
+            retry_timeout: Duration::from_secs(5),
+            backoff: BackoffConfig::default(),
+        };
+        let (store, prefix) = open_store(url, retry)
             .map_err(|cause| refused(format!("cannot use the bucket {url:?}: {cause}")))?;
         let url = url.trim_end_matches('/').to_owned();
         let path = url.strip_prefix("file://").unwrap_or(&url);
@@ -63,17 +69,15 @@ impl BucketOpener for ObjectStores {
 
 type Opened = Result<(Box<dyn ObjectStore>, Path), Box<dyn std::error::Error>>;
 
-fn open(url: &str) -> Opened {
+/// Returns the store of a URL, and the prefix within it.
+///
+/// # Errors
+/// Returns an error if the URL or the settings in the environment are invalid.
+pub fn open_store(url: &str, retry: RetryConfig) -> Opened {
     let (scheme, location) = url.split_once("://").unwrap_or(("file", url));
     let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
     let is_name = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
     let has_name = !name.is_empty() && name.chars().all(is_name);
-    // The callers retry for longer, and report the failure meanwhile.
-    let retry = RetryConfig {
-        max_retries: 3,
-        retry_timeout: Duration::from_secs(5),
-        backoff: BackoffConfig::default(),
-    };
     let store: Box<dyn ObjectStore> = match scheme {
         "file" if location.starts_with('/') => {
             if !std::path::Path::new(location).is_dir() {
@@ -82,7 +86,7 @@ fn open(url: &str) -> Opened {
             let directory = LocalFileSystem::new_with_prefix(location)?;
             return Ok((Box::new(directory.with_fsync(true).with_automatic_cleanup(true)), Path::default()));
         }
-        "s3" if has_name => Box::new(with_checksum(s3()?.with_bucket_name(name).with_retry(retry))?),
+        "s3" if has_name => Box::new(with_checksum(s3_builder()?.with_bucket_name(name).with_retry(retry))?),
         "gs" if has_name => {
             let timeout = GoogleConfigKey::Client(ClientConfigKey::Timeout);
             let builder = google_from_env()?.with_config(timeout, CLIENT_TIMEOUT);
@@ -115,7 +119,11 @@ fn with_checksum(builder: AmazonS3Builder) -> object_store::Result<AmazonS3> {
     }
 }
 
-fn s3() -> Result<AmazonS3Builder, String> {
+/// Returns a builder with the settings of the environment.
+///
+/// # Errors
+/// Returns a message without the value if a variable is invalid.
+pub fn s3_builder() -> Result<AmazonS3Builder, String> {
     let builder = s3_from_env()?;
     for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
         // The library panics on its first request to such an endpoint.

@@ -1,58 +1,75 @@
-//! A store in an S3 bucket.
+//! A store in a bucket of S3, Google Cloud or Azure.
 
-use std::{sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{
-    ClientConfigKey, Error, GetOptions, GetRange, ObjectStore, PutMode, RetryConfig, UpdateVersion,
-    aws::{AmazonS3, AmazonS3ConfigKey},
-    path::Path,
+    Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion,
+    aws::AmazonS3Builder, path::Path,
 };
-use quipu_bucket::{is_refusal, s3_from_env};
-use reqwest::Url;
+use quipu_bucket::{describe_error, is_refusal, open_store, s3_builder};
 
-use super::{Object, Write};
+use super::{Listed, Object, Write};
 use crate::transient::Transient;
 
-/// One request uploads a whole file.
-const REQUEST_TIMEOUT: &str = "15m";
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_FILE: &str = "_probe";
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct Bucket {
-    s3: Arc<AmazonS3>,
+    store: Arc<dyn ObjectStore>,
+    scheme: String,
+    name: String,
     prefix: Path,
 }
 
+/// The store would show its credentials.
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}/{}", self.scheme, self.name, self.prefix)
+    }
+}
+
 impl Bucket {
-    /// Takes the endpoint, the region and the credentials from the `AWS_…` variables.
-    pub(super) fn new(bucket: &str, prefix: &str) -> Result<Self> {
-        let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-        let builder = s3_from_env().map_err(anyhow::Error::msg)?;
-        for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
-            // The library panics on its first request to such an endpoint.
-            let is_valid = |url: String| Url::parse(&url).is_ok_and(|url| url.has_host());
-            ensure!(
-                builder.get_config_value(&key).is_none_or(is_valid),
-                "AWS_ENDPOINT_URL is not a URL: use https://HOST or http://HOST:PORT"
-            );
-        }
-        let s3 = builder
-            .with_bucket_name(bucket)
-            .with_allow_http(true)
-            .with_config(timeout, REQUEST_TIMEOUT)
-            .with_retry(RetryConfig {
-                retry_timeout: RETRY_TIMEOUT,
-                ..RetryConfig::default()
-            })
-            .build()?;
+    /// Takes the endpoint, the region and the credentials from the environment, as a node does.
+    pub(super) fn new(
+        url: &str,
+        adjust: impl FnOnce(AmazonS3Builder) -> AmazonS3Builder,
+    ) -> Result<Self> {
+        let (scheme, location) = url.split_once("://").unwrap_or_default();
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let retry = RetryConfig {
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        };
+        let store: Arc<dyn ObjectStore> = if scheme == "s3" {
+            let builder = s3_builder().map_err(anyhow::Error::msg)?;
+            Arc::new(adjust(builder.with_bucket_name(name).with_retry(retry)).build()?)
+        } else {
+            let opened = open_store(&format!("{scheme}://{name}"), retry);
+            opened.map_err(|error| anyhow!("{error}"))?.0.into()
+        };
         Ok(Self {
-            s3: Arc::new(s3),
-            prefix: Path::parse(prefix)?,
+            store,
+            scheme: scheme.to_owned(),
+            name: name.to_owned(),
+            prefix: Path::parse(prefix.trim_matches('/'))?,
         })
+    }
+
+    pub(super) fn location(&self) -> Result<String> {
+        if self.scheme != "az" {
+            return Ok(format!("{self:?}"));
+        }
+        let account = std::env::var("AZURE_STORAGE_ACCOUNT_NAME");
+        let account = account.context("an Iceberg table needs AZURE_STORAGE_ACCOUNT_NAME")?;
+        let (name, prefix) = (&self.name, &self.prefix);
+        Ok(format!(
+            "abfss://{name}@{}.dfs.core.windows.net/{prefix}",
+            account.trim()
+        ))
     }
 
     fn key(&self, path: &str) -> Result<Path> {
@@ -61,21 +78,51 @@ impl Bucket {
 
     /// Returns the whole object, or at most its last `length` bytes.
     pub(super) async fn read(&self, path: &str, length: Option<u64>) -> Result<Option<Object>> {
-        let options = GetOptions::default().with_range(length.map(GetRange::Suffix));
-        let response = match self.s3.get_opts(&self.key(path)?, options).await {
-            Err(Error::NotFound { .. }) => return Ok(None),
-            response => response.map_err(classify)?,
+        let key = self.key(path)?;
+        let reading = async {
+            let range = match length {
+                // Azure has no ranges from the end.
+                Some(length) if self.scheme == "az" => {
+                    let size = self.store.head(&key).await?.size;
+                    (size > length).then(|| GetRange::Offset(size - length))
+                }
+                length => length.map(GetRange::Suffix),
+            };
+            let options = GetOptions::default().with_range(range);
+            let response = self.store.get_opts(&key, options).await?;
+            let version = Some(UpdateVersion {
+                e_tag: response.meta.e_tag.clone(),
+                version: response.meta.version.clone(),
+            });
+            let bytes = response.bytes().await?;
+            Ok(Object { bytes, version })
         };
-        let e_tag = response.meta.e_tag.clone();
-        let bytes = response.bytes().await.map_err(classify)?;
-        Ok(Some(Object { bytes, e_tag }))
+        match reading.await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            read => read.map(Some).map_err(|it| self.classify(&it)),
+        }
     }
 
-    pub(super) async fn list(&self, path: &str, first: &str) -> Result<Vec<String>> {
+    pub(super) async fn list(&self, path: &str, first: &str) -> Result<Vec<Listed>> {
         let (directory, first) = (self.key(path)?, self.key(&format!("{path}/{first}"))?);
-        let objects = self.s3.list_with_offset(Some(&directory), &first);
-        let names = objects.map_ok(|it| it.location.filename().unwrap_or_default().to_owned());
-        names.try_collect().await.map_err(classify)
+        let objects = self.store.list_with_offset(Some(&directory), &first);
+        let files = objects.map_ok(|it| Listed {
+            name: it.location.filename().unwrap_or_default().to_owned(),
+            modified: it.last_modified.into(),
+        });
+        files.try_collect().await.map_err(|it| self.classify(&it))
+    }
+
+    pub(super) async fn delete(&self, path: &str) -> Result<()> {
+        match self.store.delete(&self.key(path)?).await {
+            Err(Error::NotFound { .. }) => Ok(()),
+            deleted => deleted.map_err(|it| self.classify(&it)),
+        }
+    }
+
+    pub(super) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
+        let written = self.store.put(&self.key(path)?, bytes.into()).await;
+        written.map(drop).map_err(|it| self.classify(&it))
     }
 
     pub(super) async fn write(
@@ -84,17 +131,13 @@ impl Bucket {
         bytes: Bytes,
         expected: Option<&Object>,
     ) -> Result<Write> {
-        let mode = expected.map_or(PutMode::Create, |expected| {
-            PutMode::Update(UpdateVersion {
-                e_tag: expected.e_tag.clone(),
-                version: None,
-            })
-        });
+        let version = expected.and_then(|it| it.version.clone());
+        let mode = version.map_or(PutMode::Create, PutMode::Update);
         let key = self.key(path)?;
-        match self.s3.put_opts(&key, bytes.into(), mode.into()).await {
+        match self.store.put_opts(&key, bytes.into(), mode.into()).await {
             Ok(_) => Ok(Write::Done),
             Err(Error::AlreadyExists { .. } | Error::Precondition { .. }) => Ok(Write::Conflict),
-            Err(error) => Err(classify(error)),
+            Err(error) => Err(self.classify(&error)),
         }
     }
 
@@ -103,7 +146,10 @@ impl Bucket {
     pub(super) async fn check_conditional_writes(&self) -> Result<()> {
         let outdated = Object {
             bytes: Bytes::new(),
-            e_tag: Some(format!("\"{:032x}\"", 0)),
+            version: Some(UpdateVersion {
+                e_tag: Some(format!("\"{:032x}\"", 0)),
+                version: Some("1".to_owned()),
+            }),
         };
         let _ = self.write(PROBE_FILE, Bytes::new(), None).await?;
         for (header, expected) in [("If-None-Match", None), ("If-Match", Some(&outdated))] {
@@ -114,18 +160,24 @@ impl Bucket {
         }
         Ok(())
     }
-}
 
-/// The library has specific errors for most refusals that a retry cannot change.
-fn classify(error: Error) -> anyhow::Error {
-    match error {
-        Error::Generic { source, .. } => match source.to_string() {
-            text if is_refusal(&text) => anyhow::anyhow!(
-                "{text}: check the bucket, AWS_REGION and the credentials, then start the export again"
+    /// The library has specific errors for most refusals that a retry cannot change.
+    fn classify(&self, error: &Error) -> anyhow::Error {
+        let (cause, region) = (
+            describe_error(error),
+            if self.scheme == "s3" {
+                ", AWS_REGION"
+            } else {
+                ""
+            },
+        );
+        match error {
+            Error::Generic { source, .. } if !is_refusal(&source.to_string()) => {
+                Transient(cause).into()
+            }
+            _ => anyhow!(
+                "{cause}: check the bucket{region} and the credentials, then start the export again"
             ),
-            text => Transient(text).into(),
-        },
-        // The text of these errors already includes their causes.
-        _ => anyhow::anyhow!("{error}"),
+        }
     }
 }

@@ -9,9 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
-use super::{Object, Write};
+use super::{Listed, Object, Write};
 use crate::transient::Transient;
 
 /// The writers of a directory take turns, because file systems have no conditional replacement.
@@ -40,7 +40,10 @@ impl Directory {
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let bytes = bytes.into();
-        Ok(Some(Object { bytes, e_tag: None }))
+        Ok(Some(Object {
+            bytes,
+            version: None,
+        }))
     }
 
     pub(super) fn list(&self, path: &str) -> io::Result<Vec<String>> {
@@ -50,6 +53,39 @@ impl Directory {
                 .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
                 .collect(),
         }
+    }
+
+    pub(super) fn list_times(&self, path: &str) -> io::Result<Vec<Listed>> {
+        let mut files = Vec::new();
+        for name in self.list(path)? {
+            match fs::metadata(self.0.join(path).join(&name)).and_then(|it| it.modified()) {
+                Ok(modified) => files.push(Listed { name, modified }),
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(files)
+    }
+
+    pub(super) fn location(&self) -> Result<String> {
+        create_durably(&self.0)?;
+        let path = fs::canonicalize(&self.0)?;
+        Ok(path.to_str().context("its path is not UTF-8")?.to_owned())
+    }
+
+    pub(super) fn delete(&self, path: &str) -> io::Result<()> {
+        match fs::remove_file(self.0.join(path)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
+    pub(super) fn put(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
+        let target = self.0.join(path);
+        let directory = target.parent().unwrap_or(&self.0);
+        create_durably(directory)?;
+        write_file(&target, bytes)?;
+        File::open(directory)?.sync_all()
     }
 
     pub(super) fn write(
@@ -67,16 +103,18 @@ impl Directory {
             return Ok(Write::Conflict);
         }
         let pending = directory.join(PENDING_FILE);
-        let mut file = File::create(&pending)?;
-        if let Err(error) = file.write_all(bytes).and_then(|()| file.sync_all()) {
-            // The disk may be full, and the first error is the one to report.
-            let _ = fs::remove_file(pending);
-            return Err(error.into());
-        }
+        write_file(&pending, bytes)?;
         fs::rename(pending, &target)?;
         File::open(directory)?.sync_all()?;
         Ok(Write::Done)
     }
+}
+
+fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(path)?;
+    let written = file.write_all(bytes).and_then(|()| file.sync_all());
+    // The disk may be full, and the first error is the one to report.
+    written.inspect_err(|_| drop(fs::remove_file(path)))
 }
 
 /// Locks a directory until the result is dropped. A suspended process keeps its lock, so the wait

@@ -1,12 +1,13 @@
-//! The place that holds the export of one topic: a directory or a prefix in an S3 bucket.
+//! The place that holds the export of one topic: a directory or a prefix in a bucket.
 
 mod bucket;
 mod directory;
 
-use std::{fmt, path::Path};
+use std::{fmt, path::Path, time::SystemTime};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use object_store::{UpdateVersion, aws::AmazonS3Builder};
 use quipu_model::TopicName;
 
 use self::{bucket::Bucket, directory::Directory};
@@ -29,7 +30,14 @@ enum Backend {
 pub(crate) struct Object {
     pub(crate) bytes: Bytes,
     /// Identifies the version in a bucket.
-    e_tag: Option<String>,
+    version: Option<UpdateVersion>,
+}
+
+/// A file in a listing.
+#[derive(Debug)]
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) modified: SystemTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,19 +52,51 @@ pub(crate) enum Write {
 impl Store {
     pub(crate) fn open(out: &str, topic: &TopicName) -> Result<Self> {
         let name = format!("{}/{topic}", out.trim_end_matches('/'));
-        let backend = match out.split_once("://") {
-            None if !out.is_empty() && !out.starts_with("s3:") => {
-                Backend::Directory(Directory::new(Path::new(&name))?)
+        let is_supported = match out.split_once("://") {
+            None => !out.is_empty() && !["s3:", "gs:", "az:"].iter().any(|it| out.starts_with(it)),
+            Some(("file", path)) => path.starts_with('/'),
+            Some(("s3" | "gs" | "az", location)) => {
+                ensure!(
+                    !location
+                        .split('/')
+                        .next()
+                        .is_some_and(|it| it.contains('@')),
+                    "--out takes no credentials: give them in environment variables, such as AWS_ACCESS_KEY_ID"
+                );
+                !location.is_empty() && !location.starts_with('/')
             }
-            Some(("s3", location)) if !location.is_empty() && !location.starts_with('/') => {
-                let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-                let prefix = format!("{}/{topic}", prefix.trim_matches('/'));
-                let bucket = Bucket::new(bucket, &prefix);
-                Backend::Bucket(bucket.with_context(|| format!("cannot use {name}"))?)
-            }
-            _ => bail!("--out {out:?} is not supported: use a directory or s3://BUCKET/PREFIX"),
+            Some(_) => false,
         };
+        ensure!(
+            is_supported,
+            "--out {out:?} is not supported: use a directory or s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX"
+        );
+        Self::at(&name, |s3| s3)
+    }
+
+    /// Opens a path or a URL, as `--out` or an Iceberg table has it. `adjust` can replace the
+    /// environment's settings for S3.
+    pub(crate) fn at(
+        name: &str,
+        adjust: impl FnOnce(AmazonS3Builder) -> AmazonS3Builder,
+    ) -> Result<Self> {
+        let backend = match plain_url(name) {
+            url if url.contains("://") => Backend::Bucket(
+                Bucket::new(&url, adjust).with_context(|| format!("cannot use {name}"))?,
+            ),
+            path => Backend::Directory(Directory::new(Path::new(&path))?),
+        };
+        let name = name.to_owned();
         Ok(Self { name, backend })
+    }
+
+    /// Returns the location as other programs name it. This creates a directory.
+    pub(crate) fn location(&self) -> Result<String> {
+        let location = match &self.backend {
+            Backend::Directory(directory) => directory.location(),
+            Backend::Bucket(bucket) => bucket.location(),
+        };
+        location.with_context(|| format!("cannot use {self}"))
     }
 
     /// Returns `None` if the file does not exist.
@@ -85,9 +125,39 @@ impl Store {
     pub(crate) async fn list(&self, path: &str, first: &str) -> Result<Vec<String>> {
         let names = match &self.backend {
             Backend::Directory(directory) => directory.list(path).map_err(Into::into),
-            Backend::Bucket(bucket) => bucket.list(path, first).await,
+            Backend::Bucket(bucket) => {
+                let files = bucket.list(path, first).await;
+                files.map(|files| files.into_iter().map(|it| it.name).collect())
+            }
         };
         names.with_context(|| format!("cannot list {self}/{path}"))
+    }
+
+    /// Returns the files of a directory with their times.
+    pub(crate) async fn list_times(&self, path: &str) -> Result<Vec<Listed>> {
+        let files = match &self.backend {
+            Backend::Directory(directory) => directory.list_times(path).map_err(Into::into),
+            Backend::Bucket(bucket) => bucket.list(path, "").await,
+        };
+        files.with_context(|| format!("cannot list {self}/{path}"))
+    }
+
+    /// Deletes a file, if it exists.
+    pub(crate) async fn delete(&self, path: &str) -> Result<()> {
+        let deleted = match &self.backend {
+            Backend::Directory(directory) => directory.delete(path).map_err(Into::into),
+            Backend::Bucket(bucket) => bucket.delete(path).await,
+        };
+        deleted.with_context(|| format!("cannot delete {self}/{path}"))
+    }
+
+    /// Writes a file durably whose name no other writer uses.
+    pub(crate) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
+        let written = match &self.backend {
+            Backend::Directory(directory) => directory.put(path, &bytes).map_err(Into::into),
+            Backend::Bucket(bucket) => bucket.put(path, bytes).await,
+        };
+        written.with_context(|| format!("cannot write {self}/{path}"))
     }
 
     /// Writes a file atomically and durably, if its current version is `expected`. `None` expects
@@ -114,6 +184,22 @@ impl Store {
                 checked.with_context(|| format!("cannot export to {self}"))
             }
         }
+    }
+}
+
+/// Returns a path, or a URL with a scheme of `--out`, for the spellings of Hadoop and Iceberg.
+pub(crate) fn plain_url(url: &str) -> String {
+    let azure = |location: &str| {
+        let (host, path) = location.split_once('/').unwrap_or((location, ""));
+        Some(format!("az://{}/{path}", host.split_once('@')?.0))
+    };
+    match (url.strip_prefix("file:"), url.split_once("://")) {
+        (Some(path), _) if path.starts_with('/') => format!("/{}", path.trim_start_matches('/')),
+        (_, Some(("s3a" | "s3n", location))) => format!("s3://{location}"),
+        (_, Some(("abfs" | "abfss" | "wasb" | "wasbs", location))) => {
+            azure(location).unwrap_or_else(|| url.to_owned())
+        }
+        _ => url.to_owned(),
     }
 }
 

@@ -103,7 +103,11 @@ fn a_slow_exporter_continues_after_the_files_of_a_faster_one() {
     ] {
         let fixture = Fixture::new(1);
         fixture.produce(0, 0..10);
-        let first = fixture.spawn(&format!("{FOLLOW} --merge-below {merge_below}"));
+        // A new column would close the open file.
+        fixture.write("columns", r#"{"n": "integer", "_schema_id": "integer"}"#);
+        let first = fixture.spawn(&format!(
+            "{FOLLOW} --merge-below {merge_below} --schema columns"
+        ));
         first.await_line("exported 10 records");
         drop(first);
         fixture.produce_lines(0, b"\0\0\0\0\x01{\"n\": 10}");

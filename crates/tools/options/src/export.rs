@@ -3,13 +3,15 @@
 use std::{num::NonZeroUsize, time::Duration};
 
 use clap::{
-    ArgMatches, Args, Command, FromArgMatches, Parser, error::ErrorKind, parser::ValueSource,
+    ArgMatches, Args, Command, FromArgMatches, Parser, ValueEnum, builder::ArgPredicate,
+    error::ErrorKind, parser::ValueSource,
 };
 use futures::future::BoxFuture;
 use quipu_client::{Admin, StartOffset};
 use quipu_model::units::{parse_bytes, parse_timeout};
 
 use crate::{
+    catalog::CatalogArgs,
     connect::ConnectArgs,
     decode::DecodeArgs,
     read::{INVALID_END, times::TimeRange, transactions},
@@ -23,6 +25,8 @@ Examples:
   quipu export orders --out lake
   quipu export orders --from @2026-11-24T00:00:00Z --to @2026-11-25T00:00:00Z --out one-day
   quipu export orders --out s3://bucket/lake --follow
+  quipu export orders payments --format iceberg --out lake --follow --group quipu-export-lake
+  quipu export orders --catalog https://catalog.example --table shop.orders --follow
   quipu export orders --from-bucket s3://backups/orders --out lake
   quipu export orders --print-schema > orders.schema.json
   quipu export orders --out lake --schema orders.schema.json
@@ -37,10 +41,20 @@ pub struct ExportArgs {
     _one_source: OneSource,
     /// The topic to export, or the name of a queue or a stream
     pub topic: String,
-    /// A directory or s3://BUCKET/PREFIX. The files are OUT/TOPIC/partition=P/OFFSET.parquet. If
-    /// files exist, the export continues after them
-    #[arg(long, value_name = "OUT", required_unless_present = "print_schema")]
+    /// Further topics, which share the options and the jobs
+    #[arg(value_name = "MORE_TOPICS", conflicts_with_all = ["print_schema", "schema", "table"])]
+    pub more_topics: Vec<String>,
+    /// A directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. The export is
+    /// in OUT/TOPIC. If it exists, it continues
+    #[arg(long, value_name = "OUT", required_unless_present_any = ["print_schema", "catalog"])]
     pub out: Option<String>,
+    /// The form of the export [default: parquet, or iceberg with --catalog]
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    pub format: Option<ExportFormat>,
+    /// Commit the exported offsets to this consumer group, so that the console and the alerts show
+    /// the lag. The export never reads them
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from_bucket", "print_schema"])]
+    pub group: Option<String>,
     /// Read the newest restore point in the cluster's bucket instead of the brokers: the URL
     /// in quipu.bucket.url, or a directory
     #[arg(long, value_name = "URL", conflicts_with = "client_id")]
@@ -63,11 +77,13 @@ pub struct ExportArgs {
     /// Export new records until the process is stopped
     #[arg(long, short)]
     pub follow: bool,
-    /// With --follow, export the new records this often
+    /// With --follow, export the new records this often. The default for Iceberg is 5m
     #[arg(long, value_name = "TIME", value_parser = parse_timeout, default_value = "1m", requires = "follow")]
+    #[arg(default_value_if("format", "iceberg", "5m"))]
+    #[arg(default_value_if("catalog", ArgPredicate::IsPresent, "5m"))]
     pub interval: Duration,
-    /// With --follow, add new records to the last file of a partition while it is smaller than
-    /// this. With 0, new files never change
+    /// With --follow, add new records to the last Parquet file of a partition while it is smaller
+    /// than this. With 0, new files never change
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "8MiB", requires = "follow")]
     pub merge_below: usize,
     /// Start a new file at about this size, at most 1GiB. Each job holds one file in memory
@@ -81,15 +97,25 @@ pub struct ExportArgs {
     #[arg(long)]
     pub skip_deleted: bool,
     /// Print the inferred schema for --schema, and export nothing
-    #[arg(long, conflicts_with_all = ["out", "follow"])]
+    #[arg(long, conflicts_with_all = ["out", "follow", "catalog"])]
     pub print_schema: bool,
     /// The client id, which determines the quota
     #[arg(long, value_name = "ID", default_value = "quipu-export")]
     pub client_id: String,
     #[command(flatten)]
+    pub catalog: CatalogArgs,
+    #[command(flatten)]
     pub decode: DecodeArgs,
     #[command(flatten)]
     pub connect: ConnectArgs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum ExportFormat {
+    /// The files OUT/TOPIC/partition=P/OFFSET.parquet
+    Parquet,
+    /// An Apache Iceberg table
+    Iceberg,
 }
 
 impl ExportArgs {

@@ -4,6 +4,7 @@
 //! `quipu-export`, which parses the same arguments again.
 #![forbid(unsafe_code)]
 
+mod catalog;
 mod cluster_registry;
 pub mod connect;
 mod decode;
@@ -16,9 +17,10 @@ mod option_order;
 pub mod profile;
 mod read;
 
+pub use catalog::CatalogArgs;
 pub use cluster_registry::cluster_registry;
 pub use decode::{Decode, DecodeArgs};
-pub use export::ExportArgs;
+pub use export::{ExportArgs, ExportFormat};
 pub use log::LogArgs;
 pub use login::LoginArgs;
 pub use option_order::AnyOrder;
