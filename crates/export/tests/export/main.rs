@@ -10,6 +10,7 @@ mod decoding;
 mod exactly_once;
 mod fixture;
 mod from_bucket;
+mod iceberg;
 mod older_release;
 mod protobuf;
 mod stream;

@@ -1,0 +1,349 @@
+//! An Iceberg table in a folder has each record once, and stays small.
+
+mod catalog;
+mod mock;
+mod table;
+
+use std::{
+    fs::{self, File},
+    ops::Range,
+    path::PathBuf,
+    time::{Duration, SystemTime},
+};
+
+use arrow_array::{cast::AsArray, types::TimestampMicrosecondType};
+use quipu_client::{Client, Record};
+use serde_json::{Value, json};
+
+use self::table::{Table, metadata_file};
+use crate::fixture::{Fixture, integers, stderr};
+
+const EXPORT: &str = "export t --format iceberg --out out";
+const FOLLOW: &str = "export t --format iceberg --out out --follow --interval 5ms";
+
+fn list(numbers: Range<i64>) -> Vec<i64> {
+    numbers.collect()
+}
+
+fn numbers(fixture: &Fixture) -> Vec<i64> {
+    Table::of(fixture, "t").numbers()
+}
+
+fn encode(fixture: &Fixture, file: &str, schema: &str, value: &Value) {
+    fixture.write(file, schema);
+    fixture.ok(&format!("schema register t-value {file}"));
+    fixture.write("input", &value.to_string());
+    fixture.ok("produce t input --encode");
+}
+
+/// Lets a following exporter commit each of the numbers alone.
+fn commit_each(fixture: &Fixture, command: &str, numbers: Range<i64>) {
+    let exporter = fixture.spawn(command);
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let client = runtime
+        .block_on(Client::connect(fixture.broker.grpc()))
+        .unwrap();
+    let producer = runtime
+        .block_on(client.producer(Default::default()))
+        .unwrap();
+    for n in numbers {
+        let value = json!({"n": n}).to_string();
+        let record = Record::new("t").value(&value);
+        runtime.block_on(producer.send(record)).unwrap();
+        exporter.await_line("exported 1 records");
+    }
+}
+
+#[test]
+fn a_table_has_microseconds_ids_and_bounds() {
+    let fixture = Fixture::new(2);
+    fixture.ok(EXPORT);
+    let value = json!({"n": 0, "_deleted": true}).to_string();
+    fixture.write(
+        "input",
+        &json!({"timestamp": 1_795_428_000_123_i64, "value": value}).to_string(),
+    );
+    fixture.ok("produce t input --format json --partition 1");
+    fixture.ok(EXPORT);
+    let table = Table::of(&fixture, "t");
+    let batch = &table.batches(table.current().unwrap())[0];
+    let micros = batch["_timestamp"]
+        .as_primitive::<TimestampMicrosecondType>()
+        .value(0);
+    assert_eq!(micros, 1_795_428_000_123_000);
+    assert!(
+        batch
+            .schema()
+            .flattened_fields()
+            .iter()
+            .all(|it| it.metadata().contains_key("PARQUET:field_id"))
+    );
+    assert_eq!(table.column(&["_topic_partition"]), "int");
+    assert_eq!(table.column(&["_deleted_"]), "boolean");
+    let file = &table.files(table.current().unwrap())[0];
+    let bounds = file["upper_bounds"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| &it["value"]);
+    assert!(bounds.eq(&[
+        json!(1_i32.to_le_bytes()),
+        json!(0_i64.to_le_bytes()),
+        json!(micros.to_le_bytes())
+    ]));
+    let properties = table.metadata["properties"].as_object().unwrap();
+    assert!(properties.keys().all(|it| it.starts_with("quipu.")));
+}
+
+#[test]
+fn killed_and_competing_exporters_store_each_record_once() {
+    let fixture = Fixture::new(3);
+    fixture.produce(0, 0..1);
+    fixture.ok(EXPORT);
+    let mut exporters = [
+        fixture.spawn(FOLLOW),
+        fixture.spawn(&format!("{FOLLOW} --file-size 0")),
+    ];
+    for round in 0..30 {
+        fixture.produce(
+            round % 3,
+            1 + i64::from(round) * 50..51 + i64::from(round) * 50,
+        );
+        exporters[round as usize % 2] = fixture.spawn(FOLLOW);
+    }
+    fixture.ok(EXPORT);
+    drop(exporters);
+    fixture.ok(EXPORT);
+    assert_eq!(numbers(&fixture), list(0..1501));
+    let table = Table::of(&fixture, "t");
+    assert_eq!(table.current().unwrap()["summary"]["total-records"], "1501");
+}
+
+#[test]
+fn many_commits_leave_few_files_and_manifests() {
+    let fixture = Fixture::new(1);
+    commit_each(&fixture, FOLLOW, 0..100);
+    let table = Table::of(&fixture, "t");
+    assert_eq!(table.numbers(), list(0..100));
+    for snapshot in table.snapshots() {
+        assert!(table.files(snapshot).len() < 24 && table.manifests(snapshot).len() <= 17);
+    }
+    let versions = fixture.files_in("out/t/metadata").into_iter();
+    assert_eq!(
+        versions
+            .filter(|it| it.extension().is_some_and(|it| it == "json"))
+            .count(),
+        21
+    );
+}
+
+#[test]
+fn only_old_files_that_no_snapshot_has_are_deleted() {
+    let fixture = Fixture::new(1);
+    commit_each(&fixture, FOLLOW, 0..20);
+    let (file, mut old) = (metadata_file(&fixture, "t"), Table::of(&fixture, "t"));
+    let first = old.path(&old.files(&old.snapshots()[1])[0]["file_path"]);
+    for snapshot in old.metadata["snapshots"].as_array_mut().unwrap() {
+        snapshot["timestamp-ms"] = 1000.into();
+    }
+    fs::write(file, old.metadata.to_string()).unwrap();
+    let stray = |name: &str| {
+        let path = fixture.dir.path().join("out/t/data").join(name);
+        fs::write(&path, "").map(|()| path).unwrap()
+    };
+    let (orphan, foreign) = (
+        stray("00001-0-71756970-orphan.parquet"),
+        stray("foreign.parquet"),
+    );
+    let all: Vec<PathBuf> = ["data", "metadata"]
+        .iter()
+        .flat_map(|it| fixture.files_in(format!("out/t/{it}")))
+        .collect();
+    for path in all {
+        let two_days_ago = SystemTime::now() - Duration::from_secs(48 * 3600);
+        File::open(path)
+            .unwrap()
+            .set_modified(two_days_ago)
+            .unwrap();
+    }
+    let pending = stray("00001-0-71756970-pending.parquet");
+
+    fixture.produce(0, 20..21);
+    fixture.ok(EXPORT);
+    let table = Table::of(&fixture, "t");
+    let rows = table
+        .snapshots()
+        .iter()
+        .map(|it| integers(&table.batches(it), "n").len());
+    assert_eq!(Vec::from_iter(rows), [20, 21]);
+    assert_eq!(
+        [&first, &orphan, &foreign, &pending].map(|it| it.exists()),
+        [false, false, true, true]
+    );
+}
+
+#[test]
+fn new_versions_of_a_schema_add_columns_at_any_depth() {
+    let fixture = Fixture::new(1);
+    let schema = |more: &str| {
+        format!(
+            r#"{{"type":"record","name":"E","fields":[{{"name":"n","type":"long"}},{{"name":"after","type":
+        {{"type":"record","name":"V","fields":[{{"name":"id","type":"int"}}{more}]}}}}]}}"#
+        )
+    };
+    encode(
+        &fixture,
+        "a.avsc",
+        &schema(""),
+        &json!({"n": 0, "after": {"id": 1}}),
+    );
+    let exporters =
+        [FOLLOW, "export t --out files --follow --interval 5ms"].map(|it| fixture.spawn(it));
+    exporters
+        .iter()
+        .for_each(|it| it.await_line("exported 1 records"));
+    let email = r#",{"name":"email","type":"string","default":""}"#;
+    encode(
+        &fixture,
+        "a.avsc",
+        &schema(email),
+        &json!({"n": 1, "after": {"id": 2, "email": "a"}}),
+    );
+    for exporter in exporters {
+        exporter.await_line(r#"added the columns ["after.email"]"#);
+        exporter.await_line("exported 1 records");
+    }
+    let table = Table::of(&fixture, "t");
+    assert_eq!(
+        (table.numbers(), table.column(&["after", "email"])),
+        (list(0..2), &json!("string"))
+    );
+    let batches = table.batches(table.current().unwrap());
+    assert_eq!(
+        batches[0]["after"].as_struct()["email"]
+            .as_string::<i32>()
+            .value(0),
+        "a"
+    );
+    assert_eq!(
+        fixture.files_in("files/t/partition=0").len(),
+        3,
+        "the lock and two files"
+    );
+}
+
+#[test]
+fn empty_and_recursive_messages_and_corrupt_records_stop_no_table() {
+    let fixture = Fixture::new(1);
+    let schema = "syntax = \"proto3\"; message Row { int64 n = 1; Empty e = 2; Row next = 3; } message Empty {}";
+    encode(
+        &fixture,
+        "a.proto",
+        schema,
+        &json!({"n": 7, "e": {}, "next": {"n": 8}}),
+    );
+    fixture.write("input", "\0\0\0\0\x01\0\x0f");
+    fixture.ok("produce t input --raw");
+    let printed = stderr(&fixture.ok(EXPORT));
+    assert!(
+        printed.contains("\"next\" is JSON text") && printed.contains("_error"),
+        "{printed}"
+    );
+    let table = Table::of(&fixture, "t");
+    assert_eq!(
+        [table.column(&["e"]), table.column(&["next"])],
+        ["string", "string"]
+    );
+    assert_eq!(table.numbers(), [7]);
+}
+
+#[test]
+fn another_topic_or_kind_of_export_is_refused() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..3);
+    fixture.ok(EXPORT);
+    fixture.fails("export t --out out", "--format iceberg");
+    fixture.ok("export t --out files");
+    fixture.fails("export t --out files --format iceberg", "Parquet files");
+    fs::rename(
+        fixture.dir.path().join("out"),
+        fixture.dir.path().join("moved"),
+    )
+    .unwrap();
+    fixture.fails(
+        "export t --out moved --format iceberg",
+        "make it available there",
+    );
+    fs::rename(
+        fixture.dir.path().join("moved"),
+        fixture.dir.path().join("out"),
+    )
+    .unwrap();
+    fixture.ok("topic delete t --yes");
+    fixture.ok("topic create t");
+    fixture.produce(0, 10..20);
+    fixture.fails(EXPORT, "another topic with this name");
+    assert_eq!(numbers(&fixture), list(0..3));
+}
+
+#[test]
+fn deleted_records_stop_only_their_partition_until_they_are_skipped() {
+    let fixture = Fixture::new(2);
+    fixture.produce(0, 0..2);
+    fixture.ok(EXPORT);
+    fixture.produce(0, 2..6);
+    fixture.produce(1, 10..12);
+    fixture.ok("topic delete-records t --partition 0 --before 4 --yes");
+    fixture.fails(EXPORT, "--skip-deleted");
+    assert_eq!(numbers(&fixture), [0, 1, 10, 11]);
+    fixture.ok(&format!("{EXPORT} --skip-deleted"));
+    assert_eq!(numbers(&fixture), [0, 1, 4, 5, 10, 11]);
+}
+
+#[test]
+fn the_bucket_fills_in_the_history_and_the_brokers_continue() {
+    let fixture = Fixture::with_bucket(1);
+    fixture.produce(0, 0..5);
+    fixture.ok("remote save");
+    fixture.produce(0, 5..9);
+    fixture.ok(&format!("{EXPORT} --from-bucket bucket"));
+    assert_eq!(numbers(&fixture), list(0..5));
+    fixture.ok(EXPORT);
+    assert_eq!(numbers(&fixture), list(0..9));
+}
+
+#[test]
+fn one_process_exports_several_topics_and_shows_their_lag() {
+    let fixture = Fixture::new(1);
+    fixture.ok("topic create u");
+    fixture.produce(0, 0..3);
+    fixture.write("input", r#"{"n": 9}"#);
+    fixture.ok("produce u input");
+    for (options, group) in [
+        ("--format iceberg --out out", "tables"),
+        ("--out files", "files"),
+    ] {
+        let output = fixture.fails(
+            &format!("export t missing u {options} --group {group}"),
+            "[\"missing\"]",
+        );
+        assert!(stderr(&output).contains("exported 3 records"));
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let client = runtime
+            .block_on(Client::connect(fixture.broker.grpc()))
+            .unwrap();
+        let offsets = runtime
+            .block_on(client.admin().list_group_offsets(group))
+            .unwrap();
+        let mut offsets: Vec<_> = offsets
+            .iter()
+            .map(|it| (&*it.topic, it.offset.get()))
+            .collect();
+        offsets.sort_unstable();
+        assert_eq!(offsets, [("t", 3), ("u", 1)]);
+    }
+    assert_eq!(
+        (numbers(&fixture), Table::of(&fixture, "u").numbers()),
+        (list(0..3), vec![9])
+    );
+}
