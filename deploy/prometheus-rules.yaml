@@ -259,17 +259,24 @@ groups:
   - name: quipu-groups
     rules:
       - alert: QuipuBacklog
-        expr: sum by (topic, group, kind) (quipu_queue_length) > 10000
+        expr: sum by (topic, group, kind) (quipu_queue_length{group!~"quipu-export-.*"}) > 10000
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} records of {{ $labels.topic }} wait for {{ $labels.group }}: add consumers"
       - alert: QuipuRecordsTooOld
-        expr: max by (topic, group, kind) (quipu_queue_age_seconds) > 300
+        expr: max by (topic, group, kind) (quipu_queue_age_seconds{group!~"quipu-export-.*"}) > 300
         for: 1m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.group }} is more than five minutes behind in {{ $labels.topic }}: check its consumers"
+      # An exporter commits at an interval, which is five minutes for Iceberg.
+      - alert: QuipuExportLags
+        expr: max by (topic, group) (quipu_queue_age_seconds{group=~"quipu-export-.*"}) > 900
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.group }} is more than 15 minutes behind in {{ $labels.topic }}: check the log of the exporter"
       - alert: QuipuLagUnknown
         expr: sum by (topic, group, kind) (quipu_queue_unmeasured_partitions) > 0
         for: 5m

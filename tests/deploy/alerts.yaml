@@ -21,7 +21,15 @@ tests:
       - {series: 'quipu_queue_retention_ratio{instance="a",topic="t",group="slow"}', values: 0.9x40}
       - {series: 'quipu_queue_retention_ratio{instance="a",topic="t",group="fine"}', values: 0.5x40}
       - {series: 'quipu_queue_retention_ratio{instance="b",topic="t",group="fine"}', values: 0.5x40}
+      - {series: 'quipu_queue_length{instance="a",topic="t",group="quipu-export-fine"}', values: 50000x40}
+      - {series: 'quipu_queue_age_seconds{instance="a",topic="t",group="quipu-export-fine"}', values: 400x40}
+      - {series: 'quipu_queue_age_seconds{instance="a",topic="t",group="quipu-export-slow"}', values: 1000x40}
     alert_rule_test:
+      - alertname: QuipuExportLags
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: t, group: quipu-export-slow}
+            exp_annotations: {summary: "quipu-export-slow is more than 15 minutes behind in t: check the log of the exporter"}
       - {alertname: QuipuBacklog, eval_time: 4m, exp_alerts: []}
       - alertname: QuipuBacklog
         eval_time: 8m

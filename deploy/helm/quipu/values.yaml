@@ -139,6 +139,17 @@ serviceAccount:
   # An existing service account that the brokers use instead.
   name: ""
 
+# Each entry runs `quipu export --follow --group quipu-export-NAME ARGS…`: see docs/export.md.
+#   - name: lake
+#     args: [orders, payments, --format, iceberg, --out, s3://lake/tables,
+#            --user, exporter, --password-file, /etc/quipu/export/password]
+#     # A Secret whose keys become files in /etc/quipu/export.
+#     filesSecret: exporter
+#     # A Secret whose keys become environment variables, as for bucket.credentialsSecret.
+#     envSecret: lake-credentials
+# An entry can also have resources, serviceAccountName, podLabels, volumes and volumeMounts.
+exporters: []
+
 # The memory limit for requests in flight, such as 1GiB. If empty, it follows the limit of the
 # container, and is 512 MiB for 2Gi: see docs/operations/sizing.md.
 memory: ""
