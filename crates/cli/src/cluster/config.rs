@@ -82,11 +82,7 @@ pub(super) async fn run(args: ConfigArgs) -> Result<()> {
 /// The setting has no effect without a bucket, so a topic may have it from Kafka's tools.
 async fn warn_of_tiered_topics(client: &Client) -> Result<()> {
     for topic in client.admin().list_topics(false).await? {
-        if topic
-            .config
-            .get(RemoteConfig::ENABLE)
-            .is_some_and(|it| it.eq_ignore_ascii_case("true"))
-        {
+        if RemoteConfig::is_enabled(&topic.config) {
             let policy = topic.config.get("cleanup.policy");
             let effect = match policy.is_some_and(|it| it.contains("compact")) {
                 true => "a compacted topic cannot be tiered, so remove the setting",

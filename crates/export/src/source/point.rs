@@ -60,7 +60,7 @@ impl Point {
             )
         })?;
         eprintln!("reading the restore point from {time}");
-        let is_true = |value: &String| value.eq_ignore_ascii_case("true");
+        let is_true = |value: &String| value.trim().eq_ignore_ascii_case("true");
         if found.settings.get(COPY_DISABLE).is_some_and(is_true) {
             eprintln!(
                 "warning: topic {topic:?} has {COPY_DISABLE}=true, so the bucket lacks its new records"

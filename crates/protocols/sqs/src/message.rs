@@ -88,7 +88,7 @@ pub(crate) fn to_record(
 /// Rejects a message that retention would delete before it is due.
 fn check_retention(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<()> {
     let delay = headers::parse(all, headers::DELIVER_AT).map(|at| TimestampMs::new(at).since(now));
-    let is_kept = queue.setting("quipu.share.retain.unfinished") == Some("true");
+    let is_kept = queue.config.retains_unfinished;
     match delay.zip(queue.topic.config.retention_ms) {
         Some((delay, retention_ms)) if !is_kept && delay.as_millis() >= retention_ms.into() => {
             Err(invalid(format!(

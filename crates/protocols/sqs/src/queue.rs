@@ -5,7 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use quipu_broker::api::{LABEL_PREFIX, QueueName, Role, Session, Topic};
+use quipu_broker::api::{
+    DeliveryOrder, GroupConfig, LABEL_PREFIX, QueueName, Role, Session, Topic,
+};
 
 use crate::{
     error::{Code, Result, invalid},
@@ -44,6 +46,7 @@ impl Caller {
             let settings = self.session.queues().queue_settings(&id)?;
             let (topic, _) = self.session.topics().describe_topic(name)?;
             Ok(Queue {
+                config: self.session.share_groups().group_config(&id.group),
                 id,
                 owns_topic: self.session.topics().owner_of(&topic).is(Role::SqsQueue),
                 topic,
@@ -98,6 +101,9 @@ pub(crate) struct Queue {
     pub(crate) topic: Arc<Topic>,
     /// Whether SQS requests may change and delete the topic.
     pub(crate) owns_topic: bool,
+    pub(crate) config: Arc<GroupConfig>,
+    /// The settings as they were given. Only labels are read from them, because a setting has
+    /// several spellings.
     pub(crate) settings: HashMap<String, String>,
 }
 
@@ -106,15 +112,9 @@ impl Queue {
         self.id.topic.as_str()
     }
 
-    pub(crate) fn setting(&self, name: &str) -> Option<&str> {
-        self.settings
-            .get(name)
-            .map(String::as_str)
-            .filter(|it| !it.is_empty())
-    }
-
     pub(crate) fn label(&self, name: &str) -> Option<&str> {
-        self.setting(&label(name))
+        let value = self.settings.get(&label(name));
+        value.map(String::as_str).filter(|it| !it.is_empty())
     }
 
     /// Returns the labels whose names start with a prefix, without that prefix.
@@ -127,7 +127,7 @@ impl Queue {
     }
 
     pub(crate) fn is_fifo(&self) -> bool {
-        self.name().ends_with(FIFO_SUFFIX) && self.setting(ORDER).is_some_and(|it| it != "none")
+        self.name().ends_with(FIFO_SUFFIX) && self.config.order != DeliveryOrder::None
     }
 }
 
