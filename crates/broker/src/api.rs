@@ -16,6 +16,7 @@ mod mirrors;
 mod monitor;
 mod operations;
 pub(crate) mod plain;
+mod port;
 mod queue_rights;
 mod queues;
 mod records;
@@ -57,6 +58,7 @@ pub use self::{
         AppendedRecord, ConsumerToken, PartitionRead, PlainCalls, PollingMember, ProducerToken,
         ReadBatches, ReadFrom,
     },
+    port::{Front, NO_SLOT, Opened, Port},
     queues::QueueCalls,
     records::{ChargedProduce, RecordCalls},
     request_meter::RequestMeter,
@@ -95,10 +97,11 @@ pub use quipu_health::{
     },
 };
 pub use quipu_metadata::{
-    Assignment, ClusterConfig, ClusterSetting, GroupConfig, GroupRequestError, GroupSetting,
-    HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic, NodeState, NodeVerdict,
-    OffsetReset, Ownership, Phase, Quota, QuotaChange, QuotaUser, REJOIN_STEP, Resilience, Role,
-    Survives, Topic, Traffic, check_setting_name, decode_acl, encode_acl, majority,
+    Assignment, ClusterConfig, ClusterSetting, DeliveryOrder, GroupConfig, GroupRequestError,
+    GroupSetting, HistoryEntry, HistoryPage, LABEL_PREFIX, MIN_INSYNC_REPLICAS, NewTopic,
+    NodeState, NodeVerdict, OffsetReset, Ownership, Phase, Quota, QuotaChange, QuotaUser,
+    REJOIN_STEP, Resilience, Role, Survives, Topic, Traffic, check_setting_name, decode_acl,
+    encode_acl, majority,
 };
 pub use quipu_node::{
     Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,
@@ -154,7 +157,7 @@ impl BrokerApi {
     }
 
     /// Returns the acceptor, which applies TLS and the limits before authentication.
-    pub fn acceptor(&self) -> Acceptor {
+    pub(crate) fn acceptor(&self) -> Acceptor {
         self.acceptor.clone()
     }
 

@@ -15,8 +15,9 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
+use quipu_broker::api::Port;
 use quipu_broker::{Addresses, Broker, BrokerConfig, Enforcement, ListenerConfig, TlsMode};
-use quipu_kafka::KafkaListener;
+use quipu_kafka::KafkaConfig;
 use quipu_model::NodeId;
 
 use rustix::{fs::Mode, process::umask};
@@ -116,10 +117,10 @@ pub(crate) async fn dev(mut args: DevArgs) -> Result<()> {
         .into_iter()
         .chain(&config.further_data_dirs);
     let data_dirs: Vec<_> = data_dirs.map(|it| it.display().to_string()).collect();
-    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
-    let optional = OptionalFronts::bind(&settings, &config, defaulted).await?;
+    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config)?;
+    let optional = OptionalFronts::bind(&settings, &config, defaulted)?;
     let (kafka_address, optional_lines) =
-        (kafka[0].address(), optional.describe(scheme == "https"));
+        (kafka[0].0.address(), optional.describe(scheme == "https"));
     let mut fields = optional.fields();
     let announce = async |broker: &Broker| {
         let Addresses { grpc, http } = broker.addresses();
@@ -160,26 +161,25 @@ pub(crate) async fn server(args: ServerArgs) -> Result<()> {
     let settings = args.settings.or(file.node).or(defaults);
     let listeners = settings.client_listeners()?;
     let mut config = broker_config(NodeId::new(node_id), &settings, &listeners)?;
-    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config).await?;
-    let optional = OptionalFronts::bind(&settings, &config, [false; 4]).await?;
+    let kafka = bind_kafka_listeners(&settings, listeners.kafka, &mut config)?;
+    let optional = OptionalFronts::bind(&settings, &config, [false; 4])?;
     serve(config, (kafka, optional), &settings.console, async |_| ()).await
 }
 
 /// Binds the Kafka listeners. This happens before the node starts, because the node registers the
 /// addresses with the cluster.
-async fn bind_kafka_listeners(
+fn bind_kafka_listeners(
     settings: &NodeSettings,
     mut wanted: Vec<ListenerConfig>,
     config: &mut BrokerConfig,
-) -> Result<Vec<KafkaListener>> {
+) -> Result<Vec<(Port, KafkaConfig)>> {
     let mut listeners = Vec::new();
     for ListenerConfig { address, .. } in &mut wanted {
-        let bound = KafkaListener::bind(*address, settings.kafka(config.max_connections)).await;
-        let listener = bound.with_context(|| {
+        let listener = Port::bind(*address).with_context(|| {
             format!("cannot listen for Kafka clients on {address}: choose another address with --kafka-listen")
         })?;
         *address = listener.address();
-        listeners.push(listener);
+        listeners.push((listener, settings.kafka(config.max_connections)));
     }
     config.advertised_kafka = wanted.first().map(ListenerConfig::advertised);
     wanted.retain(|it| !it.name.is_empty());
@@ -291,7 +291,7 @@ fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
 
 async fn serve(
     config: BrokerConfig,
-    (kafka, optional): (Vec<KafkaListener>, OptionalFronts),
+    (kafka, optional): (Vec<(Port, KafkaConfig)>, OptionalFronts),
     console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
 ) -> Result<()> {
@@ -314,10 +314,10 @@ async fn serve(
         broker.attach_console(quipu_console::router(console, crate::RELEASE));
     }
     broker.set_mirror_sources(std::sync::Arc::new(quipu_kafka::KafkaSources));
-    for (index, listener) in kafka.into_iter().enumerate() {
+    for (index, (port, config)) in kafka.into_iter().enumerate() {
         broker.attach(|api| match named.get(index) {
-            Some(named) => listener.serve(api.for_listener(named, index == 0)),
-            None => listener.serve(api),
+            Some(named) => quipu_kafka::serve(port, api.for_listener(named, index == 0), config),
+            None => quipu_kafka::serve(port, api, config),
         });
     }
     optional.attach(&mut broker);

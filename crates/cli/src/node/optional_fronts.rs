@@ -4,11 +4,11 @@
 use std::{io, net::SocketAddr};
 
 use anyhow::{Context, Result};
-use quipu_amqp::AmqpListener;
-use quipu_broker::{Broker, BrokerConfig};
-use quipu_resp::RedisListener;
-use quipu_schema_api::SchemaListener;
-use quipu_sqs::SqsListener;
+use futures::future::BoxFuture;
+use quipu_broker::{
+    Broker, BrokerConfig,
+    api::{BrokerApi, Port},
+};
 
 use crate::settings::NodeSettings;
 
@@ -41,12 +41,10 @@ const PROTOCOLS: [Protocol; 4] = [
     },
 ];
 
-pub(super) struct OptionalFronts {
-    sqs: Option<SqsListener>,
-    amqp: Option<AmqpListener>,
-    redis: Option<RedisListener>,
-    schema: Option<SchemaListener>,
-}
+type Serve = Box<dyn FnOnce(Port, BrokerApi) -> BoxFuture<'static, ()> + Send>;
+
+/// In the order of [`PROTOCOLS`].
+pub(super) struct OptionalFronts([Option<(Port, Serve)>; 4]);
 
 impl Protocol {
     fn flag(&self) -> String {
@@ -91,41 +89,46 @@ impl OptionalFronts {
         lacked
     }
 
-    pub(super) async fn bind(
+    pub(super) fn bind(
         settings: &NodeSettings,
         config: &BrokerConfig,
         is_default: [bool; 4],
     ) -> Result<Self> {
         let limit = config.max_connections;
-        let sqs = match settings.sqs_listen {
-            Some(it) => Some((it, SqsListener::bind(it, settings.sqs(limit)?).await)),
-            None => None,
-        };
-        let amqp = settings
-            .amqp_listen
-            .map(|it| (it, AmqpListener::bind(it, limit)));
-        let redis = settings
-            .redis_listen
-            .map(|it| (it, RedisListener::bind(it, limit)));
-        let schema = match settings.schema_listen {
-            Some(it) => Some((it, SchemaListener::bind(it, limit).await)),
-            None => None,
-        };
-        Ok(Self {
-            sqs: PROTOCOLS[0].accept(sqs, is_default[0])?,
-            amqp: PROTOCOLS[1].accept(amqp, is_default[1])?,
-            redis: PROTOCOLS[2].accept(redis, is_default[2])?,
-            schema: PROTOCOLS[3].accept(schema, is_default[3])?,
-        })
+        let sqs = settings
+            .sqs_listen
+            .map(|_| settings.sqs(limit))
+            .transpose()?
+            .unwrap_or_default();
+        let wanted: [(_, Serve); 4] = [
+            (
+                settings.sqs_listen,
+                Box::new(|port, api| quipu_sqs::serve(port, api, sqs)),
+            ),
+            (
+                settings.amqp_listen,
+                Box::new(move |port, api| quipu_amqp::serve(port, api, limit)),
+            ),
+            (
+                settings.redis_listen,
+                Box::new(move |port, api| quipu_resp::serve(port, api, limit)),
+            ),
+            (
+                settings.schema_listen,
+                Box::new(move |port, api| quipu_schema_api::serve(port, api, limit)),
+            ),
+        ];
+        let mut fronts = [const { None }; 4];
+        for (index, (address, serve)) in wanted.into_iter().enumerate() {
+            let bound = address.map(|it| (it, Port::bind(it)));
+            let port = PROTOCOLS[index].accept(bound, is_default[index])?;
+            fronts[index] = port.map(|it| (it, serve));
+        }
+        Ok(Self(fronts))
     }
 
     fn addresses(&self) -> [Option<SocketAddr>; 4] {
-        [
-            self.sqs.as_ref().map(SqsListener::address),
-            self.amqp.as_ref().map(AmqpListener::address),
-            self.redis.as_ref().map(RedisListener::address),
-            self.schema.as_ref().map(SchemaListener::address),
-        ]
+        self.0.each_ref().map(|it| Some(it.as_ref()?.0.address()))
     }
 
     /// Returns the name of each served protocol in lower case, and its address.
@@ -158,17 +161,8 @@ impl OptionalFronts {
     }
 
     pub(super) fn attach(self, broker: &mut Broker) {
-        if let Some(sqs) = self.sqs {
-            broker.attach(|api| sqs.serve(api));
-        }
-        if let Some(amqp) = self.amqp {
-            broker.attach(|api| amqp.serve(api));
-        }
-        if let Some(redis) = self.redis {
-            broker.attach(|api| redis.serve(api));
-        }
-        if let Some(schema) = self.schema {
-            broker.attach(|api| schema.serve(api));
+        for (port, serve) in self.0.into_iter().flatten() {
+            broker.attach(|api| serve(port, api));
         }
     }
 }

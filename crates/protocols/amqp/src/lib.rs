@@ -17,4 +17,4 @@ mod server;
 mod turns;
 pub mod wire;
 
-pub use server::AmqpListener;
+pub use server::serve;

@@ -1,85 +1,37 @@
-//! The listener.
+//! Serves a port.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use quipu_broker::api::BrokerApi;
-use quipu_transport::{Accepted, Admission, Alpn, Front, serve_front};
-use tokio::net::TcpListener;
+use quipu_broker::api::{BrokerApi, Front, Opened, Port};
+use quipu_transport::{Alpn, ConnectionSlots};
 
 use crate::{connection, link::Shared};
 
-/// A bound listener for AMQP clients.
-#[derive(Debug)]
-pub struct AmqpListener {
-    listener: TcpListener,
-    address: SocketAddr,
-    max_connections: usize,
-}
-
-impl AmqpListener {
-    /// Binds the listener to `address`. Port 0 selects any free port. One client address may use
-    /// half of the connections.
-    ///
-    /// # Errors
-    /// Returns an error if the address is not available.
-    pub fn bind(address: SocketAddr, max_connections: usize) -> io::Result<Self> {
-        let listener = quipu_transport::bind(address)?;
-        Ok(Self {
-            address: listener.local_addr()?,
-            listener,
-            max_connections,
-        })
-    }
-
-    /// Returns the bound address.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Serves clients until the node stops.
-    pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
-        let shared = Arc::new(Shared::new(api.clone(), self.max_connections));
-        serve_front(
-            self.listener,
-            api.acceptor(),
-            shared,
-            Box::pin(api.stopping()),
-        )
-    }
+/// Serves AMQP clients until the node stops. One address may use half of the connections.
+pub fn serve(port: Port, api: BrokerApi, max_connections: usize) -> BoxFuture<'static, ()> {
+    let shared = Arc::new(Shared::new(api.clone(), max_connections));
+    let stopping = Box::pin(api.stopping());
+    port.serve(api, shared, stopping)
 }
 
 impl Front for Shared {
-    fn admit(&self, peer: SocketAddr) -> Admission {
-        if self.api.is_secure() {
-            return Admission::WithoutSlot;
-        }
-        let Some(slot) = self.slots.take(peer.ip()) else {
-            tracing::warn!(%peer, "AMQP connection limit reached (total or per address): closing the new connection");
-            return Admission::Refused;
-        };
-        Admission::WithSlot(slot)
+    fn connection_name(&self) -> &'static str {
+        "an AMQP connection"
     }
 
-    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+    fn alpn(&self) -> Alpn {
+        Alpn::None
+    }
+
+    fn slots(&self) -> Option<&ConnectionSlots> {
+        Some(&self.slots)
+    }
+
+    fn serve(self: Arc<Self>, opened: Opened) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Accepted {
-                stream,
-                peer,
-                pending,
-                slot,
-            } = accepted;
-            if let Err(error) = self.api.admit_connection(peer.ip()).await {
-                return tracing::debug!(%peer, %error, "an AMQP connection was refused");
-            }
-            let acceptor = self.api.acceptor();
-            let opened = tokio::select! {
-                opened = acceptor.handshake(stream, Alpn::None, &pending) => opened,
-                () = self.api.stopping() => return,
-            };
-            if let Ok((stream, origin)) = opened {
-                connection::serve(self, stream, origin, slot).await;
-            }
+            let _pending = opened.pending;
+            connection::serve(self, opened.stream, opened.origin, opened.slot).await;
         })
     }
 }

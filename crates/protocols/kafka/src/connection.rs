@@ -50,7 +50,7 @@ pub(crate) enum ConnectionError {
     Unauthenticated(#[from] BrokerError),
     #[error("the client sent {0} requests without authenticating")]
     TooManyRequests(usize),
-    #[error("the connection limit is reached (total or per address): raise --max-connections")]
+    #[error("{}", quipu_broker::api::NO_SLOT)]
     NoSlot,
     #[error("the responses could not be sent: {0}")]
     Write(io::Error),

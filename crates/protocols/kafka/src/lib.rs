@@ -1,7 +1,7 @@
 //! The Kafka wire protocol. Each request is translated for a
 //! [`Session`](quipu_broker::api::Session) of the broker.
 //!
-//! The entry point is [`KafkaListener`]. Bind it before the node starts, because the node registers
+//! The entry point is [`serve`]. Bind its port before the node starts, because the node registers
 //! the address with the cluster. Then attach it with
 //! [`Broker::attach`](quipu_broker::Broker::attach).
 //!
@@ -31,5 +31,5 @@ mod wire;
 
 pub use config::KafkaConfig;
 pub use dispatch::{supported_apis, try_decode_request};
-pub use server::KafkaListener;
+pub use server::serve;
 pub use source::{KafkaSources, try_decode_response};

@@ -1,68 +1,33 @@
-//! The listener for Kafka clients.
+//! Serves a port.
 
-use std::{io, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
-use quipu_broker::api::BrokerApi;
-use quipu_transport::{
-    Accepted, Admission, Alpn, ConnectionSlot, ConnectionSlots, Front, LogLimit, Stream,
-    serve_front,
-};
-use tokio::{net::TcpListener, time::Instant};
+use quipu_broker::api::{BrokerApi, Front, Opened, Port};
+use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, LogLimit, Stream};
+use tokio::time::Instant;
 
 use crate::{
     client::Client,
     config::KafkaConfig,
     connection::{Connection, ConnectionError},
-    frame::{FrameError, FrameReader},
+    frame::FrameReader,
     sasl::Sasl,
     share_sessions::ShareSessions,
     unauthenticated::Unauthenticated,
 };
 
-/// A bound listener for Kafka clients.
-#[derive(Debug)]
-pub struct KafkaListener {
-    listener: TcpListener,
-    address: SocketAddr,
-    config: KafkaConfig,
-}
-
-impl KafkaListener {
-    /// Binds the listener to `address`. Port 0 selects any free port.
-    ///
-    /// # Errors
-    /// Returns an error if the address is not available.
-    pub async fn bind(address: SocketAddr, config: KafkaConfig) -> io::Result<Self> {
-        let listener = quipu_transport::bind(address)?;
-        Ok(Self {
-            address: listener.local_addr()?,
-            listener,
-            config,
-        })
-    }
-
-    /// Returns the bound address.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Serves clients until the node stops. Requests that have started are still answered.
-    pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
-        let shared = Arc::new(Shared {
-            api: api.clone(),
-            slots: ConnectionSlots::new(self.config.max_connections),
-            config: Arc::new(self.config),
-            share_sessions: Arc::default(),
-            refusals: LogLimit::new(),
-        });
-        serve_front(
-            self.listener,
-            api.acceptor(),
-            shared,
-            Box::pin(api.stopping()),
-        )
-    }
+/// Serves Kafka clients until the node stops. Requests that have started are still answered.
+pub fn serve(port: Port, api: BrokerApi, config: KafkaConfig) -> BoxFuture<'static, ()> {
+    let shared = Arc::new(Shared {
+        api: api.clone(),
+        slots: ConnectionSlots::new(config.max_connections),
+        config: Arc::new(config),
+        share_sessions: Arc::default(),
+        refusals: LogLimit::new(),
+    });
+    let stopping = Box::pin(api.stopping());
+    port.serve(api, shared, stopping)
 }
 
 /// The state that all connections of a listener share.
@@ -71,7 +36,7 @@ struct Shared {
     config: Arc<KafkaConfig>,
     slots: ConnectionSlots,
     share_sessions: Arc<ShareSessions>,
-    /// Anyone who reaches the port can cause refusals.
+    /// Anyone who reaches the port can fail to authenticate.
     refusals: LogLimit,
 }
 
@@ -79,29 +44,29 @@ struct Shared {
 type Authenticated = (FrameReader<Stream>, Arc<Client>, ConnectionSlot);
 
 impl Front for Shared {
-    fn admit(&self, peer: SocketAddr) -> Admission {
-        // Close the connection if the node is not ready, so that the client tries another broker.
-        if !self.api.is_ready() {
-            tracing::debug!(%peer, "a Kafka client connected before the node was ready");
-            return Admission::Refused;
-        }
-        // An insecure node has no separate limit for new connections.
-        if self.api.is_secure() {
-            return Admission::WithoutSlot;
-        }
-        let slot = self
-            .take_slot(peer)
-            .inspect_err(|error| self.log_refusal(peer, error));
-        slot.map_or(Admission::Refused, Admission::WithSlot)
+    fn connection_name(&self) -> &'static str {
+        "a Kafka connection"
     }
 
-    fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
+    fn alpn(&self) -> Alpn {
+        Alpn::None
+    }
+
+    fn slots(&self) -> Option<&ConnectionSlots> {
+        Some(&self.slots)
+    }
+
+    fn is_open(&self) -> bool {
+        self.api.is_ready()
+    }
+
+    fn serve(self: Arc<Self>, opened: Opened) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let peer = accepted.peer;
+            let peer = opened.peer;
             let (frames, client, _slot) = tokio::select! {
                 () = self.api.stopping() => return,
                 // The box keeps the state of the handshakes out of the memory of idle connections.
-                result = Box::pin(self.authenticate(accepted)) => match result {
+                result = Box::pin(self.authenticate(opened)) => match result {
                     Ok(authenticated) => authenticated,
                     Err(error) => return self.log_refusal(peer, &error),
                 },
@@ -120,17 +85,15 @@ impl Front for Shared {
 }
 
 impl Shared {
-    async fn authenticate(&self, accepted: Accepted) -> Result<Authenticated, ConnectionError> {
-        let Accepted {
-            stream,
+    async fn authenticate(&self, opened: Opened) -> Result<Authenticated, ConnectionError> {
+        let Opened {
+            mut stream,
+            origin,
             peer,
             pending,
             mut slot,
-        } = accepted;
+        } = opened;
         let (api, config) = (&self.api, &self.config);
-        api.admit_connection(peer.ip()).await?;
-        let handshake = api.acceptor().handshake(stream, Alpn::None, &pending).await;
-        let (mut stream, origin) = handshake.map_err(FrameError::Io)?;
         // A client with a certificate may stay idle after ApiVersions, before it is clear whether
         // it also uses SASL.
         if origin.certificate.is_some() {

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    KafkaConfig, KafkaListener,
+    KafkaConfig,
     error::ErrorCode,
     wire::{
         Reader, Writer,
@@ -76,14 +76,14 @@ struct Node {
 impl Node {
     async fn start(change: impl FnOnce(&mut BrokerConfig), config: KafkaConfig) -> Self {
         let anywhere: SocketAddr = "127.0.0.1:0".parse().unwrap();
-        let listener = KafkaListener::bind(anywhere, config).await.unwrap();
+        let listener = quipu_broker::api::Port::bind(anywhere).unwrap();
         let address = listener.address();
         let starting = TestNode::start(|config| {
             config.advertised_kafka = Some(address.to_string());
             change(config);
         });
         let mut broker = starting.await.unwrap();
-        broker.attach(|api| listener.serve(api));
+        broker.attach(|api| crate::serve(listener, api, config));
         Self { broker, address }
     }
 }

@@ -1,6 +1,6 @@
 //! Quipu's server for the clients of Redis, in RESP2 and RESP3.
 //!
-//! It translates commands into calls of a `broker::api::Session`. Start at [`RedisListener`].
+//! It translates commands into calls of a `broker::api::Session`. Start at [`serve`].
 #![forbid(unsafe_code)]
 
 mod arguments;
@@ -15,4 +15,4 @@ mod socket;
 mod table;
 pub mod wire;
 
-pub use self::server::RedisListener;
+pub use self::server::serve;

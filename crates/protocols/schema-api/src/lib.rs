@@ -14,4 +14,4 @@ mod server;
 mod settings;
 mod versions;
 
-pub use server::SchemaListener;
+pub use server::serve;

@@ -25,4 +25,4 @@ mod signature;
 mod wire;
 
 pub use config::{AccessKey, SqsConfig};
-pub use server::SqsListener;
+pub use server::serve;

@@ -1,120 +1,55 @@
-//! The listener and its connections.
+//! Serves a port.
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, OnceLock},
-};
+use std::sync::{Arc, OnceLock};
 
 use futures::future::BoxFuture;
 use http::Request;
 use hyper::body::Incoming;
-use quipu_broker::api::BrokerApi;
-use quipu_transport::{
-    Accepted, Admission, Alpn, ConnectionSlot, Front, HttpAnswer, HttpHandler, PendingConnection,
-    serve_front, serve_http,
-};
-use tokio::net::{TcpListener, TcpStream};
+use quipu_broker::api::{BrokerApi, Front, Opened, Port};
+use quipu_transport::{Alpn, ConnectionSlots, HttpAnswer, HttpHandler, serve_http};
 
 use crate::{
     client::{Client, Shared},
     config::SqsConfig,
 };
 
-/// A bound listener for SQS clients.
-#[derive(Debug)]
-pub struct SqsListener {
-    listener: TcpListener,
-    address: SocketAddr,
-    config: SqsConfig,
-}
-
-impl SqsListener {
-    /// Binds the listener to `address`. Port 0 selects any free port.
-    ///
-    /// # Errors
-    /// Returns an error if the address is not available.
-    pub async fn bind(address: SocketAddr, config: SqsConfig) -> io::Result<Self> {
-        let listener = quipu_transport::bind(address)?;
-        Ok(Self {
-            address: listener.local_addr()?,
-            listener,
-            config,
-        })
-    }
-
-    /// Returns the bound address.
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Serves clients until the node stops. Requests that have started get 2 more seconds.
-    pub fn serve(self, api: BrokerApi) -> BoxFuture<'static, ()> {
-        let shared = Arc::new(Shared::new(api.clone(), self.config));
-        serve_front(
-            self.listener,
-            api.acceptor(),
-            shared,
-            Box::pin(api.stopping()),
-        )
-    }
+/// Serves SQS clients until the node stops. Requests that have started get 2 more seconds.
+pub fn serve(port: Port, api: BrokerApi, config: SqsConfig) -> BoxFuture<'static, ()> {
+    let shared = Arc::new(Shared::new(api.clone(), config));
+    let stopping = Box::pin(api.stopping());
+    port.serve(api, shared, stopping)
 }
 
 impl Front for Shared {
-    fn admit(&self, peer: SocketAddr) -> Admission {
-        if self.api.is_secure() {
-            return Admission::WithoutSlot;
-        }
-        let Some(slot) = self.slots.take(peer.ip()) else {
-            tracing::warn!(%peer, "SQS connection limit reached (total or per address): closing the new connection");
-            return Admission::Refused;
-        };
-        Admission::WithSlot(slot)
+    fn connection_name(&self) -> &'static str {
+        "an SQS connection"
     }
 
-    fn serve(self: Arc<Self>, connection: Accepted) -> BoxFuture<'static, ()> {
+    fn alpn(&self) -> Alpn {
+        Alpn::Http1
+    }
+
+    fn slots(&self) -> Option<&ConnectionSlots> {
+        Some(&self.slots)
+    }
+
+    fn serve(self: Arc<Self>, opened: Opened) -> BoxFuture<'static, ()> {
+        let (stream, peer, stopping) = (opened.stream, opened.peer, Box::pin(self.api.stopping()));
+        let idle_limit = self.config.client_timeout;
+        let client = Arc::new(Client {
+            address: opened.origin.address,
+            is_encrypted: opened.origin.is_encrypted,
+            authenticator: self.api.authenticator(opened.origin),
+            shared: self,
+            pending: opened.pending,
+            slot: opened.slot.map_or_else(OnceLock::new, OnceLock::from),
+        });
         Box::pin(async move {
-            let Accepted {
-                stream,
-                peer,
-                pending,
-                slot,
-            } = connection;
-            let slot = slot.map_or_else(OnceLock::new, OnceLock::from);
-            if let Err(error) = self.api.admit_connection(peer.ip()).await {
-                return tracing::debug!(%peer, %error, "an SQS connection was refused");
-            }
-            if let Err(error) = serve_connection(stream, self, pending, slot).await {
+            if let Err(error) = serve_http(stream, client, idle_limit, stopping).await {
                 tracing::debug!(%peer, %error, "an SQS connection ended");
             }
         })
     }
-}
-
-async fn serve_connection(
-    stream: TcpStream,
-    shared: Arc<Shared>,
-    pending: PendingConnection,
-    slot: OnceLock<ConnectionSlot>,
-) -> io::Result<()> {
-    let acceptor = shared.api.acceptor();
-    let (stream, origin) = tokio::select! {
-        accepted = acceptor.handshake(stream, Alpn::Http1, &pending) => accepted?,
-        () = shared.api.stopping() => return Ok(()),
-    };
-    let (idle_limit, stopping) = (
-        shared.config.client_timeout,
-        Box::pin(shared.api.stopping()),
-    );
-    let client = Client {
-        address: origin.address,
-        is_encrypted: origin.is_encrypted,
-        authenticator: shared.api.authenticator(origin),
-        shared,
-        pending,
-        slot,
-    };
-    serve_http(stream, Arc::new(client), idle_limit, stopping).await
 }
 
 impl HttpHandler for Client {

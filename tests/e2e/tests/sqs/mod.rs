@@ -4,7 +4,7 @@ mod access;
 
 use std::{net::SocketAddr, time::Duration};
 
-use quipu_sqs::{SqsConfig, SqsListener};
+use quipu_sqs::SqsConfig;
 use quipu_testing::TestNode;
 use serde_json::{Value, json};
 use tokio::{
@@ -19,10 +19,10 @@ struct Endpoint(SocketAddr);
 
 async fn with_node(config: SqsConfig, test: impl AsyncFnOnce(Endpoint)) {
     let anywhere = "127.0.0.1:0".parse().unwrap();
-    let listener = SqsListener::bind(anywhere, config).await.unwrap();
+    let listener = quipu_broker::api::Port::bind(anywhere).unwrap();
     let endpoint = Endpoint(listener.address());
     let mut broker = TestNode::start(|_| {}).await.unwrap();
-    broker.attach(|api| listener.serve(api));
+    broker.attach(|api| quipu_sqs::serve(listener, api, config));
     test(endpoint).await;
     broker.shutdown().await.unwrap();
 }

@@ -17,7 +17,7 @@ use quipu_model::{
     TimestampMs,
     acl::{Acl, Operation, PatternType, Permission, Principal, ResourceType},
 };
-use quipu_sqs::{SqsConfig, SqsListener};
+use quipu_sqs::SqsConfig;
 use quipu_testing::TestNode;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -54,9 +54,7 @@ fn certificates(directory: &Path) -> TlsConfig {
 pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(Node)) {
     let root = tempfile::tempdir().unwrap();
     let anywhere = "127.0.0.1:0".parse().unwrap();
-    let listener = SqsListener::bind(anywhere, SqsConfig::default())
-        .await
-        .unwrap();
+    let listener = quipu_broker::api::Port::bind(anywhere).unwrap();
     let endpoint = Endpoint(listener.address());
     let security = SecurityConfig {
         enforcement,
@@ -75,7 +73,7 @@ pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(N
             ..Origin::plaintext(anywhere.ip())
         };
         admin = Some(api.session(api.authenticator(origin).without_credentials().unwrap(), ""));
-        listener.serve(api)
+        quipu_sqs::serve(listener, api, SqsConfig::default())
     });
     let node = Node {
         endpoint,
