@@ -380,8 +380,7 @@ fn services(
             Arc::clone(&schemas) as _,
             schema_metrics.refused_batches.clone(),
         ),
-        deletions: std::sync::OnceLock::new(),
-        stream_deletions: std::sync::OnceLock::new(),
+        owners: quipu_node::Owners::default(),
     });
     let fetcher = Arc::new(Fetcher {
         node: node(),

@@ -43,7 +43,7 @@ impl Exchanges {
         let router = Arc::new(Router::new(&topology, &owners));
         let dead_letters = Arc::new(DeadLetters(Arc::clone(&router)));
         queues.set_router(Arc::downgrade(&dead_letters) as Weak<_>);
-        queues.set_deletions(Arc::downgrade(&topology) as Weak<_>);
+        queues.set_owner(Arc::downgrade(&topology) as Weak<_>);
         Arc::new(Self {
             publisher: Arc::new(Publisher::new(&router, queues, memory_bytes / 8)),
             consumers: Arc::new(Consumers::new(owner, &topology, &owners, queues)),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, Reason, Topic};
-use quipu_node::{CATALOG_LEASE, PendingDeletions};
+use quipu_node::{CATALOG_LEASE, Owner, StoredBatch};
 use quipu_proto::{internal::v1::amqp_queue::State, peer::v1::volatile_call::Operation};
 use tokio::time::timeout;
 
@@ -63,16 +63,57 @@ impl TopologyCopy {
     }
 }
 
-impl PendingDeletions for TopologyCopy {
-    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>> {
+impl TopologyCopy {
+    /// Waits until no deletion looks at a topic. Returns whether its queue is deleted.
+    async fn is_deleted(&self, topic: &Topic) -> Result<bool, BrokerError> {
+        self.ensure_current().await?;
+        let group = GroupId::new(topic.name.as_str())?;
+        let queue = self.read().by_group.get(&group).cloned();
+        match queue.filter(|it| it.stored.state() != State::Creating) {
+            Some(queue) if !self.is_open(&queue) => Ok(!self.stays(&queue).await?),
+            _ => Ok(false),
+        }
+    }
+}
+
+impl Owner for TopologyCopy {
+    /// A deletion may have found the queue empty before the append. It has not if the queue has no
+    /// seal after the append, and still gets its records.
+    fn confirm<'a>(&'a self, stored: StoredBatch<'a>) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.ensure_current().await?;
-            let group = GroupId::new(topic.name.as_str())?;
-            let queue = self.read().by_group.get(&group).cloned();
-            match queue.filter(|it| it.stored.state() != State::Creating) {
-                Some(queue) if !self.is_open(&queue) => Ok(!self.stays(&queue).await?),
-                _ => Ok(false),
+            let StoredBatch {
+                node,
+                topic,
+                key,
+                base,
+                is_repeated,
+            } = stored;
+            let is_deleted = self.is_deleted(topic).await;
+            let is_deleted =
+                is_deleted.map_err(|it| BrokerError::new(Reason::TimedOut, it.message))?;
+            let is_kept = node
+                .metadata
+                .image()
+                .topic_by_id(key.topic)
+                .is_some_and(|it| {
+                    let start = it.stored_owner().map(|it| it.start(key.partition));
+                    it.closed_by().is_none() && base.is_none_or(|base| start <= Some(base))
+                });
+            if is_kept && !is_deleted {
+                return Ok(());
             }
+            let message = format!(
+                "the queue of topic {} was deleted during the write: declare it again, and repeat the write",
+                topic.name
+            );
+            // A retry reaches the next topic with this name. In a topic that stays, it would find
+            // its first attempt again and again.
+            let reason = if is_repeated {
+                Reason::UnknownGroup
+            } else {
+                Reason::UnknownTopic
+            };
+            Err(BrokerError::new(reason, message))
         })
     }
 }

@@ -14,6 +14,7 @@ mod isolation;
 mod memory;
 mod metrics;
 mod node;
+mod owners;
 mod partitions;
 mod produce;
 
@@ -48,12 +49,11 @@ pub use node::{
     PlannedMove, RebalancePlan, RequestPartition, entries_behind, is_nearly_caught_up,
     is_transient, plan,
 };
+pub use owners::{Ending, Owner, Owners, StoredBatch};
 pub use partitions::{
     PartitionTable, Reconciler, ReplicaListener, RunningReplica, TopicPartitions, stop_partitions,
 };
-pub use produce::{
-    Admission, Appended, Appender, Payload, PendingDeletions, Prepared, Produce, received_batch,
-};
+pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce, received_batch};
 
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};

@@ -1,14 +1,11 @@
 //! Checks and appends the record batches of producers.
 
-use std::{
-    sync::{Arc, OnceLock, Weak},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::transaction::TransactionVersion;
-use quipu_metadata::{BrokerError, Outcome, Reason, Topic, internal_topic_error};
+use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, SchemaUses, TimestampMs, TimestampType,
     TopicConfig, TopicName, TransactionalId,
@@ -21,6 +18,7 @@ use crate::{
     memory::{MemoryBudget, MemoryPermit},
     metrics::Metrics,
     node::{Node, RequestPartition},
+    owners::{Ending, Owners, StoredBatch, closed_error},
     schema_gate::SchemaGate,
     transactions::{TransactionalProducer, Transactions},
 };
@@ -66,10 +64,8 @@ pub struct Prepared {
     found: RequestPartition,
     batch: RecordBatch,
     producer: Option<TransactionalProducer>,
-    /// Whether a queue owns the topic, and must still exist after the append.
-    needs_queue: bool,
-    /// Whether Redis clients can end the topic, which must not have happened before the append.
-    needs_stream: bool,
+    /// The owners that must confirm the append.
+    endings: [Option<Ending>; 2],
     /// Set if the topic requires known schemas.
     schemas: Option<Box<SchemaUses>>,
     acks: Acks,
@@ -101,12 +97,6 @@ pub trait Admission: Sync {
     fn first_unfinished(&self, key: PartitionKey) -> BoxFuture<'_, Option<Offset>>;
 }
 
-/// The deletions of queues or streams that look at the records before they begin.
-pub trait PendingDeletions: Send + Sync {
-    /// Waits until no deletion looks at a topic. Returns whether its queue or stream is deleted.
-    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>>;
-}
-
 /// Appends the batches of producers to the partitions that a node leads.
 #[derive(Debug)]
 pub struct Appender {
@@ -117,8 +107,7 @@ pub struct Appender {
     pub intake: Arc<Intake>,
     pub metrics: Arc<Metrics>,
     pub schemas: SchemaGate,
-    pub deletions: OnceLock<Weak<dyn PendingDeletions>>,
-    pub stream_deletions: OnceLock<Weak<dyn PendingDeletions>>,
+    pub owners: Owners,
 }
 
 impl Appender {
@@ -187,12 +176,14 @@ impl Appender {
         if topic.closed_by().is_some() && !is_forwarded {
             return Err(closed_error(topic));
         }
-        let needs_queue = !is_forwarded
-            && topic
-                .stored_owner()
-                .is_some_and(|it| it.role.counts_before_deletion());
-        let needs_stream =
-            topic.enables_stream() && !matches!(request.payload, Payload::Entries(_));
+        let counts = topic
+            .stored_owner()
+            .is_some_and(|it| it.role.counts_before_deletion());
+        let is_from_owner = matches!(request.payload, Payload::Entries(_));
+        let endings = [
+            (counts && !is_forwarded).then_some(Ending::WhenEmpty),
+            (topic.enables_stream() && !is_from_owner).then_some(Ending::BeforeTopic),
+        ];
         let size = request.payload.size();
         let max_bytes = match request.payload {
             Payload::Forwarded(_) => TopicConfig::MAX_MESSAGE_BYTES_LIMIT,
@@ -225,72 +216,13 @@ impl Appender {
             producer: transactional_producer(&batch, transaction)?,
             batch,
             found,
-            needs_queue,
-            needs_stream,
+            endings,
             schemas,
             acks: transaction.map_or(request.acks, |_| Acks::All),
             timeout: timeout.min(Produce::MAX_TIMEOUT),
             started,
             _memory: memory,
         })
-    }
-
-    /// A deletion may have found the queue empty before this append. It has not if the queue has no
-    /// seal after the append, and still gets the records at `base`.
-    async fn check_queue(
-        &self,
-        topic: &Topic,
-        key: PartitionKey,
-        base: Option<Offset>,
-        is_repeated: bool,
-    ) -> Result<(), BrokerError> {
-        let is_deleted = match self.deletions.get().and_then(Weak::upgrade) {
-            Some(deletions) => deletions.is_deleted(topic).await,
-            None => Ok(false),
-        };
-        let image = self.node.metadata.image();
-        let is_kept = image.topic_by_id(key.topic).is_some_and(|it| {
-            let start = it.stored_owner().map(|it| it.start(key.partition));
-            it.closed_by().is_none() && base.is_none_or(|base| start <= Some(base))
-        });
-        let error = match is_deleted {
-            Ok(false) if is_kept => return Ok(()),
-            Ok(_) => {
-                let message = format!(
-                    "the queue of topic {} was deleted during the write: declare it again, and repeat the write",
-                    topic.name
-                );
-                // A retry reaches the next topic with this name. In a topic that stays, it would
-                // find its first attempt again and again.
-                match is_repeated {
-                    true => BrokerError::new(Reason::UnknownGroup, message),
-                    false => BrokerError::new(Reason::UnknownTopic, message),
-                }
-            }
-            Err(error) => BrokerError::new(Reason::TimedOut, error.message),
-        };
-        Err(BrokerError {
-            outcome: Outcome::Indefinite,
-            ..error
-        })
-    }
-
-    /// A stream ends before its topic is deleted. No reader would get the records in between.
-    async fn check_stream(&self, topic: &Topic) -> Result<(), BrokerError> {
-        let Some(deletions) = self.stream_deletions.get().and_then(Weak::upgrade) else {
-            return Ok(());
-        };
-        match deletions.is_deleted(topic).await {
-            Ok(false) => Ok(()),
-            Ok(true) => {
-                let message = format!(
-                    "stream {} has expired or was deleted during the write: write again after XADD or XGROUP CREATE has created it",
-                    topic.name
-                );
-                Err(BrokerError::indefinite(Reason::UnknownTopic, message))
-            }
-            Err(error) => Err(BrokerError::indefinite(Reason::TimedOut, error.message)),
-        }
     }
 }
 
@@ -302,33 +234,6 @@ pub fn received_batch(bytes: Bytes) -> Result<RecordBatch, BrokerError> {
     let batch = RecordBatch::from_bytes(bytes)?;
     batch.validate_records()?;
     Ok(batch)
-}
-
-fn closed_error(topic: &Topic) -> BrokerError {
-    let message = format!(
-        "topic {} takes no records while its queue is deleted, or while a queue or a stream claims it: retry shortly",
-        topic.name
-    );
-    BrokerError::new(Reason::NotLeader, message)
-}
-
-/// A claim replaces a closed topic if its replicas are empty. They may have said so before this
-/// append, unless the topic is still open after it.
-fn check_unclaimed(node: &Node, topic: &Topic) -> Result<(), BrokerError> {
-    let is_open = |it: &Arc<Topic>| it.closed_by().is_none();
-    match !topic.is_automatic
-        || node
-            .metadata
-            .image()
-            .topic_by_id(topic.id)
-            .is_some_and(is_open)
-    {
-        true => Ok(()),
-        false => Err(BrokerError {
-            outcome: Outcome::Indefinite,
-            ..closed_error(topic)
-        }),
-    }
 }
 
 fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), BrokerError> {
@@ -515,19 +420,27 @@ impl Prepared {
         };
         let node = &self.appender.node;
         let mut result = result.unwrap_or_else(|error| Err(node.append_error(key, error)));
-        let topic = &self.found.topic.topic;
-        if self.needs_queue
-            && let Ok(appended) = &result
-        {
-            let checking =
-                self.appender
-                    .check_queue(topic, key, appended.base_offset, appended.duplicate);
-            result = checking.boxed().await.and(result);
+        if let Ok(appended) = &result {
+            let (topic, base, is_repeated) = (
+                &*self.found.topic.topic,
+                appended.base_offset,
+                appended.duplicate,
+            );
+            let stored = StoredBatch {
+                node,
+                topic,
+                key,
+                base,
+                is_repeated,
+            };
+            result = self
+                .appender
+                .owners
+                .confirm(self.endings, stored)
+                .await
+                .and(result);
         }
-        if self.needs_stream && result.is_ok() {
-            result = self.appender.check_stream(topic).boxed().await.and(result);
-        }
-        match result.and_then(|it| check_unclaimed(node, topic).map(|()| it)) {
+        match result {
             Ok(appended) => {
                 metrics.appended(self.acks, self.started.elapsed(), bytes, records);
                 partition.count_served(bytes);

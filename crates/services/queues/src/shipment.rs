@@ -68,11 +68,10 @@ impl Queues {
 
     /// # Panics
     /// Panics if it is called twice.
-    pub fn set_deletions(&self, deletions: Weak<dyn quipu_node::PendingDeletions>) {
-        assert!(
-            self.appender.deletions.set(deletions).is_ok(),
-            "the deletions are already set"
-        );
+    pub fn set_owner(&self, owner: Weak<dyn quipu_node::Owner>) {
+        self.appender
+            .owners
+            .set(quipu_node::Ending::WhenEmpty, owner);
     }
 }
 

@@ -8,7 +8,7 @@ use quipu_metadata::{
     BrokerError, KEYSPACE_LEVEL, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE,
     stream_state_key, validate_change,
 };
-use quipu_node::PendingDeletions;
+use quipu_node::{Owner, StoredBatch};
 use quipu_proto::{
     internal::v1::{EntryId, topic_role::Kind},
     peer::v1::{DeleteOwnedTopic, ExpireStream, KeyItem, change_request::Change},
@@ -123,29 +123,43 @@ impl Operation for CheckOpen {
     }
 }
 
-impl PendingDeletions for Streams {
-    fn is_deleted<'a>(&'a self, topic: &'a Topic) -> BoxFuture<'a, Result<bool, BrokerError>> {
+impl Owner for Streams {
+    fn confirm<'a>(&'a self, stored: StoredBatch<'a>) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let (image, ledger) = (
-                self.node.metadata.image(),
-                stream_state_key(partition_of(topic.id)),
-            );
-            if image.topic_by_id(topic.id).is_none() {
-                return Ok(true);
-            }
-            // Only a ledger can store an end.
-            if !image.supports(KEYSPACE_LEVEL) || image.assignment(ledger).is_none() {
-                return Ok(false);
-            }
-            match self.call(topic.id, Subject::default(), CheckOpen).await {
-                Err(error) if error.reason == Reason::UnknownTopic => Ok(true),
-                open => open.map(|()| false),
+            match self.has_ended(stored.topic).await {
+                Ok(false) => Ok(()),
+                Ok(true) => {
+                    let message = format!(
+                        "stream {} has expired or was deleted during the write: write again after XADD or XGROUP CREATE has created it",
+                        stored.topic.name
+                    );
+                    Err(BrokerError::new(Reason::UnknownTopic, message))
+                }
+                Err(error) => Err(BrokerError::new(Reason::TimedOut, error.message)),
             }
         })
     }
 }
 
 impl Streams {
+    async fn has_ended(&self, topic: &Topic) -> Result<bool, BrokerError> {
+        let (image, ledger) = (
+            self.node.metadata.image(),
+            stream_state_key(partition_of(topic.id)),
+        );
+        if image.topic_by_id(topic.id).is_none() {
+            return Ok(true);
+        }
+        // Only a ledger can store an end.
+        if !image.supports(KEYSPACE_LEVEL) || image.assignment(ledger).is_none() {
+            return Ok(false);
+        }
+        match self.call(topic.id, Subject::default(), CheckOpen).await {
+            Err(error) if error.reason == Reason::UnknownTopic => Ok(true),
+            open => open.map(|()| false),
+        }
+    }
+
     /// Like [`Streams::end_before_deletion`], but returns `false` if the stream has an entry
     /// after `last`.
     ///

@@ -119,11 +119,11 @@ impl Streams {
             lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
         });
-        let deletions = Arc::downgrade(&streams);
-        assert!(
-            streams.appender.stream_deletions.set(deletions).is_ok(),
-            "a node has one service for its streams"
-        );
+        let owner = Arc::downgrade(&streams);
+        streams
+            .appender
+            .owners
+            .set(quipu_node::Ending::BeforeTopic, owner);
         streams
     }
 
