@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 pub use self::{
     groups::{GroupKind, GroupReport},
-    keyspace::{KeyspaceStatistics, ListStatistics},
+    keyspace::{KeyspaceStatistics, ListStatistics, SortedSetStatistics},
 };
 use crate::{
     Result,

@@ -97,7 +97,7 @@ impl<'a> MonitorCalls<'a> {
                 keys: figures.keys as u64,
                 blocked_clients: figures.waiters as u64,
                 refused_writes: figures.refusals,
-                longest_lists: Vec::new(),
+                ..KeyspaceStatistics::default()
             },
             false => KeyspaceStatistics::default(),
         };
@@ -112,6 +112,20 @@ impl<'a> MonitorCalls<'a> {
                     length: list.length as u64,
                     age_seconds: list.oldest_age.as_secs_f64(),
                 });
+            }
+        }
+        for (database, key, length) in figures.largest_sorted_sets {
+            if self
+                .session
+                .may_describe(Resource::Key(&key_resource(database, &key)))
+            {
+                visible
+                    .largest_sorted_sets
+                    .push(quipu_proto::v1::SortedSetStatistics {
+                        database: database.into(),
+                        key,
+                        length: length as u64,
+                    });
             }
         }
         Some(visible)

@@ -19,6 +19,20 @@ pub struct KeyspaceStatistics {
     pub refused_writes: u64,
     /// Those of the ten longest lists that the client may describe, the longest first.
     pub longest_lists: Vec<ListStatistics>,
+    /// The same for the ten largest sorted sets. Job frameworks keep retries and dead jobs in them.
+    pub largest_sorted_sets: Vec<SortedSetStatistics>,
+}
+
+/// A sorted set of the keyspace.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SortedSetStatistics {
+    /// From 0 to 15.
+    pub database: u32,
+    /// The name of the set.
+    pub key: Bytes,
+    /// The number of members.
+    pub length: u64,
 }
 
 /// A list of the keyspace.
@@ -42,7 +56,13 @@ pub(super) fn convert(figures: v1::KeyspaceStatistics) -> KeyspaceStatistics {
         length: it.length,
         age_seconds: it.age_seconds,
     };
+    let set = |it: v1::SortedSetStatistics| SortedSetStatistics {
+        database: it.database,
+        key: it.key,
+        length: it.length,
+    };
     KeyspaceStatistics {
+        largest_sorted_sets: figures.largest_sorted_sets.into_iter().map(set).collect(),
         used_bytes: figures.used_bytes,
         max_bytes: figures.max_bytes,
         keys: figures.keys,

@@ -147,6 +147,7 @@ impl<'a> RedisCalls<'a> {
                     ..Statistics::default()
                 });
             totals.longest_lists.clear();
+            totals.largest_sorted_sets.clear();
             Ok(totals)
         })
     }

@@ -7561,6 +7561,19 @@ pub struct KeyspaceStatistics {
     /// Those of the ten longest lists that the client may describe, the longest first.
     #[prost(message, repeated, tag = "6")]
     pub longest_lists: ::prost::alloc::vec::Vec<ListStatistics>,
+    /// The same for the ten largest sorted sets. Job frameworks keep retries and dead jobs in them.
+    #[prost(message, repeated, tag = "7")]
+    pub largest_sorted_sets: ::prost::alloc::vec::Vec<SortedSetStatistics>,
+}
+/// A sorted set of the keyspace.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SortedSetStatistics {
+    #[prost(uint32, tag = "1")]
+    pub database: u32,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub length: u64,
 }
 /// A list of the keyspace.
 #[derive(Clone, PartialEq, ::prost::Message)]

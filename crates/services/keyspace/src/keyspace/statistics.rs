@@ -1,12 +1,12 @@
 //! The figures for `INFO`, the metrics and the console.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use quipu_coordinator::Now;
 
 use super::Keyspace;
-use crate::store::{DATABASES, Key, Kind};
+use crate::store::{DATABASES, Database, Key, Kind};
 
 #[derive(Clone, Debug, Default)]
 pub struct Statistics {
@@ -24,6 +24,8 @@ pub struct Statistics {
     pub refusals: u64,
     /// The longest one comes first.
     pub longest_lists: Vec<ListStatistics>,
+    /// The database, the key and the length of each, the largest first. Only the leader has them.
+    pub largest_sorted_sets: Vec<(u8, Bytes, usize)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,18 +39,21 @@ pub struct ListStatistics {
 }
 
 impl Keyspace {
-    /// Describes up to `lists` lists. The cost does not grow with the number of keys.
+    /// Describes up to `lists` lists, and as many sorted sets. The cost does not grow with the
+    /// number of keys.
     pub fn statistics(&self, lists: usize, now: Now) -> Statistics {
         let databases = self.store.databases();
-        let longest = databases
-            .iter()
-            .flat_map(|it| it.lists.iter().rev().take(lists));
-        let mut longest = Vec::from_iter(longest);
-        longest.sort_unstable();
-        let longest = longest
-            .iter()
-            .rev()
-            .filter_map(|it| self.describe_list(&it.1, now));
+        let largest = |index: fn(&Database) -> &BTreeSet<(usize, Key)>| {
+            let ends = databases
+                .iter()
+                .map(|it| index(it).iter().rev().take(lists));
+            let mut largest = Vec::from_iter(ends.flatten());
+            largest.sort_unstable();
+            largest.into_iter().rev()
+        };
+        let longest = largest(|it| &it.lists).filter_map(|it| self.describe_list(&it.1, now));
+        let sets = largest(|it| &it.sorted_sets).filter(|it| self.store.get(&it.1, now).is_some());
+        let sets = sets.map(|(length, key)| (key.database, key.to_bytes(), *length));
         Statistics {
             used_bytes: self.used_bytes(),
             peak_bytes: self.peak_bytes.max(self.used_bytes()),
@@ -61,6 +66,7 @@ impl Keyspace {
             waiters: self.waiters.count(),
             refusals: self.refusals,
             longest_lists: longest.take(lists).collect(),
+            largest_sorted_sets: sets.take(lists).collect(),
         }
     }
 

@@ -28,6 +28,8 @@ pub(crate) struct Database {
     pub(crate) expiries: BTreeSet<(i64, Key)>,
     /// The lists by their lengths.
     pub(crate) lists: BTreeSet<(usize, Key)>,
+    /// The sorted sets by their lengths. Job frameworks keep retries and dead jobs in them.
+    pub(crate) sorted_sets: BTreeSet<(usize, Key)>,
     bytes: usize,
 }
 
@@ -37,17 +39,20 @@ struct Summary {
     bytes: usize,
     expires_ms: Option<i64>,
     list_length: Option<usize>,
+    sorted_length: Option<usize>,
 }
 
 impl Summary {
     fn of(key: &Key, object: Option<&Object>) -> Self {
+        let length = |kind| {
+            let collection = object?.collection().filter(|it| it.kind == kind);
+            collection.map(Collection::len)
+        };
         object.map_or_else(Self::default, |object| Self {
             bytes: object.size(key),
             expires_ms: object.expires_ms,
-            list_length: object
-                .collection()
-                .filter(|it| it.kind == Kind::List)
-                .map(Collection::len),
+            list_length: length(Kind::List),
+            sorted_length: length(Kind::Sorted),
         })
     }
 }
@@ -66,6 +71,12 @@ impl Database {
         self.bytes = self.bytes + new.bytes - old.bytes;
         reindex(&mut self.expiries, key, old.expires_ms, new.expires_ms);
         reindex(&mut self.lists, key, old.list_length, new.list_length);
+        reindex(
+            &mut self.sorted_sets,
+            key,
+            old.sorted_length,
+            new.sorted_length,
+        );
     }
 
     fn replace(&mut self, key: &Key, object: Option<Object>) -> Undo {

@@ -395,6 +395,19 @@ fn requests_with_tokens_read_and_write_the_records_of_0_4_0() {
 }
 
 #[test]
+fn statistics_name_the_largest_sorted_sets() {
+    let mut leader = Leader::new();
+    leader.run("zadd retry 1 a 2 b 3 c; zadd dead 1 a 2 b; zadd gone 1 a; sadd set a b c d");
+    leader.run("zrem retry a b; zrem gone a");
+    leader.fail_over();
+    let sets = leader
+        .keyspace
+        .statistics(5, leader.now)
+        .largest_sorted_sets;
+    assert_eq!(sets, [(0, "dead".into(), 2), (0, "retry".into(), 1)]);
+}
+
+#[test]
 fn statistics_name_the_longest_lists_with_their_ages() {
     let mut leader = Leader::new();
     leader.run("lpush long a; rpush short a; sadd set a b c d");

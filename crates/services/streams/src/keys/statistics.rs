@@ -87,6 +87,7 @@ fn decode(measured: KeyspaceMeasurement) -> Statistics {
         scripts: measured.scripts as usize,
         waiters: measured.waiters as usize,
         refusals: measured.refusals,
+        largest_sorted_sets: Vec::new(),
         longest_lists: lists.collect(),
     }
 }

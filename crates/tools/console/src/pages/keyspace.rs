@@ -1,4 +1,4 @@
-//! The memory and the longest lists of the keyspace.
+//! The memory of the keyspace, and the keys that hold jobs.
 
 use maud::{Markup, html};
 use quipu_client::monitor::KeyspaceStatistics;
@@ -21,6 +21,8 @@ pub(super) async fn page(visit: Visit) -> Page {
             @if keyspace.max_bytes > 0 { (usage(keyspace)) }
             h2 { "Longest lists" }
             (lists(keyspace))
+            h2 { "Retries, dead jobs and other sorted sets" }
+            (sorted_sets(keyspace))
         } @else {
             p.empty { "No node leads the keyspace. The first key of a Redis client creates it." }
         }
@@ -28,7 +30,7 @@ pub(super) async fn page(visit: Visit) -> Page {
     layout::page(
         &visit,
         "/keyspace",
-        "Keyspace",
+        "Redis",
         layout::live("keyspace", content),
     )
 }
@@ -74,4 +76,44 @@ fn lists(keyspace: &KeyspaceStatistics) -> Markup {
         }
     };
     table::table("Longest lists", &columns, rows)
+}
+
+fn sorted_sets(keyspace: &KeyspaceStatistics) -> Markup {
+    if keyspace.largest_sorted_sets.is_empty() {
+        return html! { p.empty { "There are no sorted sets that you may see." } };
+    }
+    let columns = [
+        text("Key"),
+        text("Usually holds"),
+        number("Database"),
+        number("Length"),
+    ];
+    let rows = html! {
+        @for set in &keyspace.largest_sorted_sets {
+            tr {
+                td.key { (format::printable(&set.key)) }
+                td { (usual_content(&set.key)) }
+                td.number { (set.database) }
+                td.number { (format::count(set.length)) }
+            }
+        }
+    };
+    table::table("Largest sorted sets", &columns, rows)
+}
+
+/// Recognizes the names of Sidekiq, BullMQ, RQ, Celery and Laravel.
+fn usual_content(key: &[u8]) -> &'static str {
+    let key = String::from_utf8_lossy(key);
+    let kind = match key.strip_prefix("rq:") {
+        Some(rest) => rest.split(':').next(),
+        None => key.rsplit(':').next(),
+    };
+    match kind.unwrap_or_default() {
+        "retry" => "retries",
+        "dead" | "failed" => "dead jobs",
+        "schedule" | "scheduled" | "delayed" => "delayed jobs",
+        "reserved" | "wip" | "unacked_index" => "running jobs",
+        "completed" | "finished" => "finished jobs",
+        _ => "",
+    }
 }
