@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::{ConfigError, RemoteConfig, SchemaRules, SubjectStrategy};
+use crate::{ConfigError, RemoteConfig, SchemaRules, SubjectStrategy, TopicNotes};
 
 /// A topic setting of Kafka that has no effect in Quipu. Its value is validated, stored and
 /// reported. Tools that compare the settings of a topic with the requested ones therefore find no
@@ -89,6 +89,8 @@ const SETTINGS: &[IgnoredSetting] = &[
     optional_setting("message.downconversion.enable", SettingValues::Boolean),
     optional_setting("message.format.version", SettingValues::Text),
     setting("preallocate", "true", SettingValues::Boolean),
+    optional_setting(TopicNotes::PURPOSE, SettingValues::Text),
+    optional_setting(TopicNotes::TEAM, SettingValues::Text),
     IgnoredSetting {
         name: REDIS_STREAM,
         default: None,
@@ -145,6 +147,7 @@ impl IgnoredSetting {
         RemoteConfig::NAMES.contains(&self.name)
             || self.name == REDIS_STREAM
             || SchemaRules::knows(self.name)
+            || TopicNotes::knows(self.name)
     }
 
     /// Validates a value by Kafka's rules.
@@ -164,6 +167,9 @@ impl IgnoredSetting {
                 && SubjectStrategy::parse(value).is_none() =>
             {
                 "use TopicNameStrategy, RecordNameStrategy or TopicRecordNameStrategy".to_owned()
+            }
+            _ if TopicNotes::knows(self.name) && value.chars().count() > TopicNotes::MAX_CHARS => {
+                format!("use at most {} characters", TopicNotes::MAX_CHARS)
             }
             _ => return Ok(()),
         };

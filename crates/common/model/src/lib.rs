@@ -20,6 +20,7 @@ mod schema_rules;
 mod shell;
 pub mod text;
 mod topic_config;
+mod topic_notes;
 mod topic_values;
 mod trace_context;
 mod transaction;
@@ -40,6 +41,7 @@ pub use remote_config::RemoteConfig;
 pub use schema_rules::{RecordPart, SchemaRules, SchemaTag, SchemaUses, SubjectStrategy};
 pub use shell::shell_word;
 pub use topic_config::{ConfigError, TopicConfig};
+pub use topic_notes::TopicNotes;
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
 pub use trace_context::TraceContext;
 pub use transaction::{

@@ -4,7 +4,7 @@
 //! deletion. Each node therefore registers its level, and the controller writes only records that
 //! all nodes know.
 
-use quipu_model::{SchemaRules, TopicName};
+use quipu_model::{SchemaRules, TopicName, TopicNotes};
 use quipu_proto::internal::v1::metadata_record::Record;
 use uuid::{Uuid, Version};
 
@@ -22,6 +22,8 @@ pub const UPGRADE_ADVICE: &str =
 /// The level of this version. Increase it for each new kind of record.
 pub const FEATURE_LEVEL: u32 = 12;
 
+/// The level of the notes of a topic. An older controller would refuse each change of its settings.
+const NOTES_LEVEL: u32 = 12;
 /// The level of the setting `producer.id.expiration.ms`.
 const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the setting `schema.validate.new.schemas`.
@@ -86,6 +88,12 @@ pub(crate) fn is_client_topic(id: &[u8]) -> bool {
 /// Returns the lowest level that knows a record.
 pub fn level_of(record: &Record) -> u32 {
     match record {
+        Record::TopicCreated(it) if it.as_given.keys().any(|it| TopicNotes::knows(it)) => {
+            NOTES_LEVEL
+        }
+        Record::TopicConfigChanged(it) if it.as_given.keys().any(|it| TopicNotes::knows(it)) => {
+            NOTES_LEVEL
+        }
         // An older node would accept any record.
         Record::TopicCreated(it) if it.as_given.keys().any(|it| SchemaRules::knows(it)) => {
             SCHEMAS_LEVEL
