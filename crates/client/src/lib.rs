@@ -194,8 +194,8 @@ pub use envelope::{Envelope, EnvelopeError, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{
     Assignor, GroupConfig, GroupConsumer, GroupDescription, GroupListing, GroupOffset,
-    GroupPositions, MemberDescription, RebalanceListener, RecordTracker, TopicPartition,
-    TopicPartitions,
+    GroupPositions, MemberDescription, PartitionStream, Partitions, RebalanceListener, RecordToken,
+    RecordTracker, TopicPartition, TopicPartitions,
 };
 pub use monitor::Monitor;
 pub use operations::{Operations, TopicOwner};

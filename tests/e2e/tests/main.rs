@@ -23,6 +23,7 @@ mod keyspace;
 mod limits;
 mod manifests;
 mod monitoring;
+mod offsets_in_database;
 mod old_client;
 mod operations;
 mod patient;

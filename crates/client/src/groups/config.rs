@@ -1,6 +1,6 @@
 //! The settings of a group member.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{error, fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
@@ -43,6 +43,19 @@ impl Assignor {
 /// not block.
 #[allow(deprecated, reason = "the defaults call the deprecated methods")]
 pub trait RebalanceListener: Send + Sync + 'static {
+    /// Chooses where a newly assigned partition starts, for example at an offset that a database
+    /// stores. With `None`, it starts at the committed offset, or else at [`GroupConfig::start`].
+    ///
+    /// The previous owner has released the partition or lost its session. After an error, the
+    /// member calls this again, and returns no record of the partition meanwhile.
+    fn choose_start<'a>(
+        &'a self,
+        partition: &'a TopicPartition,
+    ) -> BoxFuture<'a, Result<Option<StartOffset>, Box<dyn error::Error + Send + Sync>>> {
+        let _ = partition;
+        Box::pin(std::future::ready(Ok(None)))
+    }
+
     /// Called before the first records of these partitions are returned.
     fn on_partitions_assigned(&self, partitions: &[TopicPartition]) {
         self.assigned(partitions);

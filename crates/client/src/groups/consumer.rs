@@ -13,6 +13,7 @@ use quipu_model::Offset;
 use tokio::{
     sync::mpsc,
     task::{JoinHandle, coop},
+    time::timeout,
 };
 
 use super::{
@@ -38,7 +39,8 @@ const MAX_HANDLER_COST: u128 = 64;
 /// members.
 ///
 /// [`GroupConsumer::recv`] returns single records, and [`GroupConsumer::next_batch`] returns whole
-/// batches. A group consumer is also a [`Stream`] of records.
+/// batches. A group consumer is also a [`Stream`] of records. [`GroupConsumer::partitions`] returns
+/// a stream for each partition.
 ///
 /// # Offsets
 ///
@@ -94,18 +96,18 @@ const MAX_HANDLER_COST: u128 = 64;
 /// ```
 #[derive(Debug)]
 pub struct GroupConsumer {
-    consumer: Consumer,
+    pub(super) consumer: Consumer,
     auto_commit: bool,
-    progress: Arc<Progress>,
-    positions: PositionTracker,
-    events: mpsc::UnboundedReceiver<Event>,
+    pub(super) progress: Arc<Progress>,
+    pub(super) positions: PositionTracker,
+    pub(super) events: mpsc::UnboundedReceiver<Event>,
     commands: mpsc::UnboundedSender<Command>,
     membership: Option<JoinHandle<()>>,
     /// The partition of the last returned record, and the offset after it. It counts as processed
     /// when the application asks for more.
     last_returned: Option<ReadPosition>,
     has_tracker: bool,
-    is_finished: bool,
+    pub(super) is_finished: bool,
 }
 
 /// What the consumer returns: a record or a batch.
@@ -250,24 +252,38 @@ impl GroupConsumer {
     /// # Errors
     /// Returns an error if the partition is not assigned to this member.
     pub fn pause(&mut self, topic: &str, partition: u32) -> Result<()> {
-        self.consumer.pause(topic, partition)
+        match self.position(topic, partition) {
+            Some(_) => self.consumer.pause(topic, partition),
+            None => Err(self.not_assigned(topic, partition)),
+        }
     }
 
-    /// Continues to return records of a paused partition.
+    /// Continues to return records of a paused partition. This has no effect on a partition that
+    /// has moved to another member, because each assignment starts without a pause.
     ///
     /// # Errors
-    /// Returns an error if the partition is not assigned to this member.
+    /// Returns no errors.
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<()> {
-        self.consumer.resume(topic, partition)
+        match self.position(topic, partition) {
+            Some(_) => self.consumer.resume(topic, partition),
+            None => Ok(()),
+        }
     }
 
     /// Changes the position in a partition. Records from there on do not count as processed until
     /// they come again. A later position is committed with the next processed record.
     ///
+    /// While the member joins or the partition starts, this waits for the assignment. To choose the
+    /// start of each assignment, use
+    /// [`RebalanceListener::choose_start`](crate::RebalanceListener::choose_start).
+    ///
     /// # Errors
-    /// Returns an error if the partition is not assigned to this member, or if its leader does not
-    /// respond.
+    /// Returns an error if the group has not given the partition to this member, or if its leader
+    /// does not respond.
     pub async fn seek(&mut self, topic: &str, partition: u32, start: StartOffset) -> Result<()> {
+        let time = self.progress.cluster().request_timeout();
+        let assigned = timeout(time, self.await_assignment(topic, partition)).await;
+        assigned.unwrap_or_else(|_| Err(self.not_assigned(topic, partition)))?;
         self.consumer.seek(topic, partition, start).await?;
         let position = self.position(topic, partition);
         let partition = (topic.into(), partition);
@@ -352,7 +368,30 @@ impl GroupConsumer {
         stored
     }
 
-    fn mark_last_processed(&mut self) {
+    async fn await_assignment(&mut self, topic: &str, partition: u32) -> Result<()> {
+        let (name, mut granted) = ((topic.into(), partition), self.progress.granted.subscribe());
+        while self.position(topic, partition).is_none() {
+            let is_elsewhere =
+                granted.wait_for(|it| it.as_ref().is_some_and(|it| !it.contains(&name)));
+            let event = tokio::select! {
+                event = self.events.recv(), if !self.is_finished => event,
+                _ = is_elsewhere => return Err(self.not_assigned(topic, partition)),
+            };
+            // The event can end the ownership to which the last record belongs.
+            self.mark_last_processed();
+            self.apply_event(event).map_or(Ok(()), Err)?;
+        }
+        Ok(())
+    }
+
+    fn not_assigned(&self, topic: &str, partition: u32) -> Error {
+        Error::invalid(format_args!(
+            "group {:?} has not assigned {topic}/{partition} to this member: use the partitions of `assignment`, or choose the start in a `RebalanceListener`",
+            self.progress.group()
+        ))
+    }
+
+    pub(super) fn mark_last_processed(&mut self) {
         if let Some((partition, next)) = self.last_returned.take() {
             self.positions.update(&partition, |it| it.advance(next));
         }
@@ -404,7 +443,7 @@ impl GroupConsumer {
 
     /// Handles an event of the membership. If it returns an error, that is the last item of the
     /// stream.
-    fn apply_event(&mut self, event: Option<Event>) -> Option<Error> {
+    pub(super) fn apply_event(&mut self, event: Option<Event>) -> Option<Error> {
         match event {
             Some(Event::Assigned(assigned)) => {
                 for (partition, ownership) in assigned {

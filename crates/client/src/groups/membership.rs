@@ -222,6 +222,7 @@ impl MembershipManager {
         let id = format!("{:016x}{:016x}", random[0], random[1]);
         self.progress.set_member(GroupMember { id, epoch: 0 });
         self.assignment = CurrentAssignment::default();
+        self.progress.granted.send_replace(None);
     }
 
     /// Waits without a session. Returns an error if the consumer is closed meanwhile.
@@ -251,6 +252,7 @@ impl MembershipManager {
         let member = self.progress.member();
         self.progress.set_member(GroupMember { epoch: 0, ..member });
         self.assignment = CurrentAssignment::default();
+        self.progress.granted.send_replace(None);
     }
 
     fn lose_all_partitions(&mut self) {

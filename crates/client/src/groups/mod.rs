@@ -11,6 +11,8 @@ mod consumer;
 mod coordinator;
 mod membership;
 mod owned;
+mod partition_stream;
+mod partitions;
 mod positions;
 mod progress;
 mod tracker;
@@ -22,6 +24,8 @@ pub(crate) use self::progress::is_membership_lost;
 pub use self::{
     config::{Assignor, GroupConfig, RebalanceListener, TopicPartition},
     consumer::GroupConsumer,
+    partition_stream::PartitionStream,
+    partitions::Partitions,
     positions::GroupPositions,
-    tracker::RecordTracker,
+    tracker::{RecordToken, RecordTracker},
 };

@@ -118,6 +118,12 @@ impl PositionTracker {
         }
     }
 
+    pub(super) fn ownerships(&self) -> impl Iterator<Item = (&TopicPartition, Ownership)> {
+        self.partitions
+            .iter()
+            .map(|(name, it)| (name, it.ownership))
+    }
+
     /// Changes the progress in a partition, in the ownership that the consumer knows.
     pub(super) fn update(
         &self,

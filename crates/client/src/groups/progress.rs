@@ -1,13 +1,17 @@
 //! The progress of a group member, shared by the consumer and the membership task.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_model::{Offset, TopicId};
 use quipu_proto::v1::GroupMember;
 use tokio::{
-    sync::{Mutex as AsyncMutex, Notify},
+    sync::{Mutex as AsyncMutex, Notify, watch},
     time::Instant,
 };
 
@@ -50,6 +54,9 @@ pub(super) struct Progress {
     not_polled_since: Mutex<Option<Instant>>,
     /// Notified when the application asks for records.
     pub(super) polled: Notify,
+    /// The partitions that the coordinator has given this member, also those that are only
+    /// starting. `None` while it joins.
+    pub(super) granted: watch::Sender<Option<HashSet<TopicPartition>>>,
 }
 
 impl Progress {
@@ -68,6 +75,7 @@ impl Progress {
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
             polled: Notify::new(),
+            granted: watch::Sender::new(None),
         }
     }
 

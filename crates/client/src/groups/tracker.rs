@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::progress::Progress;
+use super::{config::TopicPartition, owned::RecordId, progress::Progress};
 use crate::{ConsumerRecord, Result};
 
 /// Marks the records of a [`GroupConsumer`](crate::GroupConsumer) as finished, in any order and
@@ -17,8 +17,6 @@ use crate::{ConsumerRecord, Result};
 /// - A partition that moves to another member waits for its unfinished records: for 30 s, or for
 ///   half of the [`rebalance_timeout`](crate::GroupConfig::rebalance_timeout) if that is less.
 /// - [`GroupConsumer::close`](crate::GroupConsumer::close) does not wait. Await the handlers first.
-///
-/// `examples/concurrent.rs` is a complete program.
 #[derive(Clone, Debug)]
 pub struct RecordTracker {
     pub(super) progress: Arc<Progress>,
@@ -36,6 +34,16 @@ impl RecordTracker {
             .finish(&partition, (record.offset, record.timestamp));
     }
 
+    /// Returns a token that finishes the record later. Unlike the record, it keeps no fetched
+    /// message in memory.
+    pub fn token(&self, record: &ConsumerRecord) -> RecordToken {
+        RecordToken {
+            progress: Arc::clone(&self.progress),
+            partition: (Arc::clone(&record.topic), record.partition),
+            record: (record.offset, record.timestamp),
+        }
+    }
+
     /// Commits what is finished without a gap. A consumer with automatic commits needs no such
     /// call. Others can make it in a [`RebalanceListener`](crate::RebalanceListener).
     ///
@@ -43,5 +51,21 @@ impl RecordTracker {
     /// Returns the errors of [`GroupConsumer::commit`](crate::GroupConsumer::commit).
     pub async fn commit(&self) -> Result<()> {
         self.progress.commit_and_report().await
+    }
+}
+
+/// Finishes one record, like [`RecordTracker::finish`]. Dropping it leaves the record unfinished.
+#[derive(Debug)]
+#[must_use = "no commit passes the record until its token is finished"]
+pub struct RecordToken {
+    progress: Arc<Progress>,
+    partition: TopicPartition,
+    record: RecordId,
+}
+
+impl RecordToken {
+    /// Marks the record as finished. This sends no request.
+    pub fn finish(self) {
+        self.progress.finish(&self.partition, self.record);
     }
 }

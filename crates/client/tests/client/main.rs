@@ -16,6 +16,7 @@ mod long_calls;
 #[cfg(feature = "otel")]
 mod otel;
 mod outages;
+mod partitions;
 mod producer;
 mod queue;
 mod random_programs;

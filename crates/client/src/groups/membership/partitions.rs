@@ -23,6 +23,10 @@ impl MembershipManager {
             owned: topic_partitions(assignment.owned),
             revoking: topic_partitions(assignment.revoking),
         };
+        let kept = self.assignment.owned.difference(&self.assignment.revoking);
+        self.progress
+            .granted
+            .send_replace(Some(kept.cloned().collect()));
         self.progress.set_member(GroupMember {
             epoch: assignment.epoch,
             ..self.progress.member()

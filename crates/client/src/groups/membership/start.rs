@@ -8,7 +8,7 @@ use quipu_model::Offset;
 use quipu_proto::v1::GroupMember;
 
 use crate::{
-    Result, StartOffset,
+    Error, Result, StartOffset,
     admin::Freshness,
     consumer::resolve_start,
     groups::{
@@ -22,7 +22,7 @@ use crate::{
 /// Precedes the number of partitions in the metadata of a commit.
 const FIRST_PARTITIONS: &str = "quipu.partitions=";
 
-/// Returns the committed offset of a partition, or else the configured start.
+/// Returns the start that the listener chooses, or the committed offset, or the configured start.
 ///
 /// A start that depends on the end of the partition is committed first. The next owner would
 /// otherwise find a later one, and skip the records in between. `member` has the epoch in which the
@@ -30,7 +30,7 @@ const FIRST_PARTITIONS: &str = "quipu.partitions=";
 pub(super) async fn start_offset(
     progress: &Progress,
     member: GroupMember,
-    (topic, partition): &TopicPartition,
+    name @ (topic, partition): &TopicPartition,
     config: &GroupConfig,
 ) -> Result<Offset> {
     let began = now();
@@ -45,12 +45,18 @@ pub(super) async fn start_offset(
         };
         progress.set_metadata(topic, format!("{FIRST_PARTITIONS}{count}"));
     }
-    if let Some(stored) = stored.first() {
-        return Ok(stored.offset);
-    }
     let (cluster, start, isolation) = (progress.cluster(), config.start, config.consumer.isolation);
     let freshness = Freshness::Confirmed;
     let resolve = |start| resolve_start(cluster, topic, *partition, start, isolation, freshness);
+    if let Some(listener) = &config.listener {
+        let failed = |error| Error::invalid(format_args!("the listener chose no start: {error}"));
+        if let Some(chosen) = listener.choose_start(name).await.map_err(failed)? {
+            return resolve(chosen).await;
+        }
+    }
+    if let Some(stored) = stored.first() {
+        return Ok(stored.offset);
+    }
     let mut offset = resolve(start).await?;
     if is_recreated {
         offset = resolve(StartOffset::Earliest).await?;
