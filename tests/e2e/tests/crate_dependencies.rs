@@ -46,7 +46,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
         ],
     ),
     ("quipu-client", &["quipu-proto", "quipu-model"]),
-    ("quipu-decode", &["quipu-schema"]),
+    ("quipu-decode", &["quipu-schema", "quipu-model"]),
     (
         "quipu-registry",
         &["quipu-proto", "quipu-schema", "quipu-decode", "quipu-model"],
