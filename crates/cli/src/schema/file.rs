@@ -64,18 +64,7 @@ fn guess_format(path: &Path, text: &str) -> Result<SchemaFormat> {
 }
 
 pub(crate) fn parse_reference(text: &str) -> Result<SchemaReference> {
-    let pair = text
-        .rsplit_once('=')
-        .filter(|it| !it.0.is_empty() && !it.1.is_empty());
-    let (name, target) = pair.context("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
-    match target
-        .rsplit_once(':')
-        .map(|(subject, number)| (subject, number.parse()))
-    {
-        Some((_, Ok(0))) => bail!("versions start at 1"),
-        Some((subject, Ok(number))) => Ok(SchemaReference::new(name, subject, Some(number))),
-        _ => Ok(SchemaReference::new(name, target, None)),
-    }
+    Ok(text.parse()?)
 }
 
 pub(crate) fn parse_level(text: &str) -> Result<Level> {

@@ -68,6 +68,27 @@ pub struct SchemaReference {
     pub version: Option<u32>,
 }
 
+/// Reads `NAME=SUBJECT` or `NAME=SUBJECT:VERSION`.
+impl FromStr for SchemaReference {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let pair = text
+            .rsplit_once('=')
+            .filter(|it| !it.0.is_empty() && !it.1.is_empty());
+        let (name, target) =
+            pair.ok_or_else(|| Error::invalid("write NAME=SUBJECT or NAME=SUBJECT:VERSION"))?;
+        match target
+            .rsplit_once(':')
+            .map(|(subject, number)| (subject, number.parse()))
+        {
+            Some((_, Ok(0))) => Err(Error::invalid("versions start at 1")),
+            Some((subject, Ok(number))) => Ok(Self::new(name, subject, Some(number))),
+            _ => Ok(Self::new(name, target, None)),
+        }
+    }
+}
+
 impl SchemaReference {
     /// Creates a reference.
     pub fn new(name: impl Into<String>, subject: impl Into<String>, version: Option<u32>) -> Self {

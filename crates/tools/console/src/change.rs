@@ -2,14 +2,16 @@
 
 use std::collections::HashMap;
 
-use quipu_client::{NewTopic, Queue, QueueName, TimestampMs};
+use quipu_client::{NewTopic, Queue, QueueName, Schema, TimestampMs};
 use quipu_model::{batch::Record, shell_word as word, units::parse_setting_value};
 
 use crate::{
     dead_letters::{self, LetterId},
+    deletion::{Before, Deletion},
     error::{Error, Result},
     offsets,
     params::Params,
+    record_form::NewRecord,
     record_json::ParsedRecord,
     records,
     visit::Visit,
@@ -34,8 +36,18 @@ pub(crate) enum Change {
     },
     Produce {
         topic: String,
-        key: Option<String>,
-        value: String,
+        new: Box<NewRecord>,
+    },
+    DeleteRecords {
+        topic: String,
+        partition: Option<u32>,
+        /// As the visitor has typed it.
+        before: String,
+        deletion: Deletion,
+    },
+    RegisterSchema {
+        subject: String,
+        schema: Schema,
     },
     CopyRecord {
         topic: String,
@@ -46,6 +58,7 @@ pub(crate) enum Change {
     ResetOffsets {
         group: String,
         topic: String,
+        partition: Option<u32>,
         to: String,
     },
     DeleteGroup {
@@ -67,7 +80,7 @@ pub(crate) enum Change {
 
 impl Change {
     /// Reads a form. Its field `action` selects the change.
-    pub(crate) fn from_form(form: &Params) -> Result<Self> {
+    pub(crate) async fn from_form(visit: &Visit, form: &Params) -> Result<Self> {
         let (topic, group) = (
             form.require::<String>("topic"),
             form.require::<String>("group"),
@@ -98,12 +111,36 @@ impl Change {
                 partition: form.require("partition")?,
                 to: form.require("to")?,
             },
-            "produce" => Self::Produce {
-                topic: topic?,
-                key: form.parse("key")?,
-                // Browsers send each line break of a text area as two characters.
-                value: form.get("value").unwrap_or("").replace("\r\n", "\n"),
-            },
+            "produce" => {
+                let topic = topic?;
+                let new = Box::new(NewRecord::new(visit, &topic, form).await?);
+                Self::Produce { topic, new }
+            }
+            "delete-records" => {
+                let (topic, partition) = (topic?, form.parse("partition")?);
+                let before: Before = form.require("before")?;
+                let planned = Deletion::plan(&visit.admin(), &topic, partition, before).await?;
+                let advice =
+                    "an offset belongs to one partition: choose that, or use a time or latest";
+                let deletion = planned.ok_or_else(|| Error::invalid(advice))?;
+                let before = form.require("before")?;
+                Self::DeleteRecords {
+                    topic,
+                    partition,
+                    before,
+                    deletion,
+                }
+            }
+            "register-schema" => {
+                let text = form.require::<String>("schema")?.replace("\r\n", "\n");
+                let references = form.get("references").unwrap_or("").lines().map(str::trim);
+                let references = references.filter(|it| !it.is_empty()).map(str::parse);
+                let references: Vec<_> = references.collect::<Result<_, quipu_client::Error>>()?;
+                Self::RegisterSchema {
+                    subject: form.require::<String>("subject")?.trim().to_owned(),
+                    schema: Schema::new(form.require("format")?, text).with_references(references),
+                }
+            }
             "copy" => Self::CopyRecord {
                 topic: topic?,
                 partition: form.require("partition")?,
@@ -113,6 +150,7 @@ impl Change {
             "reset-offsets" => Self::ResetOffsets {
                 group: group?,
                 topic: topic?,
+                partition: form.parse("partition")?,
                 to: form.require("to")?,
             },
             "delete-group" => Self::DeleteGroup { group: group? },
@@ -142,7 +180,7 @@ impl Change {
     /// The name that the visitor must type, if the change destroys data.
     pub(crate) fn name_to_confirm(&self) -> Option<&str> {
         match self {
-            Self::DeleteTopic { topic } => Some(topic),
+            Self::DeleteTopic { topic } | Self::DeleteRecords { topic, .. } => Some(topic),
             Self::DeleteGroup { group } | Self::PurgeQueue(QueueName { group, .. }) => Some(group),
             Self::Discard(queue, selection) if selection.is_empty() => Some(&queue.group),
             _ => None,
@@ -154,6 +192,7 @@ impl Change {
         match self {
             Self::AlterTopic { topic, .. }
             | Self::DeleteTopic { topic }
+            | Self::DeleteRecords { topic, .. }
             | Self::ResetOffsets { topic, .. }
             | Self::PurgeQueue(QueueName { topic, .. })
             | Self::Discard(QueueName { topic, .. }, _) => Some(topic),
@@ -197,14 +236,20 @@ impl Change {
                 "quipu cluster transfer-leader {} --partition {partition} --to {to}",
                 word(topic)
             ),
-            Self::Produce { topic, key, value } => {
-                let record = serde_json::json!({ "key": key, "value": value }).to_string();
+            Self::Produce { topic, new } => new.command(topic),
+            Self::DeleteRecords {
+                topic,
+                partition,
+                before,
+                ..
+            } => {
+                let (topic, partition) = (word(topic), partition_option(*partition));
                 format!(
-                    "printf '%s\\n' {} | quipu produce {} --format json",
-                    word(&record),
-                    word(topic)
+                    "quipu topic delete-records {topic}{partition} --before {}",
+                    word(before)
                 )
             }
+            Self::RegisterSchema { subject, schema } => register_command(subject, schema),
             Self::CopyRecord {
                 topic,
                 partition,
@@ -216,10 +261,16 @@ impl Change {
                 offset.saturating_add(1),
                 word(to)
             ),
-            Self::ResetOffsets { group, topic, to } => format!(
-                "quipu group reset-offsets {} --topic {} --to {}",
+            Self::ResetOffsets {
+                group,
+                topic,
+                partition,
+                to,
+            } => format!(
+                "quipu group reset-offsets {} --topic {}{} --to {}",
                 word(group),
                 word(topic),
+                partition_option(*partition),
                 word(to)
             ),
             Self::DeleteGroup { group } => format!("quipu group delete {}", word(group)),
@@ -254,13 +305,23 @@ impl Change {
                 partition,
                 to,
             } => admin.transfer_leader(topic, *partition, *to).await?,
-            Self::Produce { topic, key, value } => {
-                let record = ParsedRecord {
-                    key: key.clone().map(String::into_bytes),
-                    value: Some(value.clone().into_bytes()),
-                    ..ParsedRecord::default()
-                };
-                return store(visit, topic, record).await;
+            Self::Produce { topic, new } => return store(visit, topic, new.record.clone()).await,
+            Self::DeleteRecords {
+                topic, deletion, ..
+            } => {
+                for (done, (partition, first)) in deletion.0.iter().enumerate() {
+                    match admin.delete_records(topic, *partition, *first).await {
+                        Err(error) if done > 0 => return Err(Error::from(error).indefinite()),
+                        deleted => deleted?,
+                    };
+                }
+            }
+            Self::RegisterSchema { subject, schema } => {
+                let it = client.schemas().register(subject, schema).await?;
+                return Ok(format!(
+                    "The schema is version {}, with the id {}.",
+                    it.version, it.id
+                ));
             }
             Self::CopyRecord {
                 topic,
@@ -274,8 +335,13 @@ impl Change {
                 }
                 return store(visit, to, copy(record)).await;
             }
-            Self::ResetOffsets { group, topic, to } => {
-                let targets = offsets::resolve(visit, topic, to.parse()?).await?;
+            Self::ResetOffsets {
+                group,
+                topic,
+                partition,
+                to,
+            } => {
+                let targets = offsets::resolve(visit, topic, *partition, to.parse()?).await?;
                 offsets::commit(visit, group, topic, &targets).await?;
             }
             Self::DeleteGroup { group } => admin.delete_group(group).await?,
@@ -341,6 +407,29 @@ fn copy(record: Record) -> ParsedRecord {
         key: record.key.map(Vec::from),
         value: record.value.map(Vec::from),
     }
+}
+
+fn partition_option(partition: Option<u32>) -> String {
+    partition
+        .map(|it| format!(" --partition {it}"))
+        .unwrap_or_default()
+}
+
+fn register_command(subject: &str, schema: &Schema) -> String {
+    let references = schema.references.iter().map(|it| {
+        let version = it.version.map(|it| format!(":{it}")).unwrap_or_default();
+        format!(
+            " --reference {}",
+            word(&format!("{}={}{version}", it.name, it.subject))
+        )
+    });
+    format!(
+        "printf %s {} | quipu schema register {} /dev/stdin --format {}{}",
+        word(&schema.text),
+        word(subject),
+        schema.format.to_string().to_lowercase(),
+        references.collect::<String>()
+    )
 }
 
 fn dlq_command(verb: &str, queue: &QueueName, selection: &[LetterId]) -> String {

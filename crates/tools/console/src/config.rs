@@ -35,6 +35,13 @@ pub enum Mode {
 }
 
 impl ConsoleConfig {
+    /// Returns whether another registry or a file has the schemas of a topic.
+    pub(crate) fn has_own_schemas(&self, topic: &str) -> bool {
+        self.registry
+            .as_ref()
+            .is_some_and(|it| it.decoder(topic).is_some())
+    }
+
     pub(crate) fn require(&self, mode: Mode) -> Result<()> {
         let message = match mode {
             _ if self.mode >= mode => return Ok(()),

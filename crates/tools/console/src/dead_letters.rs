@@ -69,7 +69,10 @@ pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
     }
     let mut decoding = Decoding::new(visit, &queue.topic);
     for letter in &mut letters.items {
-        if decoding.apply(&mut letter.preview.record).await.is_none() {
+        if !matches!(
+            decoding.apply(&mut letter.preview.record).await,
+            crate::records::Fit::Broken(_)
+        ) {
             letter.preview.record = Preview::of(&letter.preview.record).record;
         }
     }

@@ -39,14 +39,19 @@ pub fn time_of_reset(time: TimestampMs) -> std::result::Result<String, String> {
     Ok(text)
 }
 
-/// Looks up a position in all partitions of a topic.
-pub(crate) async fn resolve(visit: &Visit, topic: &str, to: StartOffset) -> Result<Cursor> {
+/// Looks up a position in one partition of a topic, or in all.
+pub(crate) async fn resolve(
+    visit: &Visit,
+    topic: &str,
+    partition: Option<u32>,
+    to: StartOffset,
+) -> Result<Cursor> {
     if let StartOffset::Timestamp(time) = to {
         time_of_reset(time).map_err(Error::invalid)?;
     }
     let admin = visit.admin();
     let count = admin.describe_topic(topic).await?.partitions.len();
-    let partitions: Vec<u32> = (0..).take(count).collect();
+    let partitions: Vec<u32> = partition.map_or_else(|| (0..).take(count).collect(), |it| vec![it]);
     let targets = Cursor::resolve(&admin, topic, &partitions, to).await?;
     // Moving to the end instead would skip all unread records.
     if let StartOffset::Offset(wanted) = to

@@ -85,7 +85,7 @@ fn text_or_base64(bytes: Option<&[u8]>) -> (Option<&str>, Option<String>) {
 }
 
 /// A record read from JSON.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ParsedRecord {
     pub partition: Option<u32>,
     pub timestamp: Option<TimestampMs>,

@@ -21,6 +21,8 @@ pub(crate) struct TopicRow {
     pub(crate) name: String,
     pub(crate) role: Option<String>,
     pub(crate) owner: Option<String>,
+    pub(crate) purpose: String,
+    pub(crate) team: String,
     pub(crate) partitions: u32,
     pub(crate) replication_factor: u32,
     pub(crate) records: u64,
@@ -73,6 +75,10 @@ pub(crate) fn topic_rows(
 ) -> Vec<TopicRow> {
     let row = |topic: &Topic| TopicRow {
         name: topic.name.clone(),
+        purpose: quipu_model::TopicNotes::of(&topic.config)
+            .purpose
+            .to_owned(),
+        team: quipu_model::TopicNotes::of(&topic.config).team.to_owned(),
         partitions: topic.partitions,
         replication_factor: topic.replication_factor,
         ..TopicRow::default()

@@ -49,7 +49,9 @@ export function enhanceRecords() {
 
   function showProgress() {
     const rest = results.dataset.older ? `${count(Number(results.dataset.remaining))} remain` : "none remain";
+    const isIncomplete = results.dataset.older && stop.hidden;
     progress.textContent = `Found ${body.rows.length} in ${count(searched)} offsets; ${rest}.`;
+    if (isIncomplete) progress.textContent += " The search is not complete.";
   }
 
   /** @param {AbortSignal} signal */

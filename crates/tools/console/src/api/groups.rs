@@ -87,7 +87,7 @@ pub(super) async fn set_offsets(
     } = parse_body(&body)?;
     let topic = visit.client().operations().resolve_topic(&topic).await?;
     let targets: Cursor = match (to, cursor) {
-        (Some(to), None) => offsets::resolve(&visit, &topic, to.parse()?).await?,
+        (Some(to), None) => offsets::resolve(&visit, &topic, None, to.parse()?).await?,
         (None, Some(cursor)) => cursor.parse().map_err(Error::invalid)?,
         _ => {
             return Err(Error::invalid(

@@ -48,6 +48,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         )
         .route("/topics/{topic}/value", post(records::produce_body))
         .route("/topics/{topic}/search", get(records::search))
+        .route("/topics/{topic}/download", get(records::download_matches))
         .route(&format!("{record}/value"), get(records::download))
         .route("/groups", get(groups::list))
         .route(

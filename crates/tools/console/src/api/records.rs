@@ -1,7 +1,13 @@
 //! The routes that read and write records.
 
-use axum::response::{IntoResponse, Response};
+use std::io;
+
+use axum::{
+    body::Body,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
+use futures::TryStreamExt;
 use http::{HeaderMap, header};
 use quipu_client::{Offset, RecordMetadata};
 use serde_json::{Value, json};
@@ -10,13 +16,22 @@ use super::reply;
 use crate::{
     error::{Error, Result},
     record_json::ParsedRecord,
-    records,
+    records::{self, Encoded, Fit, Part, SchemaChoice},
     topic_path::TopicPath,
     visit::Visit,
 };
 
 /// The headers of a request that become headers of its record. Others may contain credentials.
 const KEPT_HEADERS: [&str; 3] = ["content-type", "traceparent", "tracestate"];
+const ENCODING_PARAMETERS: [&str; 7] = [
+    "encode",
+    "subject",
+    "schema_id",
+    "message",
+    "key_subject",
+    "key_schema_id",
+    "key_message",
+];
 
 pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let admin = visit.admin();
@@ -28,13 +43,36 @@ pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -
 pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let step = records::search(&visit, &topic).await?;
     let found = step.found.iter();
-    let found = found.map(|found| found.preview.to_json(&topic, found.partition));
+    let found = found.map(|found| {
+        let mut record = found.preview.to_json(&topic, found.partition);
+        record["decoded"] = json!(found.preview.fit == Fit::Decoded);
+        record
+    });
     reply(json!({
         "records": found.collect::<Value>(),
         "cursor": step.cursor.map(|cursor| cursor.to_string()),
         "searched": step.searched,
         "remaining": step.remaining,
     }))
+}
+
+pub(super) async fn download_matches(
+    visit: Visit,
+    TopicPath(topic): TopicPath<String>,
+) -> Result<Response> {
+    let (is_csv, kind, extension) = match visit.params.get("format") {
+        None | Some("json") => (false, "application/x-ndjson", "jsonl"),
+        Some("csv") => (true, "text/csv; charset=utf-8", "csv"),
+        Some(_) => return Err(Error::invalid("format is invalid: use json or csv")),
+    };
+    let name = format!("attachment; filename=\"{topic}.{extension}\"");
+    let headers = [
+        (header::CONTENT_TYPE, kind.to_owned()),
+        (header::CONTENT_DISPOSITION, name),
+    ];
+    let parts = records::download(visit, topic, is_csv).await?;
+    let body = Body::from_stream(parts.map_err(|error| io::Error::other(error.message)));
+    Ok((headers, body).into_response())
 }
 
 pub(super) async fn download(
@@ -58,13 +96,18 @@ pub(super) async fn produce(
     TopicPath(topic): TopicPath<String>,
     body: Bytes,
 ) -> Result<Response> {
-    visit.params.accept_only(&[])?;
-    let parsed = ParsedRecord::parse_all(&super::body_text(&body)?)?;
+    visit.params.accept_only(&ENCODING_PARAMETERS)?;
+    if !visit.params.flag("encode")? {
+        // The other parameters must not suggest an encoding that does not happen.
+        visit.params.accept_only(&["encode"])?;
+    }
+    let mut parsed = ParsedRecord::parse_all(&super::body_text(&body)?)?;
     if parsed.is_empty() {
         return Err(Error::invalid(
             r#"the body is empty: send records such as {"value":"a"}"#,
         ));
     }
+    encode(&visit, &topic, &mut parsed).await?;
     stored(&records::produce(&visit, &topic, &parsed).await?)
 }
 
@@ -88,7 +131,30 @@ pub(super) async fn produce_body(
         value: Some(body.into()),
         headers: kept.collect(),
     };
-    stored(&records::produce(&visit, &topic, &[record]).await?)
+    let mut parsed = [record];
+    encode(&visit, &topic, &mut parsed).await?;
+    stored(&records::produce(&visit, &topic, &parsed).await?)
+}
+
+/// With `encode=true`, the value needs a schema. The key is encoded if it has one.
+async fn encode(visit: &Visit, topic: &str, parsed: &mut [ParsedRecord]) -> Result<()> {
+    let params = &visit.params;
+    if params.get("encode") != Some("true") {
+        return Ok(());
+    }
+    let key = SchemaChoice::new(params, Part::Key)?;
+    records::encode(visit, topic, (Part::Key, &key), parsed).await?;
+    let value = SchemaChoice::new(params, Part::Value)?;
+    let reason = match records::encode(visit, topic, (Part::Value, &value), parsed).await? {
+        Encoded::With(_) => return Ok(()),
+        Encoded::NoSchema => {
+            format!("the registry has no subject {topic}-value: name one in `subject`")
+        }
+        Encoded::Unknown(reason) => reason,
+    };
+    Err(Error::invalid(format_args!(
+        "nothing was stored, because {reason}"
+    )))
 }
 
 fn stored(records: &[RecordMetadata]) -> Result<Response> {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use maud::{Markup, html};
+use quipu_client::Schema;
 
 use super::{
     format,
@@ -15,12 +16,14 @@ use crate::{
     listing::PAGE_ROWS,
     offsets,
     params::Params,
+    record_form::NewRecord,
+    records::{Encoded, Part},
     visit::Visit,
 };
 
 pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
     let form = Params::decode(&body);
-    let change = Change::from_form(&form)?;
+    let change = Change::from_form(&visit, &form).await?;
     let (title, back) = describe(&change);
     let command = html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) };
     let topic_id = id_of_topic(&visit, &change).await;
@@ -89,6 +92,13 @@ fn describe(change: &Change) -> (String, String) {
             format!("Produce a record to {topic}"),
             links::records(topic),
         ),
+        Change::DeleteRecords { topic, .. } => {
+            (format!("Delete records of {topic}"), links::records(topic))
+        }
+        Change::RegisterSchema { subject, .. } => (
+            format!("Register a schema in {subject}"),
+            links::subject(subject, None),
+        ),
         Change::CopyRecord { to, .. } => (format!("Copy a record to {to}"), links::records(to)),
         Change::ResetOffsets { group, topic, .. } => (
             format!("Reset the offsets of {group} in {topic}"),
@@ -139,7 +149,14 @@ fn describe(change: &Change) -> (String, String) {
 async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
     Ok(html! {
         @match change {
-            Change::ResetOffsets { group, topic, to } => (reset_preview(visit, group, topic, to).await?),
+            Change::ResetOffsets { group, topic, partition, to } => (reset_preview(visit, group, (topic, *partition), to).await?),
+            Change::Produce { new, .. } => (record_preview(new)),
+            Change::RegisterSchema { subject, schema } => (schema_preview(visit, subject, schema).await?),
+            Change::DeleteRecords { topic, deletion, .. } => {
+                @let (deleted, kept) = deletion.count(&visit.admin(), topic).await?;
+                (layout::figures(&[("Records deleted", format::count(deleted)), ("Records kept", format::count(kept))]))
+                p { "The position is looked up again when you apply the change." }
+            }
             Change::AbortTransaction { started_at, .. } => p {
                 "The transaction has been open since " (format::time(*started_at)) ". Its records are discarded. "
                 "Most Kafka clients then fail, and their application must create a new producer."
@@ -160,8 +177,41 @@ async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
     })
 }
 
-async fn reset_preview(visit: &Visit, group: &str, topic: &str, to: &str) -> Result<Markup> {
-    let targets = offsets::resolve(visit, topic, to.parse()?).await?;
+fn record_preview(new: &NewRecord) -> Markup {
+    html! {
+        @for (part, encoded) in &new.parts {
+            @match encoded {
+                Encoded::With(it) => p { "The " (part.name()) " is encoded with " (links::schema(it)) "." },
+                Encoded::NoSchema if *part == Part::Value => p { "The topic has no schema, so the value is stored as typed." },
+                Encoded::NoSchema => {}
+                Encoded::Unknown(reason) => p.notice {
+                    "The " (part.name()) " is stored as typed, because " (reason) ". Consumers that expect a schema fail on it."
+                },
+            }
+        }
+        @if new.record.value.is_none() {
+            p { "The record is a tombstone. It deletes its key in a compacted topic." }
+        } @else if new.parts.is_empty() {
+            p.notice { "The record is stored as typed. Consumers that expect a schema fail on it." }
+        }
+    }
+}
+
+async fn schema_preview(visit: &Visit, subject: &str, schema: &Schema) -> Result<Markup> {
+    let problems = visit.client().schemas().check(subject, schema).await?;
+    Ok(html! {
+        @if problems.is_empty() { p.notice { "The schema is valid, and compatible with the subject." } }
+        @for problem in &problems { p.notice.bad { "The subject refuses the schema: " (problem) } }
+    })
+}
+
+async fn reset_preview(
+    visit: &Visit,
+    group: &str,
+    (topic, partition): (&str, Option<u32>),
+    to: &str,
+) -> Result<Markup> {
+    let targets = offsets::resolve(visit, topic, partition, to.parse()?).await?;
     let changes = offsets::compare(visit, group, topic, &targets).await?;
     let moves = || changes.iter().filter_map(|it| Some((it.from?, it.to)));
     let repeated = moves().map(|(from, to)| from.saturating_sub(to)).sum();

@@ -210,6 +210,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         (layout::action(&visit, "Reset offsets", &[("action", "reset-offsets"), ("group", &group)], html! {
             label { "Topic" input name="topic" list="topics" value=[topics().next().map(|it| &it.topic)] required; }
             datalist #topics { @for progress in topics() { option value=(progress.topic) {} } }
+            label { "Only in partition" input name="partition" type="number" min="0" placeholder="all"; }
             label { "To: earliest, latest, an offset, -N, or @time such as @-1h" input name="to" value="earliest" required; }
         }))
         (layout::change_form(&visit, &[("action", "delete-group"), ("group", &group)], html! {

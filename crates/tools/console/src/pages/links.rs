@@ -1,6 +1,10 @@
 //! The addresses of the pages.
 
+use maud::{Markup, html};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, PercentEncode, utf8_percent_encode};
+use quipu_client::SchemaVersion;
+
+use crate::params::Params;
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 
@@ -41,4 +45,17 @@ pub(super) fn queue(topic: &str, group: &str) -> String {
 
 pub(super) fn dead_letters(topic: &str, group: &str) -> String {
     format!("/dead-letters/{}/{}", segment(topic), segment(group))
+}
+
+pub(super) fn subject(subject: &str, version: Option<u32>) -> String {
+    let version = version.map(|it| it.to_string()).unwrap_or_default();
+    let query = Params::default().link_with(&[("subject", subject), ("version", &version)]);
+    format!("/schemas{query}")
+}
+
+pub(super) fn schema(it: &SchemaVersion) -> Markup {
+    html! {
+        a href=(subject(&it.subject, Some(it.version))) { "version " (it.version) " of " (it.subject) }
+        " (" (it.schema.format) ", schema id " (it.id) ")"
+    }
 }

@@ -8,9 +8,16 @@ use super::{
     format,
     layout::{self, Page},
     links,
+    records::record_fields,
     table::{table, text},
 };
-use crate::{params::Params, records, topic_path::TopicPath, visit::Visit};
+use crate::{
+    params::Params,
+    record_form::RecordForm,
+    records::{self, Encoded, Fit, Part, Written},
+    topic_path::TopicPath,
+    visit::Visit,
+};
 
 /// Browsers need seconds to lay out a megabyte of text.
 const MAX_VALUE_BYTES: usize = 64 << 10;
@@ -22,10 +29,19 @@ pub(super) async fn page(
     TopicPath((topic, partition, requested)): TopicPath<(String, u32, u64)>,
 ) -> Page {
     let mut record = records::record_at(&visit, &topic, partition, requested).await?;
-    let stored = record.value.clone();
-    let undecoded = records::Decoding::new(&visit, &topic)
-        .apply(&mut record)
-        .await;
+    let (stored, mut decoding) = (record.value.clone(), records::Decoding::new(&visit, &topic));
+    let key_schema = decoding.schema_of(&record, Part::Key).await;
+    let value_schema = decoding.schema_of(&record, Part::Value).await;
+    let fit = decoding.apply(&mut record).await;
+    let expected = records::topic_schema(&visit, &topic, Part::Value)
+        .await
+        .ok();
+    let has_schema = matches!(expected, Some(Encoded::With(_)));
+    let schemas = [(Part::Key, &key_schema), (Part::Value, &value_schema)];
+    let is_foreign = visit.console.config.has_own_schemas(&topic);
+    // The form cannot encode with a schema that the cluster does not have.
+    let can_encode = !is_foreign || (fit == Fit::Plain && key_schema.is_none());
+    let form = RecordForm::of(&record, partition).filter(|_| can_encode);
     let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
     let admin = visit.admin().allowing_stale_offsets();
     let end = admin
@@ -47,19 +63,39 @@ pub(super) async fn page(
             @if offset + 1 < end.get() { a.button href=(link(offset + 1)) { "Next" } }
         }
         @if offset != requested { p.notice { "Offset " (requested) " has no record. This is the next one." } }
-        @if let Some(reason) = undecoded { p.notice { "The record is shown as it is stored: " (reason) } }
-        @if stored != record.value { p.muted { "The value is decoded with its registered schema. The download has the stored bytes." } }
+        @match &fit {
+            Fit::Broken(reason) => p.notice.bad { "The record is shown as it is stored: " (reason) },
+            Fit::Plain if has_schema && stored.is_some() => p.notice.bad {
+                "The value names no known schema, although the topic has one. Consumers that expect a schema fail on it."
+            },
+            _ if stored != record.value => p.muted { "The value is decoded with its registered schema. The size, the hex and the download are those of the stored bytes." },
+            _ => {}
+        }
         @if let Some(failure) = FailureMetadata::parse(&record.headers) { (failure_trail(&failure)) }
         dl.fields {
             dt { "Time" } dd { (format::time(record.timestamp.get())) }
             dt { "Key" } dd { (format::payload(record.key.as_deref(), MAX_FIELD_CHARS)) }
+            @for (part, written) in schemas {
+                @if let Some(written) = written { dt { "Schema of the " (part.name()) } dd { (schema(&visit, written, is_foreign).await) } }
+            }
             (trace(visit.console.config.trace_url.as_deref(), &record.headers))
         }
-        @match record.value.as_deref() {
-            Some(bytes) if !bytes.is_empty() => (value(&visit.params, bytes, &links::download(&topic, partition, offset))),
+        @match stored.as_deref() {
+            Some(bytes) if !bytes.is_empty() => (value(&visit.params, bytes, record.value.as_deref().unwrap_or(bytes), &links::download(&topic, partition, offset))),
             other => { h2 { "Value" } p { (format::payload(other, 0)) } },
         }
         (header_table(&record.headers))
+        @if let Some(form) = &form {
+            (layout::action(&visit, "Edit and send again", &[("action", "produce"), ("topic", &topic)], html! {
+                @for (prefix, written) in [("key_", &key_schema), ("", &value_schema)] {
+                    @if let Some(written) = written {
+                        input type="hidden" name={ (prefix) "schema_id" } value=(written.id);
+                        input type="hidden" name={ (prefix) "message" } value=(written.message);
+                    }
+                }
+                (record_fields(form, has_schema || value_schema.is_some()))
+            }))
+        }
         (layout::action(&visit, "Copy to a topic", &copy, html! {
             label { "Target topic" input name="to" required; }
         }))
@@ -68,19 +104,41 @@ pub(super) async fn page(
     layout::page(&visit, "/topics", &title, content)
 }
 
-fn value(params: &Params, bytes: &[u8], download: &str) -> Markup {
-    let shown = &bytes[..bytes.len().min(MAX_VALUE_BYTES)];
+async fn schema(visit: &Visit, written: &Written, is_foreign: bool) -> Markup {
+    let version = match is_foreign {
+        true => None,
+        false => visit
+            .client()
+            .schemas()
+            .by_id(written.id)
+            .await
+            .ok()
+            .flatten(),
+    };
+    html! {
+        @match &version {
+            Some(version) => (links::schema(version)),
+            None => { "schema id " (written.id) }
+        }
+        @if !written.message.is_empty() { ", message " code { (written.message) } }
+    }
+}
+
+fn value(params: &Params, stored: &[u8], decoded: &[u8], download: &str) -> Markup {
+    let start = |bytes: &[u8]| bytes.len().min(MAX_VALUE_BYTES);
+    let shown = &decoded[..start(decoded)];
     let json = format::indent_json(shown);
     let view = match params.get("view") {
         Some(view @ ("text" | "hex")) => view,
         _ if json.is_some() => "json",
-        _ if str::from_utf8(bytes).is_ok() => "text",
+        _ if str::from_utf8(decoded).is_ok() => "text",
         _ => "hex",
     };
+    let whole = if view == "hex" { stored } else { decoded };
     let views = [("json", "JSON"), ("text", "Text"), ("hex", "Hex")];
     html! {
         div.heading {
-            h2 { "Value " span.muted { (format::size(bytes.len() as u64)) } }
+            h2 { "Value " span.muted { (format::size(stored.len() as u64)) } }
             p.tabs {
                 @for (name, title) in &views[usize::from(json.is_none())..] {
                     a href=(params.link_with(&[("view", name)])) aria-current=[(*name == view).then_some("true")] { (title) }
@@ -88,10 +146,10 @@ fn value(params: &Params, bytes: &[u8], download: &str) -> Markup {
                 a href=(download) { "Download" }
             }
         }
-        @if shown.len() < bytes.len() { p.notice { "This is the first 64 KiB. The download has the whole value." } }
+        @if whole.len() > MAX_VALUE_BYTES { p.notice { "This is the first 64 KiB. The download has the whole value." } }
         pre #value .hex[view == "hex"] tabindex="0" {
             @match (view, &json) {
-                ("hex", _) => (format::hex_dump(shown)),
+                ("hex", _) => (format::hex_dump(&stored[..start(stored)])),
                 ("json", Some(json)) => (format::printable(json.as_bytes())),
                 _ => (format::printable(shown)),
             }

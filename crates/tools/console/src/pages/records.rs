@@ -4,6 +4,7 @@
 //! rows into the first page.
 
 use maud::{Markup, html};
+use tokio::join;
 
 use super::{
     format,
@@ -14,29 +15,55 @@ use super::{
 };
 use crate::{
     params::Params,
-    records::{self, Found, SearchStep},
+    record_form::RecordForm,
+    records::{self, Encoded, Fit, Found, Part, SearchStep},
     topic_path::TopicPath,
     visit::Visit,
 };
 
 pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     // The visitor needs the form to correct a condition.
-    let results = match records::search(&visit, &topic).await {
-        Ok(step) => results(&visit.params, &topic, &step),
+    let (step, schema) = join!(
+        records::search(&visit, &topic),
+        records::topic_schema(&visit, &topic, Part::Value)
+    );
+    let has_schema = matches!(schema, Ok(Encoded::With(_)));
+    let results = match step {
+        Ok(step) => results(&visit.params, &topic, &step, has_schema),
         Err(error) if error.status == http::StatusCode::BAD_REQUEST => {
             html! { p.notice.bad role="alert" { (error.message) } }
         }
         Err(error) => return Err(error),
     };
+    let empty = RecordForm {
+        value: Some(String::new()),
+        ..RecordForm::default()
+    };
     let content = html! {
-        (layout::action(&visit, "Produce a record", &[("action", "produce"), ("topic", &topic)], html! {
-            label { "Record key" input name="key"; }
-            label.wide { "Record value" textarea name="value" rows="4" {} }
+        (layout::action(&visit, "Produce a record", &[("action", "produce"), ("topic", &topic)], record_fields(&empty, has_schema)))
+        (layout::action(&visit, "Delete records", &[("action", "delete-records"), ("topic", &topic)], html! {
+            label { "Up to: latest for all, @time such as @-7d, or an offset" input name="before" required; }
+            label { "Only in partition" input name="partition" type="number" min="0" placeholder="all"; }
         }))
         (conditions(&visit.params))
         (results)
     };
     with_tabs(&visit, &topic, "/records", content)
+}
+
+/// A text area drops a line break at its start, so each one gets an extra one.
+pub(super) fn record_fields(form: &RecordForm, has_schema: bool) -> Markup {
+    html! {
+        label { "Record key" input name="key" value=(form.key); }
+        label { "To partition" input name="partition" type="number" min="0" placeholder="by key" value=[form.partition]; }
+        label.wide {
+            "Record value" @if has_schema { ", as JSON for its schema" }
+            textarea name="value" rows="4" { "\n" (form.value.as_deref().unwrap_or_default()) }
+        }
+        label.wide { "Record headers, one name: value on each line" textarea name="headers" rows="2" { "\n" (form.headers) } }
+        label.check { input type="checkbox" name="tombstone" value="true" checked[form.value.is_none()]; "Tombstone, without a value" }
+        label.check { input type="checkbox" name="as_typed" value="true"; "Store as typed, without a schema" }
+    }
 }
 
 fn conditions(params: &Params) -> Markup {
@@ -58,16 +85,18 @@ fn conditions(params: &Params) -> Markup {
                 }
             }
             label.check { input type="checkbox" name="regex" value="true" checked[params.get("regex") == Some("true")]; "Regex" }
-            label { "JSON field" input name="field" placeholder="customer.id=7" value=[params.get("field")]; }
+            @let conditions = Vec::from_iter(params.all("where")).join(" and ");
+            label { "Where" input name="where" size="32" placeholder="key=ada and amount>=100" value=(conditions); }
+            @for field in params.all("field") { label { "JSON field" input name="field" value=(field); } }
             label { "Partition" input name="partition" type="number" min="0" placeholder="all" value=[params.get("partition")]; }
-            label { "From offset or @time" input name="from" placeholder="oldest first" value=[params.get("from")]; }
+            label { "From offset or @time" input name="from" placeholder="empty: newest first" value=[params.get("from")]; }
             label { "Before offset or @time" input name="before" placeholder="@-1h" value=[params.get("before")]; }
             button.primary { "Search" }
         }
     }
 }
 
-fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
+fn results(params: &Params, topic: &str, step: &SearchStep, has_schema: bool) -> Markup {
     let columns = [
         text("Time"),
         number("Partition"),
@@ -75,7 +104,7 @@ fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
         text("Key"),
         text("Value"),
     ];
-    let rows = html! { @for found in &step.found { (row(topic, found)) } };
+    let rows = html! { @for found in &step.found { (row(topic, found, has_schema)) } };
     let older = step
         .cursor
         .as_ref()
@@ -85,6 +114,10 @@ fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
         ("before", ""),
         ("after", &step.end.to_string()),
     ]);
+    let download = |format| {
+        let query = params.link_with(&[("cursor", ""), ("after", ""), ("format", format)]);
+        format!("/api/v1{}/download{query}", links::topic(topic))
+    };
     html! {
         div #results data-searched=(step.searched) data-remaining=(step.remaining) data-older=[&older] data-newer=(newer) {
             p.controls {
@@ -92,7 +125,10 @@ fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
                 button #stop type="button" hidden { "Stop" }
                 span #progress .muted role="status" {
                     "Found " (step.found.len()) " in " (format::count(step.searched)) " offsets."
+                    @if older.is_some() { " The search is not complete." }
                 }
+                a.button href=(download("json")) { "Download all as JSON" }
+                a.button href=(download("csv")) { "Download all as CSV" }
             }
             (table("Records", &columns, rows))
             p.controls { a #older .button href=[&older] hidden[older.is_none()] { "Continue with " (if params.get("from").is_some() { "newer" } else { "older" }) " records" } }
@@ -100,7 +136,7 @@ fn results(params: &Params, topic: &str, step: &SearchStep) -> Markup {
     }
 }
 
-fn row(topic: &str, Found { partition, preview }: &Found) -> Markup {
+fn row(topic: &str, Found { partition, preview }: &Found, has_schema: bool) -> Markup {
     let record = &preview.record;
     html! {
         tr {
@@ -108,7 +144,14 @@ fn row(topic: &str, Found { partition, preview }: &Found) -> Markup {
             td.number { (partition) }
             td.number { a href=(links::record(topic, *partition, record.offset.get())) { (record.offset) } }
             td.key { (format::payload(record.key.as_deref(), 60)) }
-            td.value { (format::payload(record.value.as_deref(), 240)) }
+            td.value {
+                @match preview.fit {
+                    Fit::Broken(_) => { b.bad { "cannot be decoded" } " " }
+                    Fit::Plain if has_schema && record.value.is_some() => { b.bad { "no schema" } " " }
+                    _ => {}
+                }
+                (format::payload(record.value.as_deref(), 240))
+            }
         }
     }
 }

@@ -1,18 +1,18 @@
 //! The subjects of the schema registry, and their versions.
 
 use maud::{Markup, html};
-use quipu_client::SchemaVersion;
+use quipu_client::{SchemaFormat, SchemaVersion};
 
 use super::{
     difference, format,
     layout::{self, Page},
+    links::subject as link,
     table::{self, number, text},
 };
 use crate::{
     config::Mode,
     error::{Error, Result},
     listing::{Listing, Row, SortKey},
-    params::Params,
     visit::Visit,
 };
 
@@ -39,9 +39,39 @@ pub(super) async fn page(visit: Visit) -> Page {
     layout::page(&visit, "/schemas", title, content)
 }
 
-fn link(subject: &str, version: Option<u32>) -> String {
-    let version = version.map(|it| it.to_string()).unwrap_or_default();
-    Params::default().link_with(&[("subject", subject), ("version", &version)])
+/// The next page checks the schema, and changes nothing before it is applied.
+fn register_form(visit: &Visit, shown: Option<&SchemaVersion>) -> Markup {
+    let schema = shown.map(|it| &it.schema);
+    let references = schema
+        .iter()
+        .flat_map(|it| &it.references)
+        .map(|it| format!("{}={}:{}\n", it.name, it.subject, it.version.unwrap_or(1)));
+    let title = if shown.is_some() {
+        "Check or register a new version"
+    } else {
+        "Check or register a schema"
+    };
+    layout::action(
+        visit,
+        title,
+        &[("action", "register-schema")],
+        html! {
+            label { "Subject, such as orders-value" input name="subject" value=[shown.map(|it| &it.subject)] required; }
+            label {
+                "Format"
+                select name="format" {
+                    @for format in [SchemaFormat::Avro, SchemaFormat::Protobuf, SchemaFormat::Json] {
+                        option selected[schema.is_some_and(|it| it.format == format)] { (format) }
+                    }
+                }
+            }
+            label.wide { "Schema text" textarea name="schema" rows="12" required { (shown.map(text_of).unwrap_or_default()) } }
+            label.wide {
+                "References, one NAME=SUBJECT:VERSION on each line"
+                textarea name="references" rows="2" { (references.collect::<String>()) }
+            }
+        },
+    )
 }
 
 async fn subjects(visit: &Visit) -> Result<Markup> {
@@ -69,7 +99,10 @@ async fn subjects(visit: &Visit) -> Result<Markup> {
         p { "There are no schemas. Serializers register them, and so does this command:" }
         (layout::commands("quipu schema register orders-value order.avsc"))
     };
-    Ok(table::list(&visit.params, &subjects, &columns, row, empty))
+    Ok(html! {
+        (register_form(visit, None))
+        (table::list(&visit.params, &subjects, &columns, row, empty))
+    })
 }
 
 async fn subject(visit: &Visit, name: &str) -> Result<Markup> {
@@ -125,6 +158,7 @@ async fn schema(visit: &Visit, name: &str, shown: u32, compared: Option<u32>) ->
         None => new.clone(),
     };
     Ok(html! {
+        (register_form(visit, Some(&new)))
         h2 { "Version " (shown) }
         form.controls {
             input type="hidden" name="subject" value=(name);
@@ -151,9 +185,12 @@ fn readable(version: &SchemaVersion) -> String {
         let (name, subject, number) = (&it.name, &it.subject, it.version.unwrap_or(0));
         format!("// {name} is version {number} of {subject}\n")
     });
-    let text = Some(schema.text.as_bytes())
+    references.chain([text_of(version)]).collect()
+}
+
+fn text_of(version: &SchemaVersion) -> String {
+    Some(version.schema.text.as_bytes())
         .filter(|it| it.len() <= MAX_INDENTED_BYTES)
         .and_then(format::indent_json)
-        .unwrap_or_else(|| schema.text.clone());
-    references.chain([text]).collect()
+        .unwrap_or_else(|| version.schema.text.clone())
 }

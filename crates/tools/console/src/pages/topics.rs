@@ -1,10 +1,13 @@
 //! The list of topics, and the pages of one topic except its records.
 
-use std::{collections::BTreeMap, slice};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    slice,
+};
 
 use maud::{Markup, html};
 use quipu_client::monitor::Series;
-use quipu_model::{TopicConfig, TopicName};
+use quipu_model::{RemoteConfig, TopicConfig, TopicName, TopicNotes};
 use tokio::join;
 
 use super::{
@@ -47,6 +50,7 @@ pub(super) async fn list(visit: Visit) -> Page {
             td {
                 a href=(links::topic(&topic.name)) { (format::name(&topic.name)) }
                 @if let Some(label) = owners.label(&topic.name) { " " span.muted { (label) } }
+                @if !topic.team.is_empty() { " " span.badge title=(topic.purpose) { (topic.team) } }
             }
             td.number { (topic.partitions) }
             td.number { (format::count(topic.records)) }
@@ -110,8 +114,7 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     let owners = visit.owners().await?;
     let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics, &view.groups).pop();
     let row = row.unwrap_or_default();
-    let tiering = view.topic.config.get("remote.storage.enable");
-    let is_tiered = tiering.is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    let is_tiered = RemoteConfig::is_enabled(&view.topic.config);
     let mut readers = view.groups;
     readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
     readers.truncate(MAX_GROUPS);
@@ -119,7 +122,9 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     let content = html! {
         (layout::missing_nodes(&view.statistics.missing_nodes))
         @for warning in &warnings { p.notice.bad { "Warning: " (warning) } }
-        @if let Some(owner) = owners.get(&topic) { p { "Owner: " (owner.description) } }
+        @if let Some(owner) = owners.get(&topic) { p { "Used by: " (owner.description) } }
+        @if !row.purpose.is_empty() { p { (row.purpose) } }
+        @if !row.team.is_empty() { p { "Team: " (row.team) } }
         (layout::figures(&[
             ("Records", format::count(row.records)),
             ("On disk, one replica", format::size(row.size_bytes)),
@@ -207,21 +212,23 @@ pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) 
         .config
         .into_iter()
         .collect();
+    let mut names = BTreeSet::from([TopicNotes::PURPOSE, TopicNotes::TEAM]);
+    names.extend(settings.keys().map(String::as_str));
     let defaults = TopicConfig::default().settings();
     let rows = html! {
         @for (name, value) in &settings {
             @let default = defaults.get(name.as_str());
             tr {
                 td { code { (name) } }
-                td { code { (value) } @if default.is_some_and(|it| it != value) { " " span.badge { "changed" } } }
-                td.muted { code { (default.map_or("", String::as_str)) } }
+                td { code { (value) } (with_unit(name, value)) @if default.is_some_and(|it| it != value) { " " span.badge { "changed" } } }
+                td.muted { code { (default.map_or("", String::as_str)) } (with_unit(name, default.map_or("", String::as_str))) }
             }
         }
     };
     let content = html! {
         @for warning in &warnings { p.notice.bad { "Warning: " (warning) } }
         (layout::action(&visit, "Change a setting", &[("action", "alter-topic"), ("topic", &topic)], html! {
-            label { "Setting" select name="name" { @for name in settings.keys() { option { (name) } } } }
+            label { "Setting" select name="name" { @for name in names { option { (name) } } } }
             label { "Value, such as 7d or 1GiB; empty for the default" input name="value"; }
         }))
         (table::table("Settings", &[text("Setting"), text("Value"), text("Default")], rows))
@@ -230,4 +237,16 @@ pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) 
         }))
     };
     with_tabs(&visit, &topic, "/settings", content)
+}
+
+/// Shows a time or a size as people say it.
+fn with_unit(name: &str, value: &str) -> Markup {
+    let text = match (name.rsplit('.').next(), value.parse::<i64>()) {
+        (Some("ms" | "bytes" | "records"), Ok(i64::MAX)) => "no limit".to_owned(),
+        (_, Ok(-1)) if name.starts_with("retention.") => "no limit".to_owned(),
+        (Some("ms"), Ok(ms @ 1000..)) => format::seconds(ms as f64 / 1000.0),
+        (Some("bytes"), Ok(bytes @ 1024..)) => format::size(bytes as u64),
+        _ => return html! {},
+    };
+    html! { " " span.muted { "(" (text) ")" } }
 }

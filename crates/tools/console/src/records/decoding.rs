@@ -10,14 +10,71 @@ use std::{
 
 use quipu_client::{SchemaRegistry, SchemaVersion, StoredRecord};
 use quipu_decode::DecodeError;
+use quipu_model::headers;
 use quipu_registry::{Lookup, Registry, SchemaKey, SchemaSource, ValueDecoder};
 use tokio::sync::OnceCell;
 
 use crate::visit::Visit;
 
+/// The part of a record that can name a schema.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Part {
+    Key,
+    Value,
+}
+
+impl Part {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Key => "key",
+            Self::Value => "value",
+        }
+    }
+
+    /// The header in which Confluent's serializers can name the schema.
+    pub(crate) fn header(self) -> &'static str {
+        match self {
+            Self::Key => "__key_schema_id",
+            Self::Value => "__value_schema_id",
+        }
+    }
+}
+
 /// Binary values can each seem to name another id. After so many requests for single ids, one list
 /// says which of them exist.
 const MAX_BLIND_LOOKUPS: usize = 32;
+
+/// No cache outlives the request, so each page obeys the present rights of its visitor.
+pub(crate) fn registry(visit: &Visit) -> Arc<Registry> {
+    Arc::new(Registry::of_cluster(Box::new(VisibleSchemas {
+        registry: visit.client().schemas(),
+        lookups: AtomicUsize::new(0),
+        ids: OnceCell::new(),
+    })))
+}
+
+/// How a value relates to the known schemas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// It names none of them.
+    #[default]
+    Plain,
+    Decoded,
+    /// It cannot be decoded, for this reason.
+    Broken(String),
+}
+
+/// The schema with which a key or a value was written.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub(crate) id: u32,
+    /// Empty unless the schema is Protobuf.
+    pub(crate) message: String,
+}
+
+fn names_schema_in_header(record: &StoredRecord) -> bool {
+    headers::value(&record.headers, Part::Value.header()).is_some()
+}
 
 /// The decoding for one request.
 #[derive(Debug, Default)]
@@ -30,34 +87,43 @@ pub(crate) struct Decoding {
 impl Decoding {
     pub(crate) fn new(visit: &Visit, topic: &str) -> Self {
         let schemas = visit.console.config.registry.as_ref();
-        // No cache outlives the request, so each page obeys the present rights of its visitor.
-        let of_cluster = || {
-            let source = VisibleSchemas {
-                registry: visit.client().schemas(),
-                lookups: AtomicUsize::new(0),
-                ids: OnceCell::new(),
-            };
-            Arc::new(Registry::of_cluster(Box::new(source))).into()
-        };
         let configured = schemas.and_then(|it| it.decoder(topic));
         Self {
-            decoder: Some(configured.unwrap_or_else(of_cluster)),
+            decoder: Some(configured.unwrap_or_else(|| registry(visit).into())),
             failure: None,
         }
     }
 
-    /// Replaces Avro and Protobuf with JSON. Returns the reason if the value cannot be decoded.
-    pub(crate) async fn apply(&mut self, record: &mut StoredRecord) -> Option<String> {
-        match self.decoder.as_mut()?.convert(record).await {
+    /// Replaces Avro and Protobuf with JSON.
+    pub(crate) async fn apply(&mut self, record: &mut StoredRecord) -> Fit {
+        let (Some(decoder), stored) = (&mut self.decoder, record.value.clone()) else {
+            return Fit::Plain;
+        };
+        match decoder.convert(record).await {
+            Ok(None) if stored != record.value || names_schema_in_header(record) => Fit::Decoded,
             // Any binary value can begin with a zero byte.
-            Ok(Some(DecodeError::NeedsRegistry(_))) => None,
-            Ok(problem) => problem.map(|error| error.to_string()),
+            Ok(None | Some(DecodeError::NeedsRegistry(_))) => Fit::Plain,
+            Ok(Some(problem)) => Fit::Broken(problem.to_string()),
             Err(error) => {
                 self.decoder = None;
-                self.failure = Some(format!("{error:#}"));
-                self.failure.clone()
+                Fit::Broken(self.failure.insert(format!("{error:#}")).clone())
             }
         }
+    }
+
+    /// Returns the schema that a part of a stored record names.
+    pub(crate) async fn schema_of(&mut self, record: &StoredRecord, part: Part) -> Option<Written> {
+        let decoder = self.decoder.as_mut()?;
+        let (decoder, bytes) = match (part, &record.key, &record.value) {
+            (Part::Key, Some(key), _) => (decoder.decoder_for_key(record, key).await, key),
+            (Part::Value, _, Some(value)) => (decoder.decoder_for(record).await, value),
+            _ => return None,
+        };
+        let encoded = decoder.ok()?.select(bytes).ok()??;
+        Some(Written {
+            id: encoded.id?.get(),
+            message: encoded.writer?.message().to_owned(),
+        })
     }
 
     pub(crate) fn failure(&self) -> Option<&str> {

@@ -2,7 +2,6 @@
 
 use quipu_client::StoredRecord;
 use regex::bytes::{Regex, RegexBuilder};
-use serde_json::Value;
 
 use crate::{
     error::{Error, Result},
@@ -10,15 +9,12 @@ use crate::{
 };
 
 const MAX_REGEX_BYTES: usize = 1 << 20;
-/// A parsed document takes up to 30 times the memory of its text.
-const MAX_JSON_BYTES: usize = 1 << 20;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Filter {
     pattern: Option<Regex>,
     scope: Scope,
-    /// A JSON pointer into the value, and the expected text.
-    field: Option<(String, String)>,
+    conditions: quipu_decode::Filter,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -31,7 +27,7 @@ enum Scope {
 }
 
 impl Filter {
-    /// Reads the fields `text`, `regex`, `in` and `field`.
+    /// Reads the fields `text`, `regex` and `in`, and each `where` and `field`.
     pub(super) fn new(params: &Params) -> Result<Self> {
         let is_regex = params.flag("regex")?;
         let pattern = params.parse_with("text", |text| {
@@ -50,27 +46,28 @@ impl Filter {
             Some("headers") => Scope::Headers,
             Some(_) => return Err(Error::invalid("in is invalid: use key, value or headers")),
         };
-        let field = params.parse_with("field", |text| {
-            let (path, expected) = text
-                .split_once('=')
-                .ok_or("use a path and a value, such as customer.id=7")?;
-            let path = path.trim().replace('~', "~0").replace('/', "~1");
-            let pointer = format!("/{}", path.replace('.', "/"));
-            Ok::<_, &str>((pointer, expected.trim().to_owned()))
-        })?;
+        let mut conditions = quipu_decode::Filter::default();
+        for text in params.all("where") {
+            conditions.add(text).map_err(Error::invalid)?;
+        }
+        for text in params.all("field") {
+            let advice = "field is invalid: use a path and a value, such as customer.id=7";
+            let (path, expected) = text.split_once('=').ok_or_else(|| Error::invalid(advice))?;
+            conditions.add_field(path.trim(), expected.trim());
+        }
         Ok(Self {
             pattern,
             scope,
-            field,
+            conditions,
         })
     }
 
     pub(super) fn has_conditions(&self) -> bool {
-        self.pattern.is_some() || self.field.is_some()
+        self.pattern.is_some() || !self.conditions.is_empty()
     }
 
     pub(super) fn matches(&self, record: &StoredRecord) -> bool {
-        self.has_pattern(record) && self.has_field(record.value.as_deref().unwrap_or_default())
+        self.has_pattern(record) && self.conditions.matches(record)
     }
 
     fn has_pattern(&self, record: &StoredRecord) -> bool {
@@ -87,19 +84,6 @@ impl Filter {
                 is_in(Scope::Headers, Some(&header.key))
                     || is_in(Scope::Headers, header.value.as_deref())
             })
-    }
-
-    fn has_field(&self, value: &[u8]) -> bool {
-        let Some((pointer, expected)) = &self.field else {
-            return true;
-        };
-        let document = (value.len() <= MAX_JSON_BYTES).then(|| serde_json::from_slice(value).ok());
-        let document: Value = document.flatten().unwrap_or_default();
-        match document.pointer(pointer) {
-            Some(Value::String(text)) => text == expected,
-            Some(other) => serde_json::from_str(expected).is_ok_and(|it: Value| it == *other),
-            None => false,
-        }
     }
 }
 
@@ -130,6 +114,9 @@ mod tests {
             ("field=id%3D9223372036854775807", true),
             ("field=id%3D9223372036854775806", false),
             ("field=to.city%3DLima&text=bob", false),
+            ("field=to.city%3DLima&field=id%3D1", false),
+            ("where=key%3Dada&where=id>1+and+header.source%3Dweb", true),
+            ("where=key%3Dada&where=id<1", false),
         ] {
             let filter = Filter::new(&Params::decode(query.as_bytes())).unwrap();
             assert_eq!(filter.matches(&record), expected, "{query}");

@@ -2,6 +2,8 @@
 
 mod cursor;
 mod decoding;
+mod download;
+mod encoding;
 mod filter;
 mod preview;
 mod read;
@@ -12,7 +14,9 @@ mod write;
 
 pub(crate) use self::{
     cursor::Cursor,
-    decoding::Decoding,
+    decoding::{Decoding, Fit, Part, Written},
+    download::download,
+    encoding::{Encoded, SchemaChoice, encode, topic_schema},
     preview::Preview,
     read::{consume, record_at},
     search::{search, search_before},

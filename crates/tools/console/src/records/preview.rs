@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quipu_client::{RecordHeader, StoredRecord};
 use serde_json::{Value, json};
 
+use super::decoding::Fit;
 use crate::record_json::json_record;
 
 const PREVIEW_BYTES: usize = 1 << 10;
@@ -14,6 +15,7 @@ const MAX_PREVIEW_HEADERS: usize = 16;
 pub(crate) struct Preview {
     pub(crate) record: StoredRecord,
     pub(crate) is_truncated: bool,
+    pub(crate) fit: Fit,
 }
 
 impl Preview {
@@ -42,6 +44,7 @@ impl Preview {
         Self {
             record,
             is_truncated,
+            fit: Fit::Plain,
         }
     }
 

@@ -64,8 +64,11 @@ impl Lane {
             for mut record in batch?.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 self.read_time = self.read_time.max(Some(record.timestamp.get()));
-                if matcher.matches(&mut record).await? {
-                    self.matches.push_back(Preview::of(&record));
+                if let Some(fit) = matcher.matches(&mut record).await? {
+                    self.matches.push_back(Preview {
+                        fit,
+                        ..Preview::of(&record)
+                    });
                 }
                 if self.matches.len() == max_matches {
                     self.read_to = record.offset.get() + 1;

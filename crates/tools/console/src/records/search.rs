@@ -189,10 +189,13 @@ impl Search {
             for mut record in batch?.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 oldest = oldest.min(record.timestamp.get());
-                if !self.matcher.matches(&mut record).await? {
+                let Some(fit) = self.matcher.matches(&mut record).await? else {
                     continue;
-                }
-                lane.matches.push_back(Preview::of(&record));
+                };
+                lane.matches.push_back(Preview {
+                    fit,
+                    ..Preview::of(&record)
+                });
                 if lane.matches.len() > max_matches
                     && let Some(dropped) = lane.matches.pop_front()
                 {

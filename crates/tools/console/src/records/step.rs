@@ -6,14 +6,19 @@ use futures::future::BoxFuture;
 use quipu_client::{Consumer, ConsumerConfig, OffsetReset, StoredRecord};
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
-use super::{cursor::Cursor, decoding::Decoding, filter::Filter, preview::Preview};
+use super::{
+    cursor::Cursor,
+    decoding::{Decoding, Fit},
+    filter::Filter,
+    preview::Preview,
+};
 use crate::{
     error::{Error, Result},
     visit::Visit,
 };
 
 /// A step ends after this time, or after the shorter one if it has a result to show.
-const STEP_TIME: Duration = Duration::from_secs(1);
+pub(super) const STEP_TIME: Duration = Duration::from_secs(1);
 const STEP_TIME_WITH_MATCHES: Duration = Duration::from_millis(200);
 /// The matches of all partitions that wait until newer ones are ruled out.
 pub(super) const MAX_WAITING_MATCHES: usize = 2000;
@@ -62,16 +67,16 @@ impl Matcher {
         }
     }
 
-    /// Decodes a record, and returns whether it matches.
-    pub(super) async fn matches(&mut self, record: &mut StoredRecord) -> Result<bool> {
-        self.decoding.apply(record).await;
+    /// Decodes a record, and returns how it fits its schema if it matches.
+    pub(super) async fn matches(&mut self, record: &mut StoredRecord) -> Result<Option<Fit>> {
+        let fit = self.decoding.apply(record).await;
         // A search in undecoded records would miss matches.
         if let Some(failure) = self.decoding.failure()
             && self.filter.has_conditions()
         {
             return Err(Error::unavailable(failure));
         }
-        Ok(self.filter.matches(record))
+        Ok(self.filter.matches(record).then_some(fit))
     }
 }
 
@@ -91,9 +96,9 @@ pub(super) fn next_range_offsets(offsets: u64, bytes: u64, before: u64) -> u64 {
 }
 
 /// Decodes and matches on a thread with low priority, so that producers do not wait for it.
-pub(super) async fn run_in_background(
-    step: BoxFuture<'static, Result<SearchStep>>,
-) -> Result<SearchStep> {
+pub(super) async fn run_in_background<T: Send + 'static>(
+    step: BoxFuture<'static, Result<T>>,
+) -> Result<T> {
     let (runtime, (mut sender, receiver)) = (Handle::current(), oneshot::channel());
     let run = async move {
         tokio::select! {
