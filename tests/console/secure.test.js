@@ -43,12 +43,34 @@ test("the ACLs of the visitor apply", async () => {
   for (const [options, path] of [
     ["", "/api/v1/bucket"],
     ["", "/api/v1/topics/payroll/records"],
+    ["", "/api/v1/topics/payroll/download"],
     ["", "/users"],
     ["-d text", "/api/v1/topics/open/value"],
     ["-X DELETE", "/api/v1/topics/open"],
   ]) {
     assert.equal(curl(`${login} ${options}`, path).status, 403, path);
   }
+});
+
+test("the forms change nothing for a visitor without the right", () => {
+  const form = (fields) => curl(`-u '${ada}' -d 'confirm=open&${fields}'`, "/change");
+  for (const fields of [
+    "action=produce&topic=open&value=a",
+    "action=delete-records&topic=open&before=latest",
+    "action=register-schema&subject=open-value&format=avro&schema=%22string%22",
+    "action=reset-offsets&group=g&topic=open&partition=0&to=latest",
+  ]) {
+    assert.equal(form(fields).status, 403, fields);
+  }
+  assert.equal(node.sh("quipu consume open --format raw"), "visible\n");
+  const review = curl(`-u '${ada}' -d 'action=produce&topic=open&value=a'`, "/change");
+  assert.match(review.body, /stored as typed, because you may not read the subject open-value/);
+});
+
+test("a prefix of topics that opens other resources gets a warning", () => {
+  assert.match(node.sh("quipu acl allow team --read --topic 'sub*' 2>&1"), /warning: .* also opens the schemas/);
+  assert.match(node.sh("quipu cluster status"), /also opens the schemas/);
+  assert.doesNotMatch(node.sh("quipu acl allow team --read --topic 'sub-*' --topic 'key:*' --topic 'keys*' 2>&1"), /warning/);
 });
 
 test("the administrator sees users and ACLs, and a deleted user sees nothing", async () => {
