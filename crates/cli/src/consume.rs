@@ -12,7 +12,7 @@ use futures::{
     FutureExt, StreamExt,
     stream::{self, BoxStream},
 };
-use quipu_client::{Assignment, ConsumerBatch, StartOffset};
+use quipu_client::{Assignment, Client, ConsumerBatch, StartOffset};
 use quipu_options::{DecodeArgs, ReadArgs};
 
 use self::decoding::Decoding;
@@ -27,6 +27,9 @@ const EXAMPLES: &str = "\
 Examples:
   quipu consume orders
   quipu consume orders --last 10 --follow
+  quipu consume orders --where key=ada --last 1
+  quipu consume orders --where 'amount>=100' --where header.source=web --format csv > large.csv
+  quipu consume orders refunds --follow
   quipu consume orders --from @-1h --timestamps
   quipu consume orders --from @-3h --to @-2h --exact-times --merge-by-time
   quipu consume orders --partition 5 --from 100 --to 200
@@ -42,13 +45,16 @@ Examples:
 pub(crate) struct ConsumeArgs {
     #[command(flatten)]
     read: ReadArgs,
+    /// Further topics to read. Each line of text then begins with its topic
+    #[arg(value_name = "TOPIC", conflicts_with_all = ["last", "group", "merge_by_time"])]
+    others: Vec<String>,
     /// Print the last N records of all partitions together, in the order of their timestamps
     #[arg(long, value_name = "N", conflicts_with_all = ["from", "to", "count", "group", "exact_times", "merge_by_time"])]
     last: Option<usize>,
     /// Read as a member of this consumer group. The group's members share the partitions, and the
     /// group continues after the last record that it has read; --from applies only to partitions
     /// without a stored offset
-    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "to", "exact_times", "merge_by_time"])]
+    #[arg(long, value_name = "GROUP", conflicts_with_all = ["partition", "to", "conditions", "exact_times", "merge_by_time"])]
     group: Option<String>,
     /// How to print a record
     #[arg(long, value_enum, default_value = "text")]
@@ -67,6 +73,8 @@ enum ConsumeFormat {
     Text,
     /// One JSON object on each line, with all fields. `quipu produce --format json` reads it
     Json,
+    /// CSV for a spreadsheet. Text that would be a formula begins with an apostrophe
+    Csv,
     /// The value and a newline
     Raw,
     /// An Arrow IPC stream with a column for each field, for DuckDB, Polars or pandas
@@ -85,14 +93,23 @@ impl ConsumeArgs {
             !is_arrow || (self.group.is_none() && self.last.is_none()),
             "--format arrow reads a range: use --from and --to instead of --group or --last"
         );
+        ensure!(
+            !is_arrow || self.others.is_empty(),
+            "--format arrow has the columns of one topic: read each topic separately"
+        );
         let format = match self.format {
             ConsumeFormat::Text => Format::Text,
             ConsumeFormat::Json => Format::Json,
+            ConsumeFormat::Csv => Format::Csv,
             ConsumeFormat::Raw => Format::Raw,
             ConsumeFormat::Arrow => return Ok(None),
         };
         let timestamps = self.timestamps;
-        Ok(Some(Printer { format, timestamps }))
+        Ok(Some(Printer {
+            format,
+            timestamps,
+            topics: !self.others.is_empty(),
+        }))
     }
 }
 
@@ -101,25 +118,45 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let mut decoding = Decoding::new(&args.decode, printer.format)?;
     let ConsumeArgs {
         read: mut args,
+        others,
         group,
         last,
+        decode,
         ..
     } = args;
     let client = args.connect().await?;
     decoding.connect(&client);
+    let mut selector = args.selector(&client, &decode)?;
     if let Some(group) = &group {
+        printer.print_heading()?;
         return signals::finish_on_signal(|stop| {
             group::run(&args, &client, group, Output::new(printer), decoding, stop)
         })
         .await;
     }
-    let admin = client.admin();
-    let partitions = args.partitions(&admin).await?;
     let out = Output::new(printer);
     let Some(count) = last else {
-        return print_records(args.read(&client, &partitions).await?, out, decoding).await;
+        let topics = select_topics(&args, &others, &client).await?;
+        let mut streams = Vec::new();
+        for (args, partitions) in &topics {
+            streams.push(
+                args.read(&client, partitions, args.selector(&client, &decode)?)
+                    .await?,
+            );
+        }
+        printer.print_heading()?;
+        return print_records(
+            stream::select_all(streams).boxed(),
+            out,
+            decoding,
+            args.count,
+        )
+        .await;
     };
-    let ends = last::print(&args, &client, &partitions, count, printer, &mut decoding).await?;
+    let partitions = args.partitions(&client.admin()).await?;
+    printer.print_heading()?;
+    let steps = (&mut selector, &mut decoding);
+    let ends = last::print(&args, &client, &partitions, count, printer, steps).await?;
     if !args.follow {
         return Ok(());
     }
@@ -128,11 +165,35 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let rest = rest
         .map(|(partition, end)| Assignment::new(&args.topic, partition, StartOffset::Offset(end)));
     consumer.assign(rest.collect::<Vec<_>>()).await?;
-    let batches = stream::try_unfold(consumer, |mut consumer| async move {
-        let batch = consumer.next_batch().await.transpose()?;
-        Ok(batch.map(|batch| (batch, consumer)))
-    });
-    print_records(batches.boxed(), out, decoding).await
+    let batches = stream::try_unfold(
+        (consumer, selector),
+        |(mut consumer, mut selector)| async move {
+            let Some(mut batch) = consumer.next_batch().await.transpose()? else {
+                return Ok(None);
+            };
+            selector.select(&mut batch).await?;
+            Ok(Some((batch, (consumer, selector))))
+        },
+    );
+    print_records(batches.boxed(), out, decoding, None).await
+}
+
+/// Returns the options and the partitions of each topic, once.
+async fn select_topics(
+    first: &ReadArgs,
+    others: &[String],
+    client: &Client,
+) -> Result<Vec<(ReadArgs, Vec<u32>)>> {
+    let mut topics = vec![(first.clone(), first.partitions(&client.admin()).await?)];
+    for name in others {
+        let mut args = first.clone();
+        args.topic = client.operations().resolve_topic(name).await?;
+        if topics.iter().all(|it| it.0.topic != args.topic) {
+            let partitions = args.partitions(&client.admin()).await?;
+            topics.push((args, partitions));
+        }
+    }
+    Ok(topics)
 }
 
 /// Prints records until the end. No signal handler is installed, so SIGINT and SIGTERM end the
@@ -141,7 +202,9 @@ async fn print_records(
     mut batches: BoxStream<'_, Result<ConsumerBatch>>,
     mut out: Output,
     mut decoding: Decoding,
+    count: Option<u64>,
 ) -> Result<()> {
+    let mut left = count.map_or(usize::MAX, |it| usize::try_from(it).unwrap_or(usize::MAX));
     let mut closed = pin!(output::closed());
     loop {
         let chunk = match batches.next().now_or_never() {
@@ -158,7 +221,12 @@ async fn print_records(
         let Some(mut chunk) = chunk.transpose()? else {
             return Ok(out.flush()?);
         };
-        decoding.apply(&mut chunk, usize::MAX).await?;
-        out.print(&chunk, usize::MAX)?;
+        decoding.apply(&mut chunk, left).await?;
+        out.print(&chunk, left)?;
+        left = left.saturating_sub(chunk.records.len());
+        // Each topic has its own count, and the others may wait for records.
+        if left == 0 && out.has_several_topics() {
+            return Ok(out.flush()?);
+        }
     }
 }

@@ -3,6 +3,7 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
+use quipu_console::record_csv;
 use quipu_model::{TimestampMs, batch::Record};
 
 use crate::json;
@@ -14,6 +15,9 @@ pub(crate) enum Format {
     Text,
     /// One JSON object on each line, with all fields. `quipu produce --format json` reads it
     Json,
+    /// CSV for a spreadsheet
+    #[value(skip)]
+    Csv,
     /// The value and a newline
     Raw,
 }
@@ -24,9 +28,18 @@ pub(crate) struct Printer {
     pub(crate) format: Format,
     /// Whether each line of text begins with the record's timestamp.
     pub(crate) timestamps: bool,
+    /// Whether several topics are read, so that each line of text begins with one.
+    pub(crate) topics: bool,
 }
 
 impl Printer {
+    pub(crate) fn print_heading(self) -> io::Result<()> {
+        match self.format {
+            Format::Csv => io::stdout().write_all(record_csv::HEADING.as_bytes()),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn write(
         self,
         out: &mut Vec<u8>,
@@ -36,6 +49,9 @@ impl Printer {
     ) -> io::Result<()> {
         match self.format {
             Format::Text => {
+                if self.topics {
+                    write!(out, "{topic}\t")?;
+                }
                 if self.timestamps {
                     let time = Some(record.timestamp).filter(|time| *time != TimestampMs::NONE);
                     let time = time.and_then(|time| time.to_rfc3339());
@@ -44,6 +60,7 @@ impl Printer {
                 text(out, partition, record)
             }
             Format::Json => json::write(out, topic, partition, record),
+            Format::Csv => record_csv::write(out, topic, partition, record),
             Format::Raw => {
                 out.extend_from_slice(record.value.as_deref().unwrap_or_default());
                 out.push(b'\n');
@@ -132,7 +149,11 @@ mod tests {
     fn print(format: Format, record: &Record) -> String {
         let mut out = Vec::new();
         let timestamps = false;
-        let printer = Printer { format, timestamps };
+        let printer = Printer {
+            format,
+            timestamps,
+            topics: false,
+        };
         printer.write(&mut out, "t", 3, record).unwrap();
         String::from_utf8(out).unwrap()
     }
@@ -156,6 +177,7 @@ mod tests {
         let printer = Printer {
             format: Format::Text,
             timestamps: true,
+            topics: false,
         };
         let plain = record(None, Some(b"v"));
         printer.write(&mut out, "t", 3, &plain).unwrap();

@@ -31,6 +31,10 @@ impl Output {
         }
     }
 
+    pub(crate) fn has_several_topics(&self) -> bool {
+        self.printer.topics
+    }
+
     /// Prints the first `count` records.
     pub(crate) fn print(&mut self, chunk: &ConsumerBatch, count: usize) -> io::Result<()> {
         for record in chunk.records.iter().take(count) {

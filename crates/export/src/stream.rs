@@ -46,7 +46,9 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
     let admin = client.admin();
     let partitions = args.partitions(&admin).await?;
     // Fixes positions such as `latest` before the sample takes time.
-    let batches = args.read(&client, &partitions).await?;
+    let batches = args
+        .read(&client, &partitions, args.selector(&client, decode)?)
+        .await?;
     let source = Source::cluster(client.clone(), &args.topic, args.connect.timeout);
     let selection = Selection {
         source: &source,

@@ -1,9 +1,10 @@
 //! Decodes Avro and Protobuf before `quipu consume` prints them.
 
-use std::env;
+use std::{env, mem::replace};
 
 use anyhow::{Result, ensure};
-use quipu_client::{Client, ConsumerBatch};
+use quipu_client::{Client, ConsumerBatch, Offset};
+use quipu_decode::SchemaId;
 use quipu_options::{Decode, DecodeArgs, cluster_registry};
 use quipu_registry::ValueDecoder;
 
@@ -15,6 +16,12 @@ pub(super) struct Decoding {
     decoder: Option<ValueDecoder>,
     expects_schemas: bool,
     has_warned: bool,
+    has_warned_of_plain: bool,
+    /// Whether a hint at `--decode` is still to be given.
+    may_hint: bool,
+    has_decoded: bool,
+    /// The partition and the offset of the first value that names no schema.
+    first_plain: Option<(u32, Offset)>,
 }
 
 impl Decoding {
@@ -36,6 +43,10 @@ impl Decoding {
             decoder,
             expects_schemas: args.expects_schemas(),
             has_warned: false,
+            has_warned_of_plain: false,
+            may_hint: format == Format::Text && args.decode == Decode::Auto,
+            has_decoded: false,
+            first_plain: None,
         })
     }
 
@@ -49,17 +60,40 @@ impl Decoding {
     /// Replaces Avro and Protobuf with JSON in the first `count` records.
     pub(super) async fn apply(&mut self, batch: &mut ConsumerBatch, count: usize) -> Result<()> {
         let Some(decoder) = &mut self.decoder else {
+            let first = batch.records.first().and_then(|it| it.value.as_deref());
+            // Registries count their ids from 1, and other binary values rarely begin like one.
+            let id = first
+                .and_then(SchemaId::split)
+                .filter(|it| (1..1 << 20).contains(&it.0.get()));
+            if id.is_some() && std::mem::take(&mut self.may_hint) {
+                eprintln!("note: the values seem to name a schema: --decode shows them as JSON");
+            }
             return Ok(());
         };
         for record in batch.records.iter_mut().take(count) {
-            if let Some(error) = decoder.convert(record).await?
-                && !std::mem::replace(&mut self.has_warned, true)
-            {
+            let (stored, place) = (record.value.clone(), (batch.partition, record.offset));
+            let warning = match decoder.convert(record).await? {
+                Some(error) => (!replace(&mut self.has_warned, true))
+                    .then(|| (place, escape(&error.to_string()))),
+                None => {
+                    if stored != record.value {
+                        self.has_decoded = true;
+                    } else if stored.is_some()
+                        && !record
+                            .headers
+                            .iter()
+                            .any(|it| it.key == "__value_schema_id")
+                    {
+                        self.first_plain.get_or_insert(place);
+                    }
+                    let odd = self.first_plain.filter(|_| self.has_decoded);
+                    let odd = odd.filter(|_| !replace(&mut self.has_warned_of_plain, true));
+                    odd.map(|it| (it, "the value names no schema, unlike others".to_owned()))
+                }
+            };
+            if let Some(((partition, offset), problem)) = warning {
                 eprintln!(
-                    "warning: offset {} of partition {}: {}; such values are printed as they are stored",
-                    record.offset,
-                    batch.partition,
-                    escape(&error.to_string())
+                    "warning: offset {offset} of partition {partition}: {problem}; such values are printed as they are stored"
                 );
             }
         }

@@ -10,10 +10,13 @@ use anyhow::Result;
 use quipu_client::{
     Assignment, Client, ConsumerBatch, EndOffset, Offset, OffsetSpec, StartOffset, TimestampMs,
 };
-use quipu_options::ReadArgs;
+use quipu_options::{ReadArgs, Selector};
 
 use super::decoding::Decoding;
 use crate::format::Printer;
+
+/// A search for rare records would take long in steps that begin with one offset.
+const FIRST_SEARCH_STEP: u64 = 1024;
 
 /// A printed record. Lines sort by timestamp, then by position.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -33,10 +36,15 @@ struct NewestRecords {
 }
 
 impl NewestRecords {
-    fn add(&mut self, chunk: &ConsumerBatch) -> Result<()> {
+    /// With a `floor`, no record sorts before an earlier one of its partition.
+    fn add(&mut self, chunk: &ConsumerBatch, mut floor: Option<&mut TimestampMs>) -> Result<()> {
         for record in &chunk.records {
+            let timestamp = floor.as_deref_mut().map_or(record.timestamp, |floor| {
+                *floor = record.timestamp.max(*floor);
+                *floor
+            });
             if self.lines.len() == self.count {
-                let order = (record.timestamp, chunk.partition, record.offset);
+                let order = (timestamp, chunk.partition, record.offset);
                 match self.lines.peek() {
                     Some(Reverse(it)) if (it.timestamp, it.partition, it.offset) < order => {
                         self.lines.pop()
@@ -48,7 +56,7 @@ impl NewestRecords {
             let (topic, partition) = (&chunk.topic, chunk.partition);
             self.printer.write(&mut text, topic, partition, record)?;
             self.lines.push(Reverse(Line {
-                timestamp: record.timestamp,
+                timestamp,
                 partition,
                 offset: record.offset,
                 text,
@@ -65,6 +73,8 @@ struct Search {
     /// The offset from which the partition has been read.
     start: Offset,
     found: usize,
+    /// The newest timestamp among the matches of the current step.
+    newest_match: TimestampMs,
 }
 
 async fn search(
@@ -72,13 +82,15 @@ async fn search(
     client: &Client,
     mut searches: BTreeMap<u32, Search>,
     newest: &mut NewestRecords,
-    decoding: &mut Decoding,
+    (selector, decoding): (&mut Selector, &mut Decoding),
 ) -> Result<()> {
-    let mut step = newest.count as u64;
+    let is_search = selector.has_conditions();
+    let mut step = (newest.count as u64).max(if is_search { FIRST_SEARCH_STEP } else { 0 });
     while !searches.is_empty() {
         let mut assignments = Vec::new();
         for (partition, search) in &mut searches {
             let end = search.start;
+            search.newest_match = TimestampMs::NONE;
             search.start = Offset::new(end.get().saturating_sub(step)).max(search.earliest);
             let start = StartOffset::Offset(search.start);
             let assignment = Assignment::new(&args.topic, *partition, start);
@@ -87,15 +99,18 @@ async fn search(
         let mut consumer = client.consumer(args.consumer_config());
         consumer.assign(assignments).await?;
         while let Some(mut chunk) = consumer.next_batch().await.transpose()? {
+            selector.select(&mut chunk).await?;
             decoding.apply(&mut chunk, usize::MAX).await?;
-            newest.add(&chunk)?;
             if let Some(search) = searches.get_mut(&chunk.partition) {
+                // The last record of a key is the one that compaction keeps, whatever its time.
+                newest.add(&chunk, is_search.then_some(&mut search.newest_match))?;
                 search.found += chunk.records.len();
             }
         }
         searches.retain(|_, search| search.found < newest.count && search.start > search.earliest);
         step = step.saturating_mul(2);
     }
+    selector.clear_progress();
     Ok(())
 }
 
@@ -107,7 +122,7 @@ pub(super) async fn print(
     partitions: &[u32],
     count: usize,
     printer: Printer,
-    decoding: &mut Decoding,
+    steps: (&mut Selector, &mut Decoding),
 ) -> Result<Vec<(u32, Offset)>> {
     let admin = client.admin();
     let held_back = args.transaction_warning(&admin, partitions).await;
@@ -118,6 +133,7 @@ pub(super) async fn print(
             earliest: earliest.await?.offset,
             start: args.readable_end(&admin, *partition).await?,
             found: 0,
+            newest_match: TimestampMs::NONE,
         };
         ends.push((*partition, search.start));
         searches.insert(*partition, search);
@@ -127,7 +143,7 @@ pub(super) async fn print(
         printer,
         lines: BinaryHeap::new(),
     };
-    search(args, client, searches, &mut newest, decoding).await?;
+    search(args, client, searches, &mut newest, steps).await?;
     let mut out = stdout().lock();
     // The heap contains reversed lines, so its ascending order is from the newest to the oldest.
     for Reverse(line) in newest.lines.into_sorted_vec().into_iter().rev() {

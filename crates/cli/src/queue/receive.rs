@@ -171,6 +171,7 @@ fn print(record: ConsumerRecord, format: Format) -> io::Result<()> {
     };
     let mut line = Vec::new();
     let printer = Printer {
+        topics: false,
         format,
         timestamps: false,
     };

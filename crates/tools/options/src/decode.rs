@@ -50,8 +50,8 @@ pub struct DecodeArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Decode {
-    /// Follow --registry or a schema file. Without them, columns come from the cluster's registry
-    /// or from JSON, and other values stay raw
+    /// Follow --registry or a schema file. Without them, `consume` prints the stored bytes, and
+    /// columns come from the cluster's registry or from JSON
     Auto,
     /// Values that name a schema in the cluster's registry, or in --registry
     Registry,

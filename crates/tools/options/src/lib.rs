@@ -24,4 +24,4 @@ pub use export::{ExportArgs, ExportFormat};
 pub use log::LogArgs;
 pub use login::LoginArgs;
 pub use option_order::AnyOrder;
-pub use read::{ReadArgs, select_partitions, warn_of_open_transactions};
+pub use read::{ReadArgs, Selector, select_partitions, warn_of_open_transactions};

@@ -2,6 +2,7 @@
 
 mod batches;
 mod merge;
+mod selector;
 pub(crate) mod times;
 pub(crate) mod transactions;
 mod windows;
@@ -15,12 +16,12 @@ use quipu_client::{
 };
 
 use self::times::TimeRange;
-pub use self::transactions::warn_of_open_transactions;
-use crate::connect::ConnectArgs;
+pub use self::{selector::Selector, transactions::warn_of_open_transactions};
+use crate::{connect::ConnectArgs, decode::DecodeArgs};
 
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub struct ReadArgs {
     /// The topic to read, or the name of a queue or a stream
     pub topic: String,
@@ -46,8 +47,12 @@ pub struct ReadArgs {
     /// Merge the partitions by timestamp. Each partition keeps its order
     #[arg(long, conflicts_with = "follow")]
     merge_by_time: bool,
+    /// Select records, such as key=ada, header.source=web or 'order.amount>=100'. The operators are
+    /// = != < <= > >= and ~ for a regular expression. Can be repeated, and all must hold
+    #[arg(long = "where", value_name = "CONDITION")]
+    conditions: Vec<String>,
     /// Stop after N records
-    #[arg(long, value_name = "N")]
+    #[arg(long, short = 'n', value_name = "N")]
     pub count: Option<u64>,
     /// Wait for new records at the end of the topic
     #[arg(long, short)]
@@ -82,6 +87,10 @@ impl ReadArgs {
             self.topic = client.operations().resolve_topic(&self.topic).await?;
             Ok(client)
         })
+    }
+
+    pub fn selector(&self, client: &Client, decode: &DecodeArgs) -> Result<Selector> {
+        Selector::new(&self.conditions, client, decode, self.follow)
     }
 
     pub fn consumer_config(&self) -> ConsumerConfig {

@@ -9,7 +9,7 @@ use futures::{
 use quipu_client::{Client, Consumer, ConsumerBatch, Offset, StartOffset};
 
 use super::{
-    MAX_CONCURRENT_LOOKUPS, ReadArgs,
+    MAX_CONCURRENT_LOOKUPS, ReadArgs, Selector,
     merge::{self, Merge},
     windows::{WindowReader, Windows},
 };
@@ -21,6 +21,7 @@ impl ReadArgs {
         &'a self,
         client: &'a Client,
         partitions: &'a [u32],
+        selector: Selector,
     ) -> BoxFuture<'a, Result<BoxStream<'a, Result<ConsumerBatch>>>> {
         Box::pin(async move {
             self.check(&client.admin(), partitions).await?;
@@ -28,6 +29,7 @@ impl ReadArgs {
                 args: self,
                 client,
                 partitions,
+                selector,
                 held_back: self.transaction_warning(&client.admin(), partitions).await,
                 order: self.start(client, partitions).await?,
                 left: self.count.unwrap_or(u64::MAX),
@@ -78,6 +80,7 @@ struct Read<'a> {
     client: &'a Client,
     partitions: &'a [u32],
     order: Order<'a>,
+    selector: Selector,
     /// The warning about open transactions. It applies only if the read reaches its end.
     held_back: Option<String>,
     /// The number of records that `--count` still allows.
@@ -87,7 +90,12 @@ struct Read<'a> {
 impl Read<'_> {
     async fn next(&mut self) -> Result<Option<ConsumerBatch>> {
         let batch = match &mut self.order {
-            _ if self.left == 0 => return Ok(None),
+            _ if self.left == 0 => {
+                if self.selector.has_conditions() {
+                    eprintln!("the search has stopped at --count: more records may match");
+                }
+                return Ok(None);
+            }
             Order::Arrival(consumer) => consumer.next_batch().await.transpose()?,
             Order::Time(merge, _) => merge.next().await?,
         };
@@ -97,6 +105,7 @@ impl Read<'_> {
         };
         let times = self.args.times();
         times.filter(&mut batch.records);
+        self.selector.select(&mut batch).await?;
         batch
             .records
             .truncate(usize::try_from(self.left).unwrap_or(usize::MAX));
@@ -106,6 +115,7 @@ impl Read<'_> {
     }
 
     async fn finish(&mut self) {
+        self.selector.clear_progress();
         if let Some(warning) = &self.held_back {
             eprintln!("{warning}");
         }
