@@ -55,6 +55,15 @@ impl ConfirmArgs {
         !self.yes && stdin().is_terminal()
     }
 
+    /// Fails unless a person or `--yes` can confirm a deletion that reaches far.
+    pub(crate) fn require_answer(&self) -> Result<()> {
+        ensure!(
+            self.yes || stdin().is_terminal(),
+            "nothing was changed: add --yes to confirm this"
+        );
+        Ok(())
+    }
+
     /// Like [`Self::ask`], for data of a topic. The answer does not apply to its successor.
     pub(crate) async fn ask_about(
         &self,
@@ -111,10 +120,8 @@ impl ApproveArgs {
     }
 
     pub(crate) fn ask(&self, question: &str) -> Result<()> {
-        ensure!(
-            self.yes || stdin().is_terminal(),
-            "nothing was changed: add --yes to confirm this"
-        );
-        ConfirmArgs { yes: self.yes }.ask(question)
+        let confirm = ConfirmArgs { yes: self.yes };
+        confirm.require_answer()?;
+        confirm.ask(question)
     }
 }

@@ -1,11 +1,15 @@
 //! `quipu topic`.
 
 mod alter;
+mod delete;
 mod figures;
+mod selection;
+mod unused;
 
 use std::{
     collections::{BTreeMap, HashMap},
     io::{Write, stdout},
+    time::Duration,
 };
 
 use anyhow::Result;
@@ -14,11 +18,10 @@ use quipu_client::{
     Client, ErrorReason, NewTopic, PartitionDescription, PartitionExtent, Topic, TopicDescription,
 };
 use quipu_console::Owners;
-use quipu_model::{IgnoredSetting, Offset};
+use quipu_model::{IgnoredSetting, TopicNotes, units::parse_duration};
 use serde_json::{Value, json};
 
 use crate::{
-    confirm::ConfirmArgs,
     connect::ConnectArgs,
     existing::{self, IfNotExists},
     owner_column::OwnerColumn,
@@ -39,7 +42,8 @@ enum TopicCommand {
 Examples:
   quipu topic create orders --partitions 6 --if-not-exists
   quipu topic create orders --config retention.ms=7d --config retention.bytes=10GiB
-  quipu topic create prices --config cleanup.policy=compact")]
+  quipu topic create prices --config cleanup.policy=compact
+  quipu topic create refunds --config quipu.team=payments --config 'quipu.purpose=Paid refunds'")]
     Create {
         /// The topic's name: 1 to 249 characters of a-z, A-Z, 0-9, '.', '_' and '-'
         name: String,
@@ -62,75 +66,41 @@ Examples:
     #[command(after_help = "\
 Examples:
   quipu topic list
+  quipu topic list --match 'test-*' --unused 30d
   quipu topic list --internal --json")]
     List {
         /// Include internal topics
         #[arg(long)]
         internal: bool,
+        /// List only the topics with such a name. * stands for any text
+        #[arg(long = "match", value_name = "PATTERN")]
+        pattern: Option<String>,
+        /// List only the topics without a record or a group's commit in this time, such as 30d
+        #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+        unused: Option<Duration>,
         #[command(flatten)]
         shared: Shared,
     },
     /// Show a topic's settings and the state of its partitions
     #[command(after_help = "\
 Examples:
-  quipu topic describe orders")]
+  quipu topic describe orders
+  quipu topic describe orders refunds --json
+  quipu topic describe --match 'orders.*'")]
     Describe {
-        /// The topic's name, or that of its queue or stream
-        name: String,
+        #[command(flatten)]
+        topics: selection::Topics,
         #[command(flatten)]
         shared: Shared,
     },
     /// Change a topic's settings or its number of replicas, or add partitions
     Alter(alter::AlterArgs),
-    /// Delete the oldest records of a partition
-    #[command(after_help = "\
-Examples:
-  quipu topic delete-records orders --partition 1 --before 1000
-  quipu topic delete-records orders --partition 1 --before latest")]
-    DeleteRecords {
-        /// The topic's name, or that of its queue or stream
-        name: String,
-        /// The partition
-        #[arg(long, value_name = "P")]
-        partition: u32,
-        /// The first offset to keep, or latest to delete all records
-        #[arg(long, value_name = "OFFSET", value_parser = parse_before)]
-        before: Before,
-        #[command(flatten)]
-        confirm: ConfirmArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
-    /// Delete a topic and all its records, with the queue or the stream that owns it
-    #[command(after_help = "\
-Examples:
-  quipu topic delete orders
-  quipu topic delete orders --yes")]
-    Delete {
-        /// The topic's name, or that of its queue or stream
-        name: String,
-        #[command(flatten)]
-        confirm: ConfirmArgs,
-        #[command(flatten)]
-        connect: ConnectArgs,
-    },
+    /// Delete the oldest records of a topic, or all of them
+    DeleteRecords(delete::RecordsArgs),
+    /// Delete topics and all their records, with the queues or the streams that own them
+    Delete(delete::TopicsArgs),
     /// Bring a topic back from a restore point, also a deleted one
     Restore(crate::remote::RestoreTopicArgs),
-}
-
-/// The end of the range of records to delete.
-#[derive(Clone, Copy, Debug)]
-enum Before {
-    Offset(Offset),
-    Latest,
-}
-
-fn parse_before(text: &str) -> Result<Before, String> {
-    if text == "latest" {
-        return Ok(Before::Latest);
-    }
-    let offset = text.parse().map(Offset::new).map(Before::Offset);
-    offset.map_err(|_| "use an offset or latest".to_owned())
 }
 
 #[derive(Debug, Args)]
@@ -180,69 +150,40 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
             };
             create(topic, existing, &shared).await
         }
-        TopicCommand::List { internal, shared } => {
+        TopicCommand::List {
+            internal,
+            pattern,
+            unused,
+            shared,
+        } => {
             let client = shared.connect.connect().await?;
-            let topics = client.admin().list_topics(internal).await?;
-            list(&topics, &Owners::read(&client).await?, shared.json)
+            let mut topics = client.admin().list_topics(internal).await?;
+            topics.retain(|it| {
+                pattern
+                    .as_ref()
+                    .is_none_or(|pattern| selection::matches(pattern, &it.name))
+            });
+            match unused {
+                Some(time) => unused::list(&client, topics, time, shared.json).await,
+                None => list(&topics, &Owners::read(&client).await?, shared.json),
+            }
         }
-        TopicCommand::Describe { name, shared } => {
-            let (client, name) = shared.connect.connect_to(&name).await?;
-            let described = figures::describe(&shared.connect, &client, &name).await?;
-            print_warnings(&client, &name, HashMap::new()).await;
-            describe(
-                &described.description,
-                &Owners::read(&client).await?,
-                shared.json,
-            )
+        TopicCommand::Describe { topics, shared } => {
+            let client = shared.connect.connect().await?;
+            let owners = Owners::read(&client).await?;
+            for (index, name) in topics.resolve(&client).await?.iter().enumerate() {
+                if index > 0 && !shared.json {
+                    writeln!(stdout())?;
+                }
+                let described = figures::describe(&shared.connect, &client, name).await?;
+                print_warnings(&client, name, HashMap::new()).await;
+                describe(&described.description, &owners, shared.json)?;
+            }
+            Ok(())
         }
         TopicCommand::Alter(args) => alter::run(args).await,
-        TopicCommand::DeleteRecords {
-            name,
-            partition,
-            before,
-            confirm,
-            connect,
-        } => {
-            let (client, name) = connect.connect_to(&name).await?;
-            let admin = client.admin();
-            let question = format!("Delete records of partition {partition} of topic {name}?");
-            confirm.ask_about(&client, &name, &question).await?;
-            let before = match before {
-                Before::Offset(offset) => Some(offset),
-                Before::Latest => None,
-            };
-            let start = admin.delete_records(&name, partition, before).await?;
-            writeln!(
-                stdout(),
-                "partition {partition} of topic {name} starts at offset {start}"
-            )?;
-            Ok(())
-        }
-        TopicCommand::Delete {
-            name,
-            confirm,
-            connect,
-        } => {
-            let (client, name) = connect.connect_to(&name).await?;
-            let admin = client.admin();
-            let described = figures::describe(&connect, &client, &name).await?;
-            let (partitions, size) = (described.description.partitions.len(), described.size());
-            let owner = match Owners::read(&client).await?.get(&name) {
-                Some(it) if it.has_messages && it.state != "deleted" => {
-                    format!(" This deletes the {} too.", it.description)
-                }
-                Some(it) => format!(" Its owner: {}.", it.description),
-                None => String::new(),
-            };
-            let question = format!(
-                "Delete topic {name} with {partitions} partition(s) and {size}?{}",
-                table::escape(&owner)
-            );
-            confirm.ask_about(&client, &name, &question).await?;
-            admin.delete_topic(&name).await?;
-            writeln!(stdout(), "deleted topic {name}")?;
-            Ok(())
-        }
+        TopicCommand::DeleteRecords(args) => delete::records(args).await,
+        TopicCommand::Delete(args) => delete::topics(args).await,
     }
 }
 
@@ -287,17 +228,45 @@ fn list(topics: &[Topic], owners: &Owners, json: bool) -> Result<()> {
         return Ok(());
     }
     let owner = OwnerColumn::new(owners, topics.iter().map(|it| it.name.as_str()));
+    // Like the owner, the notes have no columns until a topic has some.
+    let has_notes = topics
+        .iter()
+        .any(|it| it.config.keys().any(|name| TopicNotes::knows(name)));
+    let note = |text: &str| {
+        if has_notes && text.is_empty() {
+            "-"
+        } else {
+            text
+        }
+        .to_owned()
+    };
     let row = |topic: &Topic| {
+        let notes = TopicNotes::of(&topic.config);
         [
             topic.name.clone(),
             topic.partitions.to_string(),
             topic.replication_factor.to_string(),
             topic.id.clone(),
             owner.cell(&topic.name),
+            note(notes.team),
+            note(notes.purpose),
         ]
     };
     let rows: Vec<_> = topics.iter().map(row).collect();
-    let headings = ["NAME", "PARTITIONS", "REPLICAS", "ID", owner.heading()];
+    let [team, purpose] = if has_notes {
+        ["TEAM", "PURPOSE"]
+    } else {
+        [""; 2]
+    };
+    let headings = [
+        "NAME",
+        "PARTITIONS",
+        "REPLICAS",
+        "ID",
+        owner.heading(),
+        team,
+        purpose,
+    ];
     table::write(&mut out, headings, &rows)?;
     Ok(())
 }
