@@ -1,5 +1,7 @@
 //! The last column of the lists of topics and queues.
 
+use std::io::{IsTerminal, stdout};
+
 use quipu_console::Owners;
 
 /// The column is blank, and therefore invisible, unless an owner adds to the name of its topic.
@@ -29,7 +31,12 @@ impl<'a> OwnerColumn<'a> {
     }
 
     pub(crate) fn heading(&self) -> &'static str {
-        self.0.map_or("", |_| "OWNER")
+        match self.0 {
+            None => "",
+            // People take an owner for a person, but scripts know the column by that name.
+            Some(_) if stdout().is_terminal() => "USED BY",
+            Some(_) => "OWNER",
+        }
     }
 
     pub(crate) fn cell(&self, topic: &str) -> String {

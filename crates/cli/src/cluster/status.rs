@@ -276,6 +276,12 @@ fn print(
     }) = resilience
     {
         writeln!(out, "the cluster survives {survives}")?;
+        if health.nodes == 1 {
+            writeln!(
+                out,
+                "  this is no fault: a single node has no copy elsewhere"
+            )?;
+        }
         for reason in reasons {
             writeln!(out, "  why not more: {reason}")?;
         }

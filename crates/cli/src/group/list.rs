@@ -148,7 +148,7 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
     anyhow::Error::from(error).context(format!("group {name:?} is no consumer group, but {advice}"))
 }
 
-pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
+pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
     let report = client.monitor().report(&StatisticsQuery::default()).await;
@@ -167,6 +167,15 @@ pub(super) async fn run(client: &Client, json: bool) -> Result<()> {
             let row = rows.entry(key).or_default();
             row.figures.push((it.figures.clone(), it.details));
         }
+    }
+    if let Some(topic) = topic {
+        let topic = client.operations().resolve_topic(&topic).await?;
+        // A misspelled name must not look like a topic without readers.
+        client.admin().describe_topic(&topic).await?;
+        rows.retain(|_, row| {
+            row.figures.retain(|it| it.0.topic == topic);
+            !row.figures.is_empty()
+        });
     }
     for ((name, _), row) in &mut rows {
         row.has_hidden_topics = report.partial_groups.contains(*name);

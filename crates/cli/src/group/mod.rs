@@ -29,8 +29,12 @@ enum GroupCommand {
     /// List consumer groups, queues and the groups of Redis streams, with their lags
     #[command(after_help = "\
 Examples:
-  quipu group list")]
+  quipu group list
+  quipu group list --topic orders")]
     List {
+        /// List only the groups that read this topic, with their lag in it
+        #[arg(long, value_name = "NAME")]
+        topic: Option<String>,
         #[command(flatten)]
         shared: Shared,
     },
@@ -86,8 +90,8 @@ struct Shared {
 
 pub(crate) async fn run(args: GroupArgs) -> Result<()> {
     match args.command {
-        GroupCommand::List { shared } => {
-            list::run(&shared.connect.connect().await?, shared.json).await
+        GroupCommand::List { topic, shared } => {
+            list::run(&shared.connect.connect().await?, topic, shared.json).await
         }
         GroupCommand::Describe { name, shared } => {
             let client = shared.connect.connect().await?;
@@ -310,7 +314,10 @@ fn describe(
         out,
         "group {}: {} {}, members {}, lag {lag}",
         table::escape(&listing.group),
-        kind(&listing),
+        // The group has no kind until a member joins.
+        Some(kind(&listing))
+            .filter(|it| *it != "-")
+            .unwrap_or("offsets-only"),
         listing.state,
         listing.members
     )?;

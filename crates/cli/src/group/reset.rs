@@ -109,6 +109,11 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         check_queue(&client, topic, &args.name, !stored.is_empty()).await?;
     }
     ensure!(
+        !requested.is_empty() || stored.is_empty(),
+        "group {:?} has committed no offset in the selected partitions, so there is none to shift: give --topic and --to",
+        args.name
+    );
+    ensure!(
         !requested.is_empty(),
         "group {:?} has no offsets to change: check its name, or give --topic and --to",
         args.name

@@ -394,8 +394,12 @@ impl<'a> Group<'a> {
                 format!("cannot count on node {node}, which is down, behind or has a problem")
             }
             _ if self.key == METADATA_KEY => {
+                let nodes = match image.supports(crate::OPERATIONS_LEVEL) {
+                    true => "nodes",
+                    false => "upgraded nodes",
+                };
                 format!(
-                    "has {fewest} voter(s): it gets {MIN_SPREAD} as soon as {MIN_SPREAD} upgraded nodes run"
+                    "has {fewest} voter(s): it gets {MIN_SPREAD} as soon as {MIN_SPREAD} {nodes} run"
                 )
             }
             _ => format!(
