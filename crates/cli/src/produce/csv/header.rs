@@ -91,7 +91,7 @@ impl Header {
     }
 
     /// Returns `None` for a repetition of the header, which files have if they were joined.
-    pub(super) fn record(&self, row: &Row) -> Result<Option<ParsedRecord>> {
+    pub(super) fn record(&self, row: &Row, nulls: &[String]) -> Result<Option<ParsedRecord>> {
         let (columns, line) = (self.names.len(), self.line);
         ensure!(
             row.cells.len() >= columns && row.width() <= columns,
@@ -124,9 +124,10 @@ impl Header {
             value.extend((value.len() > 1).then_some(b','));
             serde_json::to_writer(&mut value, name)?;
             value.push(b':');
+            let cell = Some(cell).filter(|it| !nulls.contains(it));
             serde_json::to_writer(&mut value, &cell)?;
-            if self.key == Some(column) && !cell.is_empty() {
-                key = Some(cell.into_bytes());
+            if self.key == Some(column) {
+                key = cell.filter(|it| !it.is_empty()).map(String::into_bytes);
             }
         }
         value.push(b'}');

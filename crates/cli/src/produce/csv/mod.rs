@@ -40,6 +40,9 @@ pub(super) struct CsvArgs {
     /// The line with the names of the columns [default: the first one after any title]
     #[arg(long, value_name = "N")]
     header_line: Option<NonZeroU64>,
+    /// A cell that stands for null, such as '\N', NA or '' for an empty one. Can be repeated
+    #[arg(long, value_name = "TEXT")]
+    null: Vec<String>,
 }
 
 fn parse_delimiter(text: &str) -> Result<u8, &'static str> {
@@ -82,7 +85,7 @@ impl CsvArgs {
         while let Some(row) = next_row(&mut rows, input)? {
             check_quotes(&row)?;
             empty.add(expected_line, input.place.line - expected_line);
-            match header.record(&row)? {
+            match header.record(&row, &self.null)? {
                 Some(record) => input.push(record)?,
                 None => headers.add(input.place.line, 1),
             }

@@ -96,6 +96,7 @@ fn options_settle_what_the_file_leaves_open() {
         key_column: None,
         delimiter: Some(b';'),
         header_line: NonZeroU64::new(2),
+        null: Vec::new(),
     };
     let found = parse("Sales;March\r\na,b;2026\r\nx,y;z\r\n", &args);
     assert_eq!(found, [r#"3 - {"a,b":"x,y","2026":"z"}"#]);
@@ -214,4 +215,14 @@ fn spaces_can_follow_a_closing_quote() {
 fn a_padded_table_is_trimmed_inside_quotes_unless_a_space_precedes_them() {
     let found = parse("a, b, c\n\" x \",\" y \", \" z \"\n", &CsvArgs::default());
     assert_eq!(found, [r#"2 - {"a":"x","b":"y","c":" z "}"#]);
+}
+
+#[test]
+fn cell_that_is_named_as_null_is_no_text_and_no_key() {
+    let args = CsvArgs {
+        null: vec![r"\N".into()],
+        ..keyed()
+    };
+    let found = parse("name,city\n\\N,\n", &args);
+    assert_eq!(found, [r#"2 - {"name":null,"city":""}"#]);
 }

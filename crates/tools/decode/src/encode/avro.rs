@@ -158,7 +158,7 @@ impl<'a> Writer<'a> {
     }
 
     fn array(&mut self, value: &Value, schema: &'a Schema) -> Result<()> {
-        let items = expect(value.as_array(), value, "an array")?;
+        let items = expect(value.as_array(), value, "an array of JSON")?;
         self.long(items.len() as i64);
         items.iter().try_for_each(|it| self.value(it, schema))?;
         self.out.extend((!items.is_empty()).then_some(0));

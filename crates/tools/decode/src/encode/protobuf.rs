@@ -126,7 +126,7 @@ fn set(
         }
         Value::Map(entries)
     } else if field.is_list() {
-        let items = expect(json.as_array(), json, "an array")?.iter();
+        let items = expect(json.as_array(), json, "an array of JSON")?.iter();
         Value::List(
             items
                 .map(|it| single(it, &kind, times))

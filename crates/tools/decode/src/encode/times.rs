@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::scalars::{Result, expect, mismatch, parse};
 use crate::time::{self, Zone};
 
-const A_DATE: &str = "a date that begins with its year, such as 2026-11-24";
-const A_TIME: &str = "a time that begins with its year, such as 2026-11-24T10:00:00Z";
+const A_DATE: &str = "a valid date that begins with its year, such as 2026-11-24";
+const A_TIME: &str = "a valid time that begins with its year, such as 2026-11-24T10:00:00Z";
 /// The numbers that spreadsheets have for the days from 1968 to 2173.
 const SERIAL_DAYS: Range<i64> = 25_000..100_000;
 /// The last day of the year 9999.
