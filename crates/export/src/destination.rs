@@ -1,6 +1,6 @@
 //! The place that a topic is exported to.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use quipu_model::TopicName;
@@ -9,7 +9,7 @@ use quipu_options::{ExportArgs, ExportFormat};
 use crate::{
     files::Files,
     iceberg::Table,
-    manifest::{Manifest, Place},
+    manifest::{self, Manifest, Place},
     source::{Source, Topic},
     store::{Store, Write},
     task::{Pass, Task},
@@ -24,6 +24,14 @@ impl Destination {
     /// Sends no request.
     pub(crate) fn open(args: &ExportArgs) -> Result<Self> {
         let topic = TopicName::new(&args.topic)?;
+        if let Some(out) = args.out.as_deref().filter(|it| !it.contains("://")) {
+            let has = |name| Path::new(out).join(name).exists();
+            // Readers that search the outer export for files would count each record twice.
+            ensure!(
+                has(topic.as_str()) || !(has(manifest::PATH) || has("metadata/version-hint.text")),
+                "--out {out:?} is the export of a topic: name the folder that contains it"
+            );
+        }
         let store = args
             .out
             .as_ref()

@@ -261,6 +261,8 @@ async fn publish(args: &ExportArgs, source: &Source, ends: &BTreeMap<u32, Offset
         && !offsets.is_empty()
         && let Err(error) = admin.alter_group_offsets(group, &offsets).await
     {
-        eprintln!("warning: group {group:?} does not show the lag of the export: {error}");
+        crate::report::say_once(format!(
+            "warning: group {group:?} does not show the lag of the export, which needs Read on the group: {error}"
+        ));
     }
 }

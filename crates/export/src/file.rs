@@ -113,9 +113,13 @@ pub(crate) struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new(columns: Fields) -> Result<Self> {
+        Self::with_row_groups(columns, ROW_GROUP_BYTES)
+    }
+
+    pub(crate) fn with_row_groups(columns: Fields, row_group_bytes: usize) -> Result<Self> {
         let properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
-            .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
+            .set_max_row_group_bytes(Some(row_group_bytes))
             .set_column_dictionary_enabled("_offset".into(), false)
             .build();
         let schema = Arc::new(Schema::new(columns.clone()));
@@ -134,14 +138,24 @@ impl FileWriter {
         let footer = Footer::parse(reader.metadata(), start)?;
         let mut writer = Self::new(reader.schema().fields().clone())?;
         for batch in reader.with_batch_size(REOPEN_BATCH_ROWS).build()? {
-            writer.write(&batch?)?;
+            writer.add(&batch?)?;
         }
         Ok((writer, footer))
     }
 
-    /// Completes a file that has no place in a chain.
-    pub(crate) fn close(self) -> Result<Bytes> {
-        Ok(self.writer.into_inner()?.into())
+    pub(crate) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
+        self.decoded_bytes += batch.get_array_memory_size();
+        Ok(self.writer.write(batch)?)
+    }
+
+    /// Takes the next bytes of the file. They grow with each complete row group.
+    pub(crate) fn take_written(&mut self) -> Vec<u8> {
+        std::mem::take(self.writer.inner_mut())
+    }
+
+    /// Completes a file that has no place in a chain. Returns the bytes that are not taken yet.
+    pub(crate) fn close(self) -> Result<Vec<u8>> {
+        Ok(self.writer.into_inner()?)
     }
 
     /// Completes a file that ends at `end`. It is open if its rows take less than `open_below`
@@ -154,14 +168,13 @@ impl FileWriter {
             let pair = KeyValue::new(key.to_owned(), value);
             self.writer.append_key_value_metadata(pair);
         }
-        Ok((self.close()?, Footer { end, is_open }))
+        Ok((self.close()?.into(), Footer { end, is_open }))
     }
 }
 
 impl RowWriter for FileWriter {
-    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        self.decoded_bytes += batch.get_array_memory_size();
-        Ok(self.writer.write(batch)?)
+    async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+        self.add(batch)
     }
 
     /// The pages that are not yet compressed count in full.

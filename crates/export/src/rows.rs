@@ -17,7 +17,7 @@ use crate::{
 
 /// A file that is being built.
 pub(crate) trait RowWriter {
-    fn write(&mut self, batch: &RecordBatch) -> Result<()>;
+    async fn write(&mut self, batch: &RecordBatch) -> Result<()>;
     /// Estimates the size of the file.
     fn size(&self) -> usize;
 }
@@ -68,13 +68,13 @@ impl<'a> Rows<'a> {
         file: &mut impl RowWriter,
     ) -> Result<Stop> {
         let (mut written, full) = (Ok(()), self.task.args.file_size);
-        let read = self.read(partition, range, |batch| {
-            written = file.write(batch);
+        let read = self.read(partition, range, async |batch: &RecordBatch| {
+            written = file.write(batch).await;
             written.is_ok() && file.size() < full
         });
         let stop = read.await.unwrap_or_else(Stop::Failed);
         written?;
-        file.write(&self.finish_batch())?;
+        file.write(&self.finish_batch()).await?;
         Ok(stop)
     }
 
@@ -83,7 +83,7 @@ impl<'a> Rows<'a> {
         &mut self,
         partition: u32,
         range: &mut Range<Offset>,
-        mut write: impl FnMut(&RecordBatch) -> bool,
+        mut write: impl AsyncFnMut(&RecordBatch) -> bool,
     ) -> Result<Stop> {
         let times = self.task.args.times();
         let from = self
@@ -113,7 +113,7 @@ impl<'a> Rows<'a> {
                 }
                 debug_assert!(range.contains(&record.offset), "a record is read once");
                 range.start = record.offset.plus(1);
-                if self.table.is_full() && !write(&self.finish_batch()) {
+                if self.table.is_full() && !write(&self.finish_batch()).await {
                     return Ok(Stop::Done);
                 }
             }

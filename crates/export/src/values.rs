@@ -135,7 +135,9 @@ impl Values {
         };
         let key = match keys.decoder_for_key(record, key).await {
             Err(error) if error.is::<Forbidden>() => {
-                say_once(format!("warning: keys are not decoded: {error:#}"));
+                say_once(format!(
+                    "warning: keys are not decoded, so _decoded_key stays null in these rows for good: {error:#}"
+                ));
                 self.may_read_keys = false;
                 None
             }

@@ -123,7 +123,11 @@ impl Work {
 
     /// Fills one file from the queue. Returns what remains of each partition in it.
     async fn write_file(&self) -> Result<(Option<DataFile>, Report, Vec<(Backlog, Stop)>)> {
-        let mut writer = DataFileWriter::new(&self.columns.fields)?;
+        let mut writer = DataFileWriter::new(
+            &self.columns.fields,
+            &self.location,
+            self.columns.schema.schema_id,
+        )?;
         let (mut rows, mut parts) = (Rows::new(&self.task, &self.source), Vec::new());
         while (parts.is_empty() || writer.size() < self.task.args.file_size)
             && let Some((partition, mut range)) = self.next()
@@ -131,9 +135,7 @@ impl Work {
             let stop = rows.copy(partition, &mut range, &mut writer).await?;
             parts.push(((partition, range), stop));
         }
-        let file = writer
-            .store(&self.location, self.columns.schema.schema_id)
-            .await?;
+        let file = writer.store().await?;
         let mut report = rows.report;
         report.files = usize::from(file.is_some());
         report.bytes = file.as_ref().map_or(0, |it| it.bytes as usize);

@@ -15,19 +15,25 @@ use super::{
     manifests::{ColumnBounds, DataFile},
     names,
 };
-use crate::{file::FileWriter, rows::RowWriter};
+use crate::{file::FileWriter, rows::RowWriter, store::upload::Upload};
 
 const BOUNDED_COLUMNS: [&str; 3] = [PARTITION, "_offset", "_timestamp"];
+/// A job holds one row group in memory, and stores it before it begins the next one.
+const ROW_GROUP_BYTES: usize = 16 << 20;
 
 pub(super) struct DataFileWriter {
     writer: FileWriter,
+    upload: Upload,
+    url: String,
+    stored_bytes: usize,
     rows: i64,
     /// Each with the position of its column.
     bounds: Vec<(usize, ColumnBounds)>,
 }
 
 impl DataFileWriter {
-    pub(super) fn new(fields: &Fields) -> Result<Self> {
+    pub(super) fn new(fields: &Fields, location: &Location, schema_id: i32) -> Result<Self> {
+        let path = names::data_file(schema_id);
         let bounds = BOUNDED_COLUMNS.iter().map(|name| {
             let (at, field) = fields.find(name)?;
             let bounds = ColumnBounds {
@@ -43,7 +49,10 @@ impl DataFileWriter {
             Some((at, bounds))
         });
         Ok(Self {
-            writer: FileWriter::new(fields.clone())?,
+            writer: FileWriter::with_row_groups(fields.clone(), ROW_GROUP_BYTES)?,
+            url: location.url_of(&path),
+            upload: Upload::new(location.store.clone(), path),
+            stored_bytes: 0,
             rows: 0,
             bounds: bounds
                 .collect::<Option<_>>()
@@ -56,24 +65,21 @@ impl DataFileWriter {
     }
 
     /// Stores the file, unless it has no rows.
-    pub(super) async fn store(
-        self,
-        location: &Location,
-        schema_id: i32,
-    ) -> Result<Option<DataFile>> {
+    pub(super) async fn store(mut self) -> Result<Option<DataFile>> {
         if self.rows == 0 {
             return Ok(None);
         }
         let bytes = self.writer.close()?;
-        let length = bytes.len() as i64;
-        let url = location.put(&names::data_file(schema_id), bytes).await?;
+        let length = (self.stored_bytes + bytes.len()) as i64;
+        self.upload.write(bytes).await?;
+        self.upload.finish().await?;
         let bounds: Vec<_> = self.bounds.into_iter().map(|it| it.1).collect();
-        Ok(Some(DataFile::new(url, self.rows, length, &bounds)))
+        Ok(Some(DataFile::new(self.url, self.rows, length, &bounds)))
     }
 }
 
 impl RowWriter for DataFileWriter {
-    fn write(&mut self, batch: &RecordBatch) -> Result<()> {
+    async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let batch = conform(batch, &self.writer.columns)?;
         self.rows += batch.num_rows() as i64;
         for (at, bounds) in &mut self.bounds {
@@ -102,7 +108,10 @@ impl RowWriter for DataFileWriter {
                     .for_each(widen),
             }
         }
-        self.writer.write(&batch)
+        self.writer.add(&batch)?;
+        let written = self.writer.take_written();
+        self.stored_bytes += written.len();
+        self.upload.write(written).await
     }
 
     fn size(&self) -> usize {

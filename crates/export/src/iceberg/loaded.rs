@@ -50,7 +50,11 @@ impl Location {
     /// Returns the URL of the new file.
     pub(super) async fn put(&self, path: &str, bytes: Bytes) -> Result<String> {
         self.store.put(path, bytes).await?;
-        Ok(format!("{}/{path}", self.url.trim_end_matches('/')))
+        Ok(self.url_of(path))
+    }
+
+    pub(super) fn url_of(&self, path: &str) -> String {
+        format!("{}/{path}", self.url.trim_end_matches('/'))
     }
 
     pub(super) fn path_of(&self, url: &str) -> Result<String> {

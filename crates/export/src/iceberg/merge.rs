@@ -134,7 +134,7 @@ async fn merge_files(location: &Location, schema_id: i32, files: &[DataFile]) ->
         let columns = reader.schema().fields();
         let writer = match &mut writer {
             Some(writer) => writer,
-            none => none.insert(DataFileWriter::new(columns)?),
+            none => none.insert(DataFileWriter::new(columns, location, schema_id)?),
         };
         ensure!(
             writer.columns() == columns,
@@ -142,13 +142,10 @@ async fn merge_files(location: &Location, schema_id: i32, files: &[DataFile]) ->
             file.url
         );
         for batch in reader.with_batch_size(REOPEN_BATCH_ROWS).build()? {
-            writer.write(&batch.with_context(invalid)?)?;
+            writer.write(&batch.with_context(invalid)?).await?;
         }
     }
-    let merged = writer
-        .context("a merge has no files")?
-        .store(location, schema_id)
-        .await?;
+    let merged = writer.context("a merge has no files")?.store().await?;
     let rows: i64 = files.iter().map(|it| it.rows).sum();
     merged
         .filter(|it| it.rows == rows)

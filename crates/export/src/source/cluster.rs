@@ -13,6 +13,8 @@ use crate::transient::in_time;
 
 /// Small fetches keep the broker from sending much more than the sample.
 const SAMPLE_FETCH_BYTES: u32 = 64 << 10;
+/// A job encodes about 100 MB/s, so this covers a round trip of 80 ms.
+const BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
 pub(super) struct Cluster {
@@ -69,6 +71,7 @@ impl ClusterReader {
                 ..ConsumerConfig::default()
             },
         });
+        consumer.set_buffer_bytes(BUFFER_BYTES)?;
         let (start, end) = (
             StartOffset::Offset(range.start),
             EndOffset::Offset(range.end),

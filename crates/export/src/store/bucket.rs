@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{
     Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion,
-    aws::AmazonS3Builder, path::Path,
+    WriteMultipart, aws::AmazonS3Builder, path::Path,
 };
 use quipu_bucket::{describe_error, is_refusal, open_store, s3_builder};
 
@@ -15,6 +15,9 @@ use super::{Listed, Object, Write};
 use crate::transient::Transient;
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// S3 needs at least 5 MiB in each part but the last.
+pub(super) const PART_BYTES: usize = 8 << 20;
+const PARTS_IN_FLIGHT: usize = 2;
 const PROBE_FILE: &str = "_probe";
 
 #[derive(Clone)]
@@ -123,6 +126,27 @@ impl Bucket {
     pub(super) async fn put(&self, path: &str, bytes: Bytes) -> Result<()> {
         let written = self.store.put(&self.key(path)?, bytes.into()).await;
         written.map(drop).map_err(|it| self.classify(&it))
+    }
+
+    pub(super) async fn begin_parts(&self, path: &str) -> Result<WriteMultipart> {
+        let upload = self.store.put_multipart(&self.key(path)?).await;
+        let upload = upload.map_err(|it| self.classify(&it))?;
+        Ok(WriteMultipart::new_with_chunk_size(upload, PART_BYTES))
+    }
+
+    pub(super) async fn add_parts(&self, parts: &mut WriteMultipart, bytes: Bytes) -> Result<()> {
+        let waited = parts.wait_for_capacity(PARTS_IN_FLIGHT).await;
+        waited.map_err(|it| self.classify(&it))?;
+        parts.put(bytes);
+        Ok(())
+    }
+
+    pub(super) async fn finish_parts(&self, parts: WriteMultipart) -> Result<()> {
+        parts
+            .finish()
+            .await
+            .map(drop)
+            .map_err(|it| self.classify(&it))
     }
 
     pub(super) async fn write(

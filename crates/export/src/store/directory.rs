@@ -81,11 +81,26 @@ impl Directory {
     }
 
     pub(super) fn put(&self, path: &str, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.create(path)?;
+        self.append(path, &mut file, bytes)?;
+        self.sync(path, &file)
+    }
+
+    pub(super) fn create(&self, path: &str) -> io::Result<File> {
         let target = self.0.join(path);
-        let directory = target.parent().unwrap_or(&self.0);
-        create_durably(directory)?;
-        write_file(&target, bytes)?;
-        File::open(directory)?.sync_all()
+        create_durably(target.parent().unwrap_or(&self.0))?;
+        File::create(target)
+    }
+
+    /// The disk may be full, so a failure removes the file.
+    pub(super) fn append(&self, path: &str, file: &mut File, bytes: &[u8]) -> io::Result<()> {
+        file.write_all(bytes)
+            .inspect_err(|_| drop(self.delete(path)))
+    }
+
+    pub(super) fn sync(&self, path: &str, file: &File) -> io::Result<()> {
+        file.sync_all().inspect_err(|_| drop(self.delete(path)))?;
+        File::open(self.0.join(path).parent().unwrap_or(&self.0))?.sync_all()
     }
 
     pub(super) fn write(

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod directory;
+pub(crate) mod upload;
 
 use std::{fmt, path::Path, time::SystemTime};
 

@@ -347,3 +347,46 @@ fn one_process_exports_several_topics_and_shows_their_lag() {
         (list(0..3), vec![9])
     );
 }
+
+#[test]
+fn a_file_with_several_row_groups_is_whole() {
+    let (fixture, mut state) = (Fixture::new(1), 1_u64);
+    let mut noise = || {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
+        format!("{:08x}", state >> 32)
+    };
+    // Hexadecimal noise compresses to half of its 48 MB.
+    let line = |n| {
+        format!(
+            "{{\"n\": {n}, \"noise\": \"{}\"}}\n",
+            String::from_iter((0..3000).map(|_| noise()))
+        )
+    };
+    fixture.produce_lines(0, String::from_iter((0..2000).map(line)).as_bytes());
+    fixture.ok("export t --out out --format iceberg");
+    assert_eq!(numbers(&fixture), list(0..2000));
+    let table = Table::of(&fixture, "t");
+    let [file] = &table.files(table.current().unwrap())[..] else {
+        panic!("the table must have one file");
+    };
+    let bytes = fs::metadata(table.path(&file["file_path"])).unwrap().len();
+    assert!(
+        bytes > 20 << 20 && file["file_size_in_bytes"] == bytes,
+        "{file}"
+    );
+}
+
+#[test]
+fn an_export_inside_of_another_one_is_refused() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..1);
+    for format in ["iceberg", "parquet"] {
+        fixture.ok(&format!("export t --out {format} --format {format}"));
+        fixture.fails(
+            &format!("export t --out {format}/t --format {format}"),
+            "name the folder that contains it",
+        );
+    }
+}
