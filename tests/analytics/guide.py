@@ -24,7 +24,7 @@ def blocks(title, page="analytics"):
     return re.findall(r"^```(\w+)\n(.*?)^```$", section, re.DOTALL | re.MULTILINE)
 
 
-def follow(workspace, title, page="analytics"):
+def follow(workspace, title, page="analytics", registry="localhost:8081"):
     """Executes a section. Consecutive blocks in one language form one program."""
     code = [(language, text) for language, text in blocks(title, page) if language != "text"]
     require(code, f"the section {title} has no code")
@@ -33,7 +33,7 @@ def follow(workspace, title, page="analytics"):
     for language, group in itertools.groupby(code, lambda block: block[0]):
         program = "\n".join(text for _, text in group)
         file = workspace.directory / f"example.{language}"
-        file.write_text(program.replace("localhost:9092", workspace.cluster.bootstrap))
+        file.write_text(program.replace("localhost:9092", workspace.cluster.bootstrap).replace("localhost:8081", registry))
         printed += workspace.run(*interpreter(language, title, shown), file).decode()
     require(printed.strip() == shown.strip(), f"the section {title} shows:\n{shown}but it printed:\n{printed}")
 

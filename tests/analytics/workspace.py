@@ -19,10 +19,10 @@ SPARK_SETTINGS = {"SPARK_SUBMIT_OPTS": "-XX:+UseSerialGC -XX:TieredStopAtLevel=1
 class Workspace(contextlib.ExitStack):
     """Ends all its processes on exit. After a failure, it keeps the directory and the logs."""
 
-    def __init__(self, binary, size=1):
+    def __init__(self, binary, size=1, flags=()):
         super().__init__()
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="quipu-analytics-"))
-        self.cluster = self.enter_context(contextlib.closing(Cluster(binary, size=size)))
+        self.cluster = self.enter_context(contextlib.closing(Cluster(binary, lambda _: flags, size=size)))
         self.push(self.clean_up)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "QUIPU_"))}
         self.environment = {**inherited, **SPARK_SETTINGS, "QUIPU_BROKER": self.cluster.grpc}
