@@ -5,13 +5,13 @@ use std::{
     io::{Read, Write},
     net::TcpStream,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::Command,
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
 use quipu_proto::v1::{CreateTopicRequest, admin_client::AdminClient};
-use quipu_tests::free_address;
+use quipu_tests::{GuardedChild, free_address};
 use tempfile::TempDir;
 
 use crate::load::{self, Client};
@@ -26,7 +26,7 @@ pub struct Broker {
     http: String,
     kafka: String,
     is_secure: bool,
-    child: Option<Child>,
+    child: Option<GuardedChild>,
 }
 
 impl Broker {
@@ -62,17 +62,17 @@ impl Broker {
     /// Returns an error if the binary can't be run.
     pub fn spawn(&mut self) -> Result<()> {
         let log = File::create(self.directory.path().join("log"))?;
-        let child = Command::new(&self.binary)
+        let mut command = Command::new(&self.binary);
+        command
             .arg("dev")
             .arg("--data-dir")
             .arg(self.data_dir())
             .args(self.is_secure.then_some("--secure"))
             .args(["--grpc-listen", &self.address, "--http-listen", &self.http])
             .args(["--kafka-listen", &self.kafka])
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+            .stderr(log);
+        let child = GuardedChild::spawn(&mut command)?;
         self.child = Some(child);
         Ok(())
     }

@@ -5,12 +5,13 @@ use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use quipu_tests::GuardedChild;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{disk::Disk, network, proxy::Proxies};
@@ -37,7 +38,7 @@ pub(crate) struct Node {
     pub(crate) membership: [String; 2],
     /// The library that sets the clock of the process.
     pub(crate) clock: Option<PathBuf>,
-    pub(crate) process: Option<Child>,
+    pub(crate) process: Option<GuardedChild>,
     pub(crate) stopped: bool,
 }
 
@@ -73,7 +74,7 @@ impl Node {
                 .env("FAKETIME_CACHE_DURATION", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         }
-        let child = command
+        command
             .args(["server", "--node-id", &self.id.to_string(), "--data-dir"])
             .arg(self.data())
             .args(&self.membership)
@@ -82,10 +83,9 @@ impl Node {
             .args(["--http-listen", &self.http.to_string()])
             .args(["--kafka-listen", &self.kafka.to_string(), "--insecure"])
             .args(["--kafka-advertise", &self.kafka_proxy.to_string()])
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+            .stderr(log);
+        let child = GuardedChild::spawn(&mut command)?;
         self.process = Some(child);
         self.stopped = false;
         Ok(())

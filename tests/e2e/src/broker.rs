@@ -3,12 +3,13 @@
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    process::{Command, ExitStatus, Output},
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use quipu_testing_light::GuardedChild;
 
 use crate::{free_address, http, quipu, run};
 
@@ -121,7 +122,8 @@ impl Launch {
         let listeners = listeners
             .into_iter()
             .filter(|[flag, _]| !self.arguments.iter().any(|it| it == flag));
-        let child = Command::new("sh")
+        let mut command = Command::new("sh");
+        command
             .arg("-c")
             .arg(format!("{}\nexec \"$0\" \"$@\"", self.prelude))
             .arg(quipu())
@@ -131,10 +133,9 @@ impl Launch {
             .args(listeners.flatten())
             .args(&self.arguments)
             .env("QUIPU_TEST_NODE", u8::from(self.is_test_node).to_string())
-            .stdin(Stdio::null())
             .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+            .stderr(log);
+        let child = GuardedChild::spawn(&mut command)?;
         Ok(Broker {
             child,
             grpc,
@@ -149,7 +150,7 @@ impl Launch {
 /// A running broker. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Broker {
-    child: Child,
+    child: GuardedChild,
     grpc: String,
     http: String,
     kafka: String,
@@ -369,14 +370,6 @@ impl Broker {
             value.parse::<f64>().ok()
         });
         Ok(values.sum())
-    }
-}
-
-impl Drop for Broker {
-    fn drop(&mut self) {
-        // The broker may have exited already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

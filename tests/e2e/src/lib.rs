@@ -15,6 +15,7 @@ mod tls;
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;
 pub use ports::free_address;
+pub use quipu_testing_light::GuardedChild;
 pub use tls::encrypt;
 
 use std::{

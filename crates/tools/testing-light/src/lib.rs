@@ -11,6 +11,7 @@
 
 mod cluster;
 mod error;
+mod guarded;
 mod installed;
 mod node;
 mod port;
@@ -19,7 +20,9 @@ mod process;
 pub use cluster::Cluster;
 pub use error::{Error, Result};
 pub use installed::InstalledNode;
-// These serve `quipu-testing`, and can change in any release.
+// These serve `quipu-testing` and Quipu's own tests, and can change in any release.
+#[doc(hidden)]
+pub use guarded::GuardedChild;
 #[doc(hidden)]
 pub use node::{Node, Site, blocking};
 

@@ -3,12 +3,14 @@
 use std::{
     collections::VecDeque,
     io::{self, BufRead, BufReader},
-    os::unix::process::CommandExt,
-    process::{Child, ChildStderr, Command, Stdio},
+    process::{ChildStderr, Command, ExitStatus, Stdio},
     thread::{self, JoinHandle},
 };
 
-use crate::error::{Error, Result};
+use crate::{
+    error::{Error, Result},
+    guarded::GuardedChild,
+};
 
 /// The most lines of a log that an error quotes.
 const MAX_QUOTED_LINES: usize = 10;
@@ -17,37 +19,30 @@ const MAX_QUOTED_LINES: usize = 10;
 #[derive(Debug)]
 pub(crate) struct Process {
     node: u64,
-    child: Child,
-    guard: Option<Guard>,
+    /// `None` only while the process ends.
+    child: Option<GuardedChild>,
     /// Returns the last lines of the log.
     log: Option<JoinHandle<String>>,
 }
 
 impl Process {
     pub(crate) fn spawn(node: u64, mut command: Command) -> io::Result<Self> {
-        let guard = Guard::spawn()?;
-        let mut child = command
-            .process_group(guard.0.id().cast_signed())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::piped())
-            .spawn()?;
+        let mut child = GuardedChild::spawn(command.stdout(Stdio::null()).stderr(Stdio::piped()))?;
         let relay = |log| thread::spawn(move || relay_log(node, log));
         Ok(Self {
             node,
             log: child.stderr.take().map(relay),
-            child,
-            guard: Some(guard),
+            child: Some(child),
         })
     }
 
     pub(crate) fn has_ended(&mut self) -> bool {
-        !matches!(self.child.try_wait(), Ok(None))
+        !matches!(self.status(), Ok(None))
     }
 
     /// Blocks. Returns an error if the process had ended by itself.
     pub(crate) fn kill(mut self) -> Result<()> {
-        let status = self.child.try_wait().map_err(Error::new)?;
+        let status = self.status().map_err(Error::new)?;
         let (node, log) = (self.node, self.end());
         match status {
             None => Ok(()),
@@ -57,12 +52,13 @@ impl Process {
         }
     }
 
+    fn status(&mut self) -> io::Result<Option<ExitStatus>> {
+        self.child.as_mut().map_or(Ok(None), |it| it.try_wait())
+    }
+
     fn end(&mut self) -> String {
-        // These fail only if the process is gone.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
         // The binary can be a script, whose children keep the log open.
-        self.guard = None;
+        self.child = None;
         let log = self.log.take().and_then(|log| log.join().ok());
         log.unwrap_or_default()
     }
@@ -86,30 +82,4 @@ fn relay_log(node: u64, log: ChildStderr) -> String {
         last.push_back(format!("\n{line}"));
     }
     last.into_iter().collect()
-}
-
-/// A shell that leads a new process group, and kills that group when its input closes. The system
-/// closes the input also if the test is killed, or never drops its cluster.
-#[derive(Debug)]
-struct Guard(Child);
-
-impl Guard {
-    fn spawn() -> io::Result<Self> {
-        let shell = Command::new("/bin/sh")
-            .args(["-c", "read line; kill -s KILL 0"])
-            .process_group(0)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn();
-        let failed = |error| io::Error::other(format!("/bin/sh did not start: {error}"));
-        shell.map(Self).map_err(failed)
-    }
-}
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        // This closes the input first.
-        let _ = self.0.wait();
-    }
 }
