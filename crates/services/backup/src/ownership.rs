@@ -78,7 +78,13 @@ impl Tiering {
         }
         let sign = sign_of_life(bucket, self.cluster_id()?, self.node.now()).await;
         match sign.map_err(broker_error)? {
-            Some(sign) => Err(refused(format!("{sign}, so nothing was changed: {advice}"))),
+            Some(Life::Shown(sign)) => {
+                Err(refused(format!("{sign}, so nothing was changed: {advice}")))
+            }
+            // A stop shows nothing here, and another restore point would only start the time again.
+            Some(Life::Assumed(sign)) => Err(refused(format!(
+                "{sign}, so nothing was changed: stop all its nodes, and then wait until that time or add --force"
+            ))),
             None => Ok(()),
         }
     }
@@ -135,12 +141,17 @@ impl Tiering {
     }
 }
 
-/// Describes why another cluster seems to use the bucket.
+/// Why another cluster seems to use the bucket, in words.
+enum Life {
+    Shown(String),
+    Assumed(String),
+}
+
 async fn sign_of_life(
     bucket: &dyn Bucket,
     asker: Uuid,
     now: TimestampMs,
-) -> Result<Option<String>, BucketError> {
+) -> Result<Option<Life>, BucketError> {
     let Some(owner) = read_owner(bucket).await?.filter(|it| *it != asker) else {
         return Ok(None);
     };
@@ -149,16 +160,20 @@ async fn sign_of_life(
     if let Some((name, point)) = newest.filter(|it| !it.1.answers_inquiries) {
         let overdue = next_point_overdue_at(name.time, &point);
         if now < overdue {
-            return Ok(Some(format!(
+            return Ok(Some(Life::Assumed(format!(
                 "the owner of the bucket, the cluster {owner}, has a version that cannot be asked, and counts as running until its next restore point is overdue at {}",
                 overdue.to_rfc3339().unwrap_or_default()
-            )));
+            ))));
         }
     }
     let is_alive = is_owner_alive(bucket, asker, Duration::from_millis(latency_ms)).await?;
     let current = read_owner(bucket).await?.filter(|it| *it != asker);
     let running = current.filter(|it| is_alive || *it != owner);
-    Ok(running.map(|it| format!("the owner of the bucket, the cluster {it}, is running")))
+    Ok(running.map(|it| {
+        Life::Shown(format!(
+            "the owner of the bucket, the cluster {it}, is running"
+        ))
+    }))
 }
 
 fn next_point_overdue_at(taken: TimestampMs, point: &RestorePoint) -> TimestampMs {
