@@ -9,9 +9,9 @@ use std::{
 
 use arc_swap::{ArcSwap, Guard};
 use quipu_auth::{Identity, Policy, Proof, ResourceNames, Rights, is_alias};
-use quipu_metadata::{BrokerError, Reason};
+use quipu_metadata::{BrokerError, Reason, stream_names::key_of};
 use quipu_model::{
-    TimestampMs,
+    TimestampMs, TopicName,
     acl::{Acl, Operation, Principal, ResourceType},
 };
 
@@ -350,7 +350,7 @@ impl Caller {
             self.evaluate(|it| it.allows_resource(Operation::Describe, resource_type, &names))?;
         let shown = match names.aliases.iter().min_by_key(|it| it.len()) {
             Some(known) if is_visible && is_alias(known) => format!("{resource_type} {known:?}"),
-            _ => shown.to_string(),
+            _ => with_stream_key(shown.to_string(), name),
         };
         let principal = &self.principal;
         let message =
@@ -374,5 +374,21 @@ impl Caller {
             };
             access.audit.record(event, entry);
         }
+    }
+}
+
+/// A Redis client has typed a key, and not the name of its topic. The name alone gives that key, so
+/// it tells nothing about what exists.
+fn with_stream_key(shown: String, name: &str) -> String {
+    let topic = TopicName::new(name)
+        .ok()
+        .filter(|_| shown == format!("topic {name:?}"));
+    match topic
+        .as_ref()
+        .and_then(key_of)
+        .filter(|key| key != name.as_bytes())
+    {
+        Some(key) => format!("{shown} (the stream {:?})", String::from_utf8_lossy(&key)),
+        None => shown,
     }
 }
