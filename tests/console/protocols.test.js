@@ -52,7 +52,7 @@ test("the key of a Redis stream leads to its entries and its groups", async () =
   assert.match(await text("tbody tr"), /mailer.*Redis stream "events:signup"/s);
   await follow("mailer");
   await follow("Redis stream events:signup");
-  assert.match(await text("main"), /Owner: Redis stream "events:signup"/);
+  assert.match(await text("main"), /Used by: Redis stream "events:signup"/);
 });
 
 test("a subject shows what its latest version has changed", async () => {

@@ -67,6 +67,15 @@ test("the forms change nothing for a visitor without the right", () => {
   assert.match(review.body, /stored as typed, because you may not read the subject open-value/);
 });
 
+test("a search for fields fails for a visitor who may not read the schema", () => {
+  const schema = '{"type":"record","name":"R","fields":[{"name":"city","type":"string"}]}';
+  node.sh(`quipu topic create cities; echo '${schema}' | quipu schema register cities-value /dev/stdin --format avro`);
+  node.sh(`echo '{"city":"Lima"}' | quipu produce cities --encode; quipu acl allow ada --read --topic cities`);
+  const status = (query) => curl(`-u '${ada}'`, `/api/v1/topics/cities/${query}`).status;
+  assert.deepEqual(["search?where=city=Lima", "download?where=city=Lima", "search?where=key=a", "download?wher=a"].map(status), [403, 403, 200, 400]);
+  node.sh("quipu topic delete cities; quipu acl remove ada --read --topic cities");
+});
+
 test("a prefix of topics that opens other resources gets a warning", () => {
   assert.match(node.sh("quipu acl allow team --read --topic 'sub*' 2>&1"), /warning: .* also opens the schemas/);
   assert.match(node.sh("quipu cluster status"), /also opens the schemas/);

@@ -34,7 +34,7 @@ async function apply() {
 }
 
 test("a schema is checked before it is registered", async () => {
-  await review("/schemas", "Check or register a schema", { Subject: "orders-value", "Schema text": schema() });
+  await review("/schemas", "Check or register a schema", { "Subject, such as": "orders-value", "Schema text": schema() });
   assert.match(await text(".notice:not([hidden])"), /compatible/);
   node.sh(await apply());
   const required = { "Schema text": schema({ name: "city", type: "string" }) };
@@ -60,7 +60,7 @@ test("the form encodes, and its command stores the same record", async () => {
 });
 
 test("a record has its true bytes, and is edited with its own schema", async () => {
-  node.sh("quipu schema register orders-value /dev/stdin --format avro", schema({ name: "city", type: "string", default: "" }));
+  node.sh("cat | quipu schema register orders-value /dev/stdin --format avro", schema({ name: "city", type: "string", default: "" }));
   await page.goto("/topics/orders/records/0/0?view=hex");
   assert.match(await text("main"), /version 1 of orders-value.*6 B.*00 00 00 00 01 0a/s);
   await review("/topics/orders/records/0/0", "Edit and send again", { "Record value": '{"cents": 6}' });
@@ -94,7 +94,7 @@ test("the API encodes all records or none, and a download has each match in full
     assert.equal((await send("encode=true&subject=orders-value", range(500, (n) => ({ cents: part * 500 + n, city })))).status, 200);
   }
   await page.goto("/topics/large/records");
-  await page.getByLabel("Where").fill("cents>=100 and cents<5900");
+  await page.getByLabel("Where", { exact: true }).fill("cents>=100 and cents<5900");
   await press("Search");
   await page.getByText("The search is not complete.").waitFor();
   async function download(format) {

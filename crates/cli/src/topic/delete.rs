@@ -85,9 +85,11 @@ pub(super) async fn records(args: RecordsArgs) -> Result<()> {
                     "would delete {deleted} record(s) of topic {name}, and keep {kept}"
                 )?);
             }
-            let question = format!("Delete {deleted} record(s) of topic {name}, and keep {kept}?");
-            confirm.require_answer().context(question.clone())?;
-            question
+            let effect = format!("{deleted} record(s) of topic {name}, and keep {kept}");
+            confirm
+                .require_answer()
+                .context(format!("this would delete {effect}"))?;
+            format!("Delete {effect}?")
         }
     };
     confirm.ask_about(&client, &name, &question).await?;

@@ -65,6 +65,13 @@ impl Filter {
         self.0.is_empty()
     }
 
+    /// Returns whether a condition needs a decoded value.
+    pub fn reads_value(&self) -> bool {
+        self.0
+            .iter()
+            .any(|it| matches!(it.subject, Subject::Value(_)))
+    }
+
     /// Returns whether all conditions hold.
     pub fn matches(&self, record: &Record) -> bool {
         self.0.iter().all(|it| it.holds(record))
@@ -87,6 +94,11 @@ impl Condition {
         }
         let name = name.trim().trim_start_matches("$.").trim_start_matches('.');
         let subject = match name.split_once('.') {
+            None if ["timestamp", "offset", "partition"].contains(&name) => {
+                return Err(format!(
+                    "select records by their {name} with the range and the partition of the search, or write value.{name} for a field"
+                ));
+            }
             None if name == "key" => Subject::Key(Vec::new()),
             None if name == "value" => Subject::Value(Vec::new()),
             Some(("key", path)) => Subject::Key(steps(path)),
@@ -103,8 +115,8 @@ impl Condition {
 
     fn holds(&self, record: &Record) -> bool {
         let is_met = match &self.subject {
-            Subject::Key(path) => self.comparison.is_met(find(record.key.as_deref(), path)),
-            Subject::Value(path) => self.comparison.is_met(find(record.value.as_deref(), path)),
+            Subject::Key(path) => self.is_met_in(record.key.as_deref(), path),
+            Subject::Value(path) => self.is_met_in(record.value.as_deref(), path),
             Subject::Header(name) => {
                 let named = record.headers.iter().filter(|it| it.key == name.as_bytes());
                 let mut values = named.map(|it| find(it.value.as_deref(), &[])).peekable();
@@ -116,6 +128,32 @@ impl Condition {
         };
         is_met != self.comparison.is_negated()
     }
+
+    fn is_met_in(&self, bytes: Option<&[u8]>, path: &[String]) -> bool {
+        match find(bytes, path) {
+            Found::Missing if let Some(json) = bytes.and_then(quote_special_numbers) => {
+                self.comparison.is_met(find(Some(&json), path))
+            }
+            found => self.comparison.is_met(found),
+        }
+    }
+}
+
+/// Decoded doubles can be `NaN` or `Infinity`, which JSON lacks. Returns `None` without them.
+fn quote_special_numbers(json: &[u8]) -> Option<Vec<u8>> {
+    let (mut quoted, mut copied, mut at, mut is_text) = (Vec::new(), 0, 0, false);
+    while let Some(rest @ [first, ..]) = json.get(at..) {
+        let words = ["NaN", "Infinity", "-Infinity"];
+        if !is_text && let Some(word) = words.iter().find(|it| rest.starts_with(it.as_bytes())) {
+            quoted.extend([&json[copied..at], b"\"", word.as_bytes(), b"\""].concat());
+            at += word.len();
+            copied = at;
+        } else {
+            is_text ^= *first == b'"';
+            at += if *first == b'\\' { 2 } else { 1 };
+        }
+    }
+    (copied > 0).then(|| [&quoted, &json[copied..]].concat())
 }
 
 fn steps(path: &str) -> Vec<String> {
@@ -213,11 +251,16 @@ mod tests {
             "missing=null",
             "missing!=1",
             "at>=2026-12-24",
+            "at>@2026-12-23",
             "at<2026-12-24T06:00:00-05:00",
             "by=O'Neil and n=10",
         ] {
             assert!(holds(text, Some(ORDER)), "{text}");
         }
+        assert!(holds(
+            "n=1 and s=NaN and d=NaN",
+            Some(r#"{"d":NaN,"s":"NaN","e":-Infinity,"n":1}"#)
+        ));
         assert!(holds("value=null", None) && holds("value>9", Some("10")));
     }
 
@@ -257,6 +300,9 @@ mod tests {
             "n=1 && m=2",
             "n='a",
             "n<>1",
+            "n>1,000",
+            "at>@-1h",
+            "offset>1",
         ] {
             assert!(Filter::default().add(text).is_err(), "{text}");
         }

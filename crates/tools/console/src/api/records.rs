@@ -8,7 +8,7 @@ use axum::{
 };
 use bytes::Bytes;
 use futures::TryStreamExt;
-use http::{HeaderMap, header};
+use http::{HeaderMap, StatusCode, header};
 use quipu_client::{Offset, RecordMetadata};
 use serde_json::{Value, json};
 
@@ -60,6 +60,19 @@ pub(super) async fn download_matches(
     visit: Visit,
     TopicPath(topic): TopicPath<String>,
 ) -> Result<Response> {
+    // A misspelled condition would give a file with all records.
+    let names = [
+        "format",
+        "where",
+        "field",
+        "text",
+        "regex",
+        "in",
+        "partition",
+        "from",
+        "before",
+    ];
+    visit.params.accept_only(&names)?;
     let (is_csv, kind, extension) = match visit.params.get("format") {
         None | Some("json") => (false, "application/x-ndjson", "jsonl"),
         Some("csv") => (true, "text/csv; charset=utf-8", "csv"),
@@ -150,7 +163,11 @@ async fn encode(visit: &Visit, topic: &str, parsed: &mut [ParsedRecord]) -> Resu
         Encoded::NoSchema => {
             format!("the registry has no subject {topic}-value: name one in `subject`")
         }
-        Encoded::Unknown(reason) => reason,
+        Encoded::Unknown(reason) if visit.console.config.has_own_schemas(topic) => reason,
+        Encoded::Unknown(reason) => {
+            let message = format_args!("nothing was stored, because {reason}");
+            return Err(Error::new(StatusCode::FORBIDDEN, message));
+        }
     };
     Err(Error::invalid(format_args!(
         "nothing was stored, because {reason}"

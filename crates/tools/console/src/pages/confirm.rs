@@ -185,7 +185,7 @@ fn record_preview(new: &NewRecord) -> Markup {
                 Encoded::NoSchema if *part == Part::Value => p { "The topic has no schema, so the value is stored as typed." },
                 Encoded::NoSchema => {}
                 Encoded::Unknown(reason) => p.notice {
-                    "The " (part.name()) " is stored as typed, because " (reason) ". Consumers that expect a schema fail on it."
+                    "The " (part.name()) " is stored as typed, because " (reason) ". If it should have a schema, consumers fail on it."
                 },
             }
         }

@@ -12,6 +12,7 @@ use super::{
     table::{table, text},
 };
 use crate::{
+    config::Mode,
     params::Params,
     record_form::RecordForm,
     records::{self, Encoded, Fit, Part, Written},
@@ -42,6 +43,12 @@ pub(super) async fn page(
     // The form cannot encode with a schema that the cluster does not have.
     let can_encode = !is_foreign || (fit == Fit::Plain && key_schema.is_none());
     let form = RecordForm::of(&record, partition).filter(|_| can_encode);
+    let is_exact = match (&value_schema, &stored, &record.value) {
+        (Some(schema), Some(stored), Some(json)) if form.is_some() && visit.allows(Mode::Full) => {
+            records::encodes_to(&visit, &topic, schema, json, stored).await
+        }
+        _ => true,
+    };
     let previous = records::search_before(&visit, &topic, partition, record.offset).await?;
     let admin = visit.admin().allowing_stale_offsets();
     let end = admin
@@ -65,6 +72,7 @@ pub(super) async fn page(
         @if offset != requested { p.notice { "Offset " (requested) " has no record. This is the next one." } }
         @match &fit {
             Fit::Broken(reason) => p.notice.bad { "The record is shown as it is stored: " (reason) },
+            Fit::Hidden => p.notice { "The record is shown as it is stored, because you may not read the schema that it seems to name." },
             Fit::Plain if has_schema && stored.is_some() => p.notice.bad {
                 "The value names no known schema, although the topic has one. Consumers that expect a schema fail on it."
             },
@@ -93,8 +101,13 @@ pub(super) async fn page(
                         input type="hidden" name={ (prefix) "message" } value=(written.message);
                     }
                 }
+                @if !is_exact {
+                    p.notice { "This JSON does not give the stored bytes again. For example, it does not tell the number types of a union apart. A copy keeps the bytes." }
+                }
                 (record_fields(form, has_schema || value_schema.is_some()))
             }))
+        } @else if visit.allows(Mode::Full) {
+            p.muted { "The record cannot be edited here, because a form would change some of its bytes." }
         }
         (layout::action(&visit, "Copy to a topic", &copy, html! {
             label { "Target topic" input name="to" required; }

@@ -96,7 +96,7 @@ async fn subjects(visit: &Visit) -> Result<Markup> {
         }
     };
     let empty = html! {
-        p { "There are no schemas. Serializers register them, and so does this command:" }
+        p { "There are no schemas that you may see. Serializers register them, and so does this command:" }
         (layout::commands("quipu schema register orders-value order.avsc"))
     };
     Ok(html! {

@@ -4,7 +4,7 @@ use std::{
     collections::HashSet,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -45,11 +45,12 @@ impl Part {
 const MAX_BLIND_LOOKUPS: usize = 32;
 
 /// No cache outlives the request, so each page obeys the present rights of its visitor.
-pub(crate) fn registry(visit: &Visit) -> Arc<Registry> {
+pub(crate) fn registry(visit: &Visit, was_refused: Arc<AtomicBool>) -> Arc<Registry> {
     Arc::new(Registry::of_cluster(Box::new(VisibleSchemas {
         registry: visit.client().schemas(),
         lookups: AtomicUsize::new(0),
         ids: OnceCell::new(),
+        was_refused,
     })))
 }
 
@@ -60,6 +61,8 @@ pub(crate) enum Fit {
     #[default]
     Plain,
     Decoded,
+    /// It seems to name one that the visitor may not read.
+    Hidden,
     /// It cannot be decoded, for this reason.
     Broken(String),
 }
@@ -82,15 +85,21 @@ pub(crate) struct Decoding {
     decoder: Option<ValueDecoder>,
     /// The error of the registry. It is not asked again, so that a page waits for it only once.
     failure: Option<String>,
+    /// Whether the visitor lacks the right to a schema.
+    was_refused: Arc<AtomicBool>,
 }
 
 impl Decoding {
     pub(crate) fn new(visit: &Visit, topic: &str) -> Self {
         let schemas = visit.console.config.registry.as_ref();
+        let was_refused = Arc::default();
         let configured = schemas.and_then(|it| it.decoder(topic));
         Self {
-            decoder: Some(configured.unwrap_or_else(|| registry(visit).into())),
+            decoder: Some(
+                configured.unwrap_or_else(|| registry(visit, Arc::clone(&was_refused)).into()),
+            ),
             failure: None,
+            was_refused,
         }
     }
 
@@ -101,6 +110,9 @@ impl Decoding {
         };
         match decoder.convert(record).await {
             Ok(None) if stored != record.value || names_schema_in_header(record) => Fit::Decoded,
+            Ok(Some(DecodeError::NeedsRegistry(_))) if self.was_refused.load(Relaxed) => {
+                Fit::Hidden
+            }
             // Any binary value can begin with a zero byte.
             Ok(None | Some(DecodeError::NeedsRegistry(_))) => Fit::Plain,
             Ok(Some(problem)) => Fit::Broken(problem.to_string()),
@@ -137,6 +149,7 @@ struct VisibleSchemas {
     registry: SchemaRegistry,
     lookups: AtomicUsize,
     ids: OnceCell<HashSet<u32>>,
+    was_refused: Arc<AtomicBool>,
 }
 
 impl VisibleSchemas {
@@ -171,7 +184,10 @@ impl SchemaSource for VisibleSchemas {
                 }
             };
             match found {
-                Err(error) if error.needs_upgrade() || error.is_forbidden() => Ok(None),
+                Err(error) if error.needs_upgrade() || error.is_forbidden() => {
+                    self.was_refused.fetch_or(error.is_forbidden(), Relaxed);
+                    Ok(None)
+                }
                 found => Ok(found?.map(Into::into)),
             }
         })

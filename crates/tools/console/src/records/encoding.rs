@@ -1,10 +1,12 @@
 //! Encodes the JSON of new records with registered schemas.
 
+use std::sync::Arc;
+
 use quipu_client::SchemaVersion;
 use quipu_decode::Encoder;
 use serde_json::json;
 
-use super::decoding::{Part, registry};
+use super::decoding::{Part, Written, registry};
 use crate::{
     error::{Error, Result},
     params::Params,
@@ -85,7 +87,7 @@ pub(crate) async fn encode(
     let Encoded::With(version) = &encoded else {
         return Ok(encoded);
     };
-    let (registry, id, name) = (registry(visit), version.id, part.name());
+    let (registry, id, name) = (registry(visit, Arc::default()), version.id, part.name());
     let encoder = registry
         .encoder(version.clone().into(), choice.message.as_deref())
         .await;
@@ -107,6 +109,32 @@ pub(crate) async fn encode(
         }
     }
     Ok(encoded)
+}
+
+/// Returns whether the JSON of a value gives its stored bytes again.
+pub(crate) async fn encodes_to(
+    visit: &Visit,
+    topic: &str,
+    schema: &Written,
+    json: &[u8],
+    stored: &[u8],
+) -> bool {
+    let choice = SchemaChoice {
+        subject: None,
+        id: Some(schema.id),
+        message: Some(schema.message.clone()).filter(|it| !it.is_empty()),
+    };
+    let mut records = [ParsedRecord {
+        value: Some(json.into()),
+        ..ParsedRecord::default()
+    }];
+    let encoded = encode(visit, topic, (Part::Value, &choice), &mut records).await;
+    // The stored bytes lack the prefix if a header names their schema.
+    encoded.is_ok()
+        && records[0]
+            .value
+            .as_ref()
+            .is_some_and(|it| it.ends_with(stored))
 }
 
 /// Nobody types quotes around a key whose schema is a string.

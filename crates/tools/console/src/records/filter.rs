@@ -66,6 +66,10 @@ impl Filter {
         self.pattern.is_some() || !self.conditions.is_empty()
     }
 
+    pub(super) fn reads_value(&self) -> bool {
+        self.conditions.reads_value()
+    }
+
     pub(super) fn matches(&self, record: &StoredRecord) -> bool {
         self.has_pattern(record) && self.conditions.matches(record)
     }

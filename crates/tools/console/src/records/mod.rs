@@ -16,7 +16,7 @@ pub(crate) use self::{
     cursor::Cursor,
     decoding::{Decoding, Fit, Part, Written},
     download::download,
-    encoding::{Encoded, SchemaChoice, encode, topic_schema},
+    encoding::{Encoded, SchemaChoice, encode, encodes_to, topic_schema},
     preview::Preview,
     read::{consume, record_at},
     search::{search, search_before},

@@ -3,6 +3,7 @@
 use std::{thread, time::Duration};
 
 use futures::future::BoxFuture;
+use http::StatusCode;
 use quipu_client::{Consumer, ConsumerConfig, OffsetReset, StoredRecord};
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
@@ -75,6 +76,10 @@ impl Matcher {
             && self.filter.has_conditions()
         {
             return Err(Error::unavailable(failure));
+        }
+        if fit == Fit::Hidden && self.filter.reads_value() {
+            let message = "the values name a schema that you may not read, so their fields cannot be searched: ask for Read on the topic subject:NAME of that schema";
+            return Err(Error::new(StatusCode::FORBIDDEN, message));
         }
         Ok(self.filter.matches(record).then_some(fit))
     }

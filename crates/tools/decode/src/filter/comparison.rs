@@ -61,6 +61,14 @@ impl Comparison {
         let length = text.find(|it| !"=!<>~".contains(it)).unwrap_or(text.len());
         let (operator, operand) = text.split_at(length);
         let operand = Operand::parse(operand.trim())?;
+        let is_text = !operand.is_quoted && operand.number.is_none() && operand.micros.is_none();
+        let looks_ordered = operand
+            .text
+            .starts_with(|it: char| it.is_ascii_digit() || "@+-".contains(it));
+        // As text, 5 would be greater than 1,000.
+        if operator.starts_with(['<', '>']) && is_text && looks_ordered {
+            return Err("write a number such as 1000.5, a time such as 2026-11-24T10:00:00Z, or text in quotes".into());
+        }
         Ok(match operator {
             "=" | "==" | "!=" => Self::Equal {
                 operand,
@@ -133,7 +141,8 @@ impl Operand {
             text: text.to_owned(),
             is_quoted,
             number: Number::parse(text).filter(|_| !is_quoted),
-            micros: micros(text),
+            // Positions have this mark before a time.
+            micros: micros(text.strip_prefix('@').unwrap_or(text)),
         }
     }
 
