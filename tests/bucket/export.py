@@ -15,7 +15,7 @@ def file_system(store):
     if store.scheme == "s3":
         return store.client
     endpoint = {"blob_storage_authority": f"127.0.0.1:{store.port}", "dfs_storage_authority": f"127.0.0.1:{store.port}"}
-    return pyarrow.fs.AzureFileSystem(store.account, store.key, blob_storage_scheme="http", dfs_storage_scheme="http", **endpoint)
+    return pyarrow.fs.AzureFileSystem(store.account, account_key=store.key, blob_storage_scheme="http", dfs_storage_scheme="http", **endpoint)
 
 
 def run(stage):
@@ -38,6 +38,8 @@ def run(stage):
         draw = random.Random(1)
         noise = [draw.randbytes(12_000).hex() for _ in range(2000)]
         cluster.quipu("produce", "large", lines="".join(json.dumps({"noise": it}) + "\n" for it in noise))
-        cluster.quipu("export", "large", "--format", "iceberg", "--out", stage.url_of("lake"))
+        # Only the processes of the stage have the store's endpoint and credentials.
+        exporter = stage.start("large", stage.binary, "export", "large", "--broker", cluster.grpc, "--format", "iceberg", "--out", stage.url_of("lake"))
+        require(exporter.wait(WAIT) == 0, stage.log(exporter))
         table = ds.dataset(f"{bucket}/lake/large/data", filesystem=files).to_table()
         require(table["noise"].to_pylist() == noise, "the rows differ")

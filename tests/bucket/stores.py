@@ -57,7 +57,7 @@ class Azurite:
         }
         (stage.directory / "store").mkdir()
         options = ["--blobHost=127.0.0.1", f"--blobPort={self.port}", "--location=store", "--disableTelemetry", "--silent"]
-        server = stage.start("store", install_azurite(), *options)
+        server = stage.start("store", install_azurite(), "--skipApiVersionCheck", *options)
 
         def has_container():
             require(server.poll() is None, stage.log(server))
