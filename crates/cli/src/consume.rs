@@ -28,7 +28,7 @@ Examples:
   quipu consume orders
   quipu consume orders --last 10 --follow
   quipu consume orders --where key=ada --last 1
-  quipu consume orders --where 'amount>=100' --where header.source=web --format csv > large.csv
+  quipu consume orders --where city=Lima --where header.source=web --format csv > large.csv
   quipu consume orders refunds --follow
   quipu consume orders --from @-1h --timestamps
   quipu consume orders --from @-3h --to @-2h --exact-times --merge-by-time

@@ -97,7 +97,8 @@ Examples:
     Alter(alter::AlterArgs),
     /// Delete the oldest records of a topic, or all of them
     DeleteRecords(delete::RecordsArgs),
-    /// Delete topics and all their records, with the queues or the streams that own them
+    /// Delete topics and all their records, with the queues or the streams that own them. Several
+    /// topics need a terminal or --yes
     Delete(delete::TopicsArgs),
     /// Bring a topic back from a restore point, also a deleted one
     Restore(crate::remote::RestoreTopicArgs),

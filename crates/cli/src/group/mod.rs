@@ -5,7 +5,7 @@ mod reset;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{Write, stdout},
+    io::{IsTerminal, Write, stdout},
 };
 
 use anyhow::{Result, ensure};
@@ -314,10 +314,11 @@ fn describe(
         out,
         "group {}: {} {}, members {}, lag {lag}",
         table::escape(&listing.group),
-        // The group has no kind until a member joins.
-        Some(kind(&listing))
-            .filter(|it| *it != "-")
-            .unwrap_or("offsets-only"),
+        // A group has no kind until a member joins. Scripts know the dash, but it puzzles people.
+        match kind(&listing) {
+            "-" if stdout().is_terminal() => "(no member has joined)",
+            kind => kind,
+        },
         listing.state,
         listing.members
     )?;

@@ -42,9 +42,7 @@ pub(super) struct RecordsArgs {
 Examples:
   quipu topic delete orders
   quipu topic delete orders --yes
-  quipu topic delete --match 'test-*' --dry-run
-
-Several topics need a terminal or --yes.")]
+  quipu topic delete --match 'test-*' --dry-run")]
 pub(super) struct TopicsArgs {
     #[command(flatten)]
     topics: Topics,
