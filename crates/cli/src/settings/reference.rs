@@ -4,6 +4,8 @@
     reason = "the test reads the files of this checkout"
 )]
 
+mod commands;
+
 use std::{
     collections::BTreeMap,
     fs,
