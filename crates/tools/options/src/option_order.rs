@@ -63,12 +63,32 @@ fn reorder(root: &Command, connect: &Command, arguments: Vec<OsString>) -> Vec<O
     front
 }
 
+/// After a topic, the word behind `--decode` is a misspelled value rather than a second topic.
+fn has_topic_before_decode<P: CommandFactory>(arguments: &[OsString]) -> bool {
+    let (root, start) = (
+        P::command(),
+        arguments.iter().take_while(|it| *it != "--decode"),
+    );
+    let matches = root.clone().ignore_errors(true).try_get_matches_from(start);
+    let Some((name, given)) = matches.as_ref().ok().and_then(ArgMatches::subcommand) else {
+        return false;
+    };
+    let mut positionals = root
+        .find_subcommand(name)
+        .into_iter()
+        .flat_map(Command::get_positionals);
+    positionals.any(|it| given.contains_id(it.get_id().as_str()))
+}
+
 impl<P: Parser> Parser for AnyOrder<P> {
     fn try_parse() -> Result<Self, clap::Error> {
         let arguments = Self::arguments();
         match P::try_parse_from(&arguments) {
             // In `quipu consume --decode orders`, the option has no value, and the topic follows.
-            Err(error) if error.kind() == ErrorKind::InvalidValue => {
+            Err(error)
+                if error.kind() == ErrorKind::InvalidValue
+                    && !has_topic_before_decode::<P>(&arguments) =>
+            {
                 let complete = |word: OsString| {
                     if word == "--decode" {
                         "--decode=registry".into()
