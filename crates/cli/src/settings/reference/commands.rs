@@ -52,7 +52,7 @@ fn describe(path: &str, command: &Command, shared: &Command, page: &mut String) 
         .get_about()
         .map(ToString::to_string)
         .unwrap_or_default();
-    *page += &format!("\n{level} {path}\n\n{}.\n", wrap(&about));
+    *page += &format!("\n{level} {path}\n\n{}\n", wrap(&format!("{about}.")));
     let is_shared = |it: &Arg| {
         let is_same =
             |other: &Arg| (other.get_id(), other.get_help()) == (it.get_id(), it.get_help());
