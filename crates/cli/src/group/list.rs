@@ -152,7 +152,12 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
     let listed = client.admin().list_groups().await?;
     // A broker of the first release has no statistics.
     let report = client.monitor().report(&StatisticsQuery::default()).await;
-    let (report, mut rows) = (report.unwrap_or_default(), BTreeMap::<_, Row>::new());
+    let report = match report {
+        // Only they say who reads a topic.
+        Err(error) if topic.is_some() => return Err(error.into()),
+        report => report.unwrap_or_default(),
+    };
+    let mut rows = BTreeMap::<_, Row>::new();
     for listing in &listed {
         let family = match kind(listing) {
             "share" => GroupKind::Queue,
@@ -172,6 +177,9 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
         let topic = client.operations().resolve_topic(&topic).await?;
         // A misspelled name must not look like a topic without readers.
         client.admin().describe_topic(&topic).await?;
+        if report.partial_topics.contains(&topic) {
+            eprintln!("warning: groups that the user may not describe read topic {topic} too");
+        }
         rows.retain(|_, row| {
             row.figures.retain(|it| it.0.topic == topic);
             !row.figures.is_empty()

@@ -53,6 +53,9 @@ pub(super) async fn list(
         .iter()
         .flatten()
         .map(|it| (it, commits.get(&it.topic.name)));
+    eprintln!(
+        "note: this omits queues and streams. It does not see deleted records, readers without a group, and groups that the user may not describe"
+    );
     let mut out = stdout().lock();
     if json {
         let objects = quiet.map(|(it, commit)| {
@@ -79,9 +82,6 @@ pub(super) async fn list(
             team.unwrap_or("-").to_owned(),
         ]
     });
-    eprintln!(
-        "note: this omits queues and streams. It does not see deleted records, readers without a group, and groups that the user may not describe"
-    );
     let headings = ["NAME", "LAST RECORD", "LAST COMMIT", "BY GROUP", "TEAM"];
     Ok(table::write(&mut out, headings, &rows.collect::<Vec<_>>())?)
 }
