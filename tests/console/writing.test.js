@@ -89,6 +89,7 @@ test("the API encodes all records or none, and a download has each match in full
   assert.equal((await send("encode=true", [{ cents: 1 }])).status, 400);
   assert.equal((await send("subject=orders-value", [{ cents: 1 }])).status, 400);
   assert.equal((await send("encode=true&subject=orders-value", [{ cents: 1 }, { cents: "a" }])).status, 400);
+  assert.equal((await node.request("POST", "/topics/large/value?encode=yes", { cents: 1 })).status, 400);
   assert.deepEqual(await stored("large"), []);
   for (let part = 0; part < 12; part++) {
     assert.equal((await send("encode=true&subject=orders-value", range(500, (n) => ({ cents: part * 500 + n, city })))).status, 200);

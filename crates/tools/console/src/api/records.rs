@@ -152,7 +152,7 @@ pub(super) async fn produce_body(
 /// With `encode=true`, the value needs a schema. The key is encoded if it has one.
 async fn encode(visit: &Visit, topic: &str, parsed: &mut [ParsedRecord]) -> Result<()> {
     let params = &visit.params;
-    if params.get("encode") != Some("true") {
+    if !params.flag("encode")? {
         return Ok(());
     }
     let key = SchemaChoice::new(params, Part::Key)?;
