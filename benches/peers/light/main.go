@@ -21,7 +21,7 @@ import (
 const timeout = 2 * time.Minute
 
 var (
-	broker     = flag.String("broker", "", "the address of a broker")
+	broker     = flag.String("broker", "", "the address of a broker, or a list with commas")
 	topic      = flag.String("topic", "", "the topic")
 	partitions = flag.Int("partitions", 1, "the partitions of the topic")
 	replicas   = flag.Int("replicas", 1, "the replicas of each partition")
@@ -47,8 +47,9 @@ func eventually[T any](attempt func() (T, error)) T {
 	}
 }
 
-// placement returns the partitions of each leader. It fails while a leadership is likely to move.
-func placement(admin *kadm.Client) (map[int32][]int32, error) {
+// placement returns the partitions of each leader. It fails while a replica is out of sync, and
+// with `onlyPreferred` also while a leadership is likely to move.
+func placement(admin *kadm.Client, onlyPreferred bool) (map[int32][]int32, error) {
 	metadata, err := admin.Metadata(ctx, *topic)
 	found := metadata.Topics[*topic].Partitions
 	if err != nil || len(found) != *partitions {
@@ -56,7 +57,8 @@ func placement(admin *kadm.Client) (map[int32][]int32, error) {
 	}
 	led := map[int32][]int32{}
 	for _, it := range found.Sorted() {
-		if len(it.ISR) < *replicas || it.Leader != it.Replicas[0] {
+		isLed := it.Leader >= 0 && (!onlyPreferred || it.Leader == it.Replicas[0])
+		if len(it.ISR) < *replicas || !isLed {
 			return nil, fmt.Errorf("a partition lacks its preferred leader or a replica: %+v", it)
 		}
 		led[it.Leader] = append(led[it.Leader], it.Partition)
@@ -89,15 +91,16 @@ func main() {
 	if flag.Arg(0) == "probe" {
 		metadataAge = 500 * time.Millisecond
 	}
-	client := must(kgo.NewClient(
-		kgo.SeedBrokers(*broker), kgo.MetadataMinAge(metadataAge), kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	client := must(kgo.NewClient(append(
+		securityOptions(), kgo.SeedBrokers(strings.Split(*broker, ",")...),
+		kgo.MetadataMinAge(metadataAge), kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProduceRequestTimeout(30*time.Second),
 		// A link to a killed broker accepts a connection, and then closes it.
 		kgo.AlwaysRetryEOF(),
-	))
+	)...))
 	admin := kadm.NewClient(client)
 	admin.SetTimeoutMillis(int32(timeout.Milliseconds()))
-	settled := func() (map[int32][]int32, error) { return placement(admin) }
+	settled := func() (map[int32][]int32, error) { return placement(admin, true) }
 	switch flag.Arg(0) {
 	case "create":
 		settings := map[string]*string{}
@@ -119,6 +122,13 @@ func main() {
 		}
 	case "catch-up":
 		check(json.NewEncoder(os.Stdout).Encode(catchUp(admin, connect(client, eventually(settled)))))
+	case "paced":
+		led := eventually(func() (map[int32][]int32, error) { return placement(admin, false) })
+		check(json.NewEncoder(os.Stdout).Encode(paced(connect(client, led))))
+	case "brokers":
+		check(json.NewEncoder(os.Stdout).Encode(describeBrokers(admin)))
+	case "settings":
+		check(json.NewEncoder(os.Stdout).Encode(describeTopic(admin)))
 	case "configure":
 		configure(admin, flag.Args()[1:])
 	case "probe":
@@ -136,6 +146,7 @@ func main() {
 	case "delete":
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
-		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, configure, probe, state, count, delete or link", flag.Arg(0))
+		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, paced, brokers, "+
+			"settings, configure, probe, state, count, delete or link", flag.Arg(0))
 	}
 }

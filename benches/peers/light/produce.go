@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"log"
 	"net"
 	"slices"
 	"time"
@@ -78,7 +77,7 @@ func open(address string, producer int64, partitions []int32) *stream {
 	// Producers start at different partitions.
 	first := int(producer) * len(batches) % len(partitions)
 	return &stream{
-		socket:     must(net.Dial("tcp", address)),
+		socket:     must(dial(address)),
 		partitions: slices.Concat(partitions[first:], partitions[:first]),
 		request: kmsg.ProduceRequest{
 			Version: produceVersion, Acks: -1, TimeoutMillis: int32(timeout.Milliseconds()),
@@ -100,20 +99,34 @@ func (s *stream) advance(number int) {
 	}
 }
 
-func (s *stream) awaitResponse(input *bufio.Reader) {
+// readFrame returns a response without its length and its correlation id.
+func readFrame(input io.Reader) ([]byte, error) {
 	var header [8]byte
-	must(io.ReadFull(input, header[:]))
+	if _, err := io.ReadFull(input, header[:]); err != nil {
+		return nil, err
+	}
 	body := make([]byte, binary.BigEndian.Uint32(header[:])-4)
-	must(io.ReadFull(input, body))
+	_, err := io.ReadFull(input, body)
+	return body, err
+}
+
+func (s *stream) awaitResponse(input *bufio.Reader) error {
+	body, err := readFrame(input)
+	if err != nil {
+		return err
+	}
 	response := kmsg.ProduceResponse{Version: produceVersion}
-	check(response.ReadFrom(body))
+	if err := response.ReadFrom(body); err != nil {
+		return err
+	}
 	for _, it := range response.Topics[0].Partitions {
 		if it.ErrorCode != 0 {
-			detail := *cmp.Or(it.ErrorMessage, new(string))
-			log.Fatalf("partition %d: %v %s", it.Partition, kerr.ErrorForCode(it.ErrorCode), detail)
+			cause, detail := kerr.ErrorForCode(it.ErrorCode), *cmp.Or(it.ErrorMessage, new(string))
+			return fmt.Errorf("partition %d: %w %s", it.Partition, cause, detail)
 		}
 		s.records += *batchRecords
 	}
+	return nil
 }
 
 // run sends a request at `due`, and then one in each interval. Late requests follow at once.
@@ -134,7 +147,7 @@ func (s *stream) run(turn context.Context, due time.Time, interval time.Duration
 			sentAt[s.sent%maxInFlight], due = now, due.Add(interval)
 			s.sent++
 		case s.answered < s.sent:
-			s.awaitResponse(input)
+			check(s.awaitResponse(input))
 			s.milliseconds = append(s.milliseconds, time.Since(sentAt[s.answered%maxInFlight]).Seconds()*1e3)
 			s.answered++
 		case hasMore:
