@@ -31,6 +31,9 @@ const MARGIN: u32 = 4;
 const MAX_DELAY: Duration = HEALTHY_DELAY.saturating_mul(Stretch::MAX_FACTOR);
 /// A longer stall of one node earns it no more patience while a majority without it is quick.
 const MAX_OWN_STALL: Duration = HEALTHY_DELAY.saturating_mul(2);
+/// The same without a quick majority. The node cannot be replaced then, but a node whose peers all
+/// fall silent must still notice that it is cut off.
+const MAX_SHARED_STALL: Duration = Duration::from_secs(2);
 /// A delay that this many pings in a row have had is that of the link, and no stall.
 const LASTING_PINGS: usize = 4;
 /// A disk hangs if one flush takes this long.
@@ -89,10 +92,10 @@ struct Peer {
 }
 
 impl Peer {
-    /// Returns the round trip without long stalls.
-    fn steady_round_trip(&self) -> Duration {
+    /// Returns the round trip, in which a stall counts as `max_stall` at most.
+    fn steady_round_trip(&self, max_stall: Duration) -> Duration {
         let lasting = self.recent.iter().min().copied().unwrap_or_default();
-        self.round_trip.get().min(lasting.max(MAX_OWN_STALL))
+        self.round_trip.get().min(lasting.max(max_stall))
     }
 }
 
@@ -129,12 +132,15 @@ impl Measured {
     }
 
     /// Returns the round trip that decides when a silent node is given up. Each stall would
-    /// otherwise allow a longer one, although the others can continue without the node.
+    /// otherwise allow a longer one.
     fn patience(&self, node: NodeId, has_quick_majority: bool) -> Duration {
-        match self.peers.get(&node).filter(|_| has_quick_majority) {
-            Some(peer) => peer.steady_round_trip().min(MAX_DELAY),
-            None => self.round_trip(node),
-        }
+        let late = self.lateness.get();
+        let patience = match self.peers.get(&node) {
+            Some(peer) if has_quick_majority => peer.steady_round_trip(MAX_OWN_STALL),
+            Some(peer) => peer.steady_round_trip(MAX_SHARED_STALL).max(late),
+            None => late,
+        };
+        patience.min(MAX_DELAY)
     }
 
     fn flush_of(&self, node: NodeId) -> Duration {
@@ -165,8 +171,10 @@ impl Measured {
     /// Changes when the [`Stretch`] of a group can have changed.
     fn level(&self) -> u32 {
         let peers = self.peers.values();
-        let delays =
-            peers.flat_map(|it| [it.round_trip.get(), it.steady_round_trip(), it.report.disk]);
+        let delays = peers.flat_map(|it| {
+            let steady = [MAX_OWN_STALL, MAX_SHARED_STALL].map(|max| it.steady_round_trip(max));
+            [it.round_trip.get(), steady[0], steady[1], it.report.disk]
+        });
         let delays = delays.chain([self.lateness.get(), self.flush.get()]);
         delays.map(|delay| factor(delay) - 1).sum()
     }
@@ -454,13 +462,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stalls_earn_a_node_little_patience_beside_a_quick_majority() {
+    async fn stalls_earn_a_node_only_limited_patience() {
         for (suspect_ms, other_ms, expected) in [
             ([1, 1, 7000, 1], Some(1), (2, 2000)),
             ([1, 1000, 3000, 7000], Some(1), (2, 2000)),
             ([2000, 2000, 7000, 2000], Some(1), (8, 8000)),
-            ([1, 1, 7000, 1], Some(600), (28, 28_000)),
-            ([1, 1, 7000, 1], None, (28, 28_000)),
+            ([1, 1, 7000, 1], Some(600), (8, 8000)),
+            ([1, 1, 7000, 1], None, (8, 8000)),
+            ([7000, 7000, 7000, 7000], None, (28, 28_000)),
         ] {
             let timing = Timing::default();
             other_ms.into_iter().for_each(|it| ping(&timing, 2, it, 0));
