@@ -12,7 +12,7 @@ use quipu_proto::v1::{
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DrainNodeRequest,
     ListOffsetsRequest, ListQuotasRequest, ListTopicsRequest, PlanRebalanceRequest,
     ReassignPartitionRequest, RemoveNodeRequest, TransferLeaderRequest,
-    delete_records_request::{Before, HighWatermark},
+    delete_records_request::Before,
     list_offsets_request::{At, Earliest, Latest},
 };
 pub use quipu_proto::v1::{
@@ -332,18 +332,22 @@ impl Admin {
         partition: u32,
         before: Option<Offset>,
     ) -> Result<Offset> {
+        // With a fixed offset, the call can be repeated on the successor of a stalled leader.
         let before = match before {
-            Some(offset) => Before::Offset(offset.get()),
-            None => Before::HighWatermark(HighWatermark {}),
+            Some(offset) => offset,
+            None => {
+                let end = self.list_offset(topic, partition, OffsetSpec::Latest);
+                Box::pin(end).await?.offset
+            }
         };
         let request = DeleteRecordsRequest {
             topic: topic.to_owned(),
             partition,
-            before: Some(before),
+            before: Some(Before::Offset(before.get())),
         };
         let response = self
             .cluster
-            .call_non_idempotent(&rpc::admin::DELETE_RECORDS.with(&request))
+            .call_long_running(&rpc::admin::DELETE_RECORDS.with(&request))
             .await?;
         Ok(Offset::new(response.log_start_offset))
     }
@@ -359,7 +363,7 @@ impl Admin {
             to,
         };
         self.cluster
-            .call_non_idempotent(&rpc::admin::TRANSFER_LEADER.with(&request))
+            .call_long_running(&rpc::admin::TRANSFER_LEADER.with(&request))
             .await?;
         self.cluster.invalidate_topic(topic);
         Ok(())
