@@ -51,7 +51,7 @@ async fn statistics(client: &Client, group: &str) -> Option<Statistics> {
 }
 
 /// Waits until the figures of a group meet a condition.
-async fn group_with(
+pub(crate) async fn group_with(
     client: &Client,
     group: &str,
     condition: impl Fn(&GroupStatistics) -> bool,

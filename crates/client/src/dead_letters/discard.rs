@@ -1,9 +1,8 @@
 //! Discards dead letters.
 
 use futures::future::BoxFuture;
-use quipu_model::RedrivenOffsets;
 
-use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, sqs::push_span};
+use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, pages::Stored, sqs::push_span};
 use crate::Result;
 
 /// Marks the selected dead letters of one partition as handled, and returns their number.
@@ -11,11 +10,13 @@ pub(super) fn discard<'a>(
     queue: &'a DeadLetterQueue,
     filter: &'a DeadLetterFilter,
     partition: u32,
-    stored: RedrivenOffsets,
+    stored: Stored,
 ) -> BoxFuture<'a, Result<u64>> {
     Box::pin(async move {
         let sqs = queue.writable_sqs(partition).await?;
-        let mut letters = queue.open(filter, partition, &stored, sqs.as_ref()).await?;
+        let mut letters = queue
+            .open(filter, partition, &stored.offsets, sqs.as_ref())
+            .await?;
         let mut intent = Intent::new(queue, &mut letters, stored);
         let (before, mut count, mut spans) = (intent.handled.clone(), 0, Vec::new());
         while let Some((letter, place)) = letters.next().await? {
@@ -28,8 +29,8 @@ pub(super) fn discard<'a>(
         if let Some(sqs) = &sqs {
             sqs.remove(&spans).await?;
         }
-        if let Some(encoded) = intent.handled.encode().filter(|_| count > 0) {
-            queue.commit(partition, encoded).await?;
+        if count > 0 {
+            intent.commit(intent.handled.encode()).await?;
         }
         Ok(count)
     })

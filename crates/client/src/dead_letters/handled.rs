@@ -6,6 +6,10 @@ use quipu_model::{LetterClass, RedrivenOffsets};
 
 /// Room for the numbers of the entries to grow.
 const SLACK_BYTES: usize = 1000;
+/// A selection with three numbers of 16 digits.
+const MAX_ENTRY_BYTES: usize = 52;
+/// With this many more entries, the ranges of a long list are not the shorter form.
+const MAX_FURTHER_RANGES: usize = 1000;
 
 /// A dead letter that was not handled before.
 #[derive(Clone, Debug)]
@@ -16,29 +20,54 @@ pub(super) struct Place {
     pub(super) class: LetterClass,
 }
 
+/// The room that the handled letters need.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Size {
+    /// Brokers of all releases store them.
+    Small,
+    /// They fill at most one page.
+    Large,
+    Pages,
+}
+
+impl Size {
+    fn of(bytes: usize) -> Self {
+        match bytes {
+            _ if bytes + SLACK_BYTES > RedrivenOffsets::MAX_BYTES => Self::Pages,
+            _ if bytes + SLACK_BYTES / 10 > RedrivenOffsets::SMALL_BYTES => Self::Large,
+            _ => Self::Small,
+        }
+    }
+}
+
 /// One way to store the letters.
 #[derive(Clone, Debug)]
 struct Form {
     offsets: RedrivenOffsets,
-    /// The number of entries when the size was last checked, and that size.
+    /// The number of entries when they were last encoded, and their bytes.
     checked: (usize, usize),
 }
 
 impl Form {
-    fn bytes(&mut self) -> usize {
-        if self.checked.0 != self.offsets.entries() {
-            self.checked = (self.offsets.entries(), self.offsets.encode().len());
+    fn size(&mut self) -> Size {
+        let ((checked, bytes), entries) = (self.checked, self.offsets.entries());
+        if Size::of(bytes + entries.saturating_sub(checked) * MAX_ENTRY_BYTES) > Size::of(bytes) {
+            self.checked = (entries, self.offsets.encode().len());
         }
-        self.checked.1
+        Size::of(self.checked.1)
+    }
+
+    fn encode(&self) -> (u64, String) {
+        (self.offsets.next(), self.offsets.encode())
     }
 }
 
-/// The handled letters in two forms. A form ends when it is too large to be stored.
+/// The handled letters in two forms.
 #[derive(Clone, Debug)]
 pub(super) struct Handled {
-    /// Clients of all releases understand this form.
+    /// Clients of all releases understand this form. It ends when it is far larger than the other.
     ranges: Option<Form>,
-    selections: Option<Form>,
+    selections: Form,
     /// The first offset that was read.
     start: u64,
     /// For each class, the offset after its last letter that was left out.
@@ -53,7 +82,7 @@ impl Handled {
         };
         Self {
             ranges: Some(form.clone()),
-            selections: Some(form),
+            selections: form,
             start,
             restarts: HashMap::new(),
         }
@@ -64,38 +93,38 @@ impl Handled {
         self.restarts.insert(place.class, place.span.end);
     }
 
-    /// Adds the next letter. Returns the size of the smaller form, or `None` if neither fits.
-    pub(super) fn add(&mut self, Place { span, class }: &Place) -> Option<usize> {
-        if let Some(Form { offsets, .. }) = &mut self.ranges {
-            offsets.insert(span.clone());
+    /// Adds the next letter. Returns the size of the smaller form.
+    pub(super) fn add(&mut self, Place { span, class }: &Place) -> Size {
+        let offsets = &mut self.selections.offsets;
+        let first = self.restarts.get(class).copied().unwrap_or(self.start);
+        match span.start <= offsets.next() {
+            true => offsets.insert(span.clone()),
+            false => offsets.select(*class, first..span.end),
         }
-        if let Some(Form { offsets, .. }) = &mut self.selections {
-            let first = self.restarts.get(class).copied().unwrap_or(self.start);
-            match span.start <= offsets.next() {
-                true => offsets.insert(span.clone()),
-                false => offsets.select(*class, first..span.end),
-            }
+        let (selections, size) = (offsets.entries(), self.selections.size());
+        let Some(ranges) = &mut self.ranges else {
+            return size;
+        };
+        ranges.offsets.insert(span.clone());
+        let (other, entries) = (ranges.size(), ranges.offsets.entries());
+        if other == Size::Pages && entries > selections + MAX_FURTHER_RANGES {
+            self.ranges = None;
         }
-        let is_too_large = |it: &mut Form| it.bytes() + SLACK_BYTES > RedrivenOffsets::MAX_BYTES;
-        let forms = [&mut self.ranges, &mut self.selections];
-        let sizes = forms.into_iter().filter_map(|form| {
-            form.take_if(is_too_large);
-            form.as_mut().map(Form::bytes)
-        });
-        sizes.min()
+        size.min(other)
     }
 
-    /// Returns the offset and the metadata to commit.
-    pub(super) fn encode(&self) -> Option<(u64, String)> {
-        let forms = [&self.ranges, &self.selections].into_iter().flatten();
-        let encoded = forms.map(|it| (it.offsets.next(), it.offsets.encode()));
-        encoded.min_by_key(|(_, text)| text.len().max(RedrivenOffsets::SMALL_BYTES - SLACK_BYTES))
+    /// Returns the first offset that is not handled, and the entries after it.
+    pub(super) fn encode(&self) -> (u64, String) {
+        let selections = self.selections.encode();
+        let bearable = selections
+            .1
+            .len()
+            .max(RedrivenOffsets::SMALL_BYTES - SLACK_BYTES);
+        let ranges = self.ranges.as_ref().map(Form::encode);
+        ranges
+            .filter(|it| it.1.len() <= bearable)
+            .unwrap_or(selections)
     }
-}
-
-/// Returns whether a form of this size may outgrow what brokers up to 0.5.0 store.
-pub(super) fn is_large(bytes: usize) -> bool {
-    bytes + SLACK_BYTES / 10 > RedrivenOffsets::SMALL_BYTES
 }
 
 #[cfg(test)]
@@ -131,11 +160,11 @@ mod tests {
                     if letter.key == key && random.random_ratio(1, 500) {
                         handled.leave(&Place { span, class });
                     } else if letter.key == key {
-                        handled.add(&Place { span, class }).unwrap();
+                        handled.add(&Place { span, class });
                         done[offset as usize] = true;
                     }
                 }
-                let (next, text) = handled.encode().unwrap();
+                let (next, text) = handled.encode();
                 stored = RedrivenOffsets::decode(next, &text);
                 let found = letters.iter().map(|it| stored.has(it));
                 assert!(found.eq(done.iter().copied()), "seed {seed}");

@@ -4,52 +4,58 @@ use quipu_model::RedrivenOffsets;
 
 use super::{
     DeadLetterQueue, DeadLetterReader,
-    handled::{Handled, Place, is_large},
+    handled::{Handled, Place, Size},
+    pages::{Pages, Stored},
 };
-use crate::{Result, error::Error};
+use crate::Result;
 
 /// The letters of a partition that are handled, or about to be.
 pub(super) struct Intent<'a> {
     pub(super) queue: &'a DeadLetterQueue,
-    pub(super) partition: u32,
+    partition: u32,
     pub(super) handled: Handled,
-    /// Whether the broker has stored a text of the maximum size.
-    has_room: bool,
+    pages: Pages,
+    /// The largest size that the broker is known to store for this client.
+    room: Size,
 }
 
 impl<'a> Intent<'a> {
     pub(super) fn new(
         queue: &'a DeadLetterQueue,
         letters: &mut DeadLetterReader<'_>,
-        stored: RedrivenOffsets,
+        Stored { offsets, pages }: Stored,
     ) -> Self {
         letters.progress = Some(queue.progress.clone());
         Self {
             queue,
             partition: letters.partition,
-            handled: Handled::new(stored, letters.span_start),
-            has_room: false,
+            handled: Handled::new(offsets, letters.span_start),
+            pages,
+            room: Size::Small,
         }
     }
 
     /// Adds the next letter. `done` has those whose handling is certain.
     pub(super) async fn add(&mut self, place: &Place, done: &Handled) -> Result<()> {
-        let (partition, offset) = (self.partition, place.span.end - 1);
-        let bytes = self.handled.add(place).ok_or_else(|| {
-            Error::invalid(format_args!(
-                "the list of handled dead letters of partition {partition} is full: redrive or discard all dead letters before offset {offset} first"
-            ))
-        })?;
-        if is_large(bytes)
-            && !self.has_room
-            && let Some((next, text)) = done.encode()
-        {
-            // An older broker must refuse the size before a letter is sent. Readers skip commas.
+        let size = self.handled.add(place);
+        if size > self.room {
+            // An older broker or an ACL must refuse the size before a letter is sent.
+            let (page, (next, text)) = match size {
+                Size::Large if self.pages.is_empty() => (0, done.encode()),
+                _ => (self.pages.unused_number(), (0, String::new())),
+            };
+            // Readers skip commas.
             let padded = format!("{text:,<0$}", RedrivenOffsets::MAX_BYTES);
-            Box::pin(self.queue.commit(partition, (next, padded))).await?;
-            self.has_room = true;
+            let probe = self.queue.write_page(self.partition, page, (next, padded));
+            probe.await?;
+            self.room = size;
         }
         self.queue.progress.with(|it| it.handled += 1);
         Ok(())
+    }
+
+    /// Stores the result of [`Handled::encode`].
+    pub(super) async fn commit(&mut self, encoded: (u64, String)) -> Result<()> {
+        Box::pin(self.queue.commit(self.partition, &mut self.pages, encoded)).await
     }
 }

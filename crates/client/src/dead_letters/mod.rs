@@ -4,12 +4,11 @@ mod discard;
 mod failure_metadata;
 mod handled;
 mod intent;
+mod pages;
 mod progress;
 mod redrive;
 mod sqs;
 mod topic_name;
-
-use std::collections::HashMap;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -23,12 +22,12 @@ pub use self::{
     failure_metadata::FailureMetadata, progress::DeadLetterProgress, topic_name::dead_letter_topic,
 };
 use self::{
-    handled::Place, intent::Intent, progress::SharedProgress, redrive::PartitionRedrive,
-    sqs::SqsPartition,
+    handled::Place, intent::Intent, pages::Stored, progress::SharedProgress,
+    redrive::PartitionRedrive, sqs::SqsPartition,
 };
 use crate::{
-    Assignment, Client, ConsumerConfig, EndOffset, ErrorReason, GroupOffset, OffsetSpec,
-    ProducerConfig, QueueName, Result, StartOffset, error::Error,
+    Assignment, Client, ConsumerConfig, EndOffset, OffsetSpec, ProducerConfig, QueueName, Result,
+    StartOffset, error::Error,
 };
 
 /// A record from a dead-letter topic: the consumers of a queue could not process it.
@@ -102,8 +101,9 @@ pub struct RedriveSummary {
 /// name.
 ///
 /// Neither redriving nor discarding deletes dead letters. The offsets of the handled ones are
-/// stored as the committed offsets of the group `<topic>.redrive`. If the topic is an SQS queue,
-/// they also leave that queue, and those that have left it count as handled.
+/// stored as the committed offsets of the group `<topic>.redrive`. A long list continues in the
+/// groups `<topic>.redrive.1`, `.2` and so on. If the topic is an SQS queue, the letters also leave
+/// that queue, and those that have left it count as handled.
 ///
 /// # Example
 ///
@@ -161,13 +161,13 @@ impl DeadLetterQueue {
         filter: &DeadLetterFilter,
         mut visit: impl FnMut(DeadLetter) -> bool,
     ) -> Result<()> {
-        for (partition, redriven_offsets) in self.partitions(filter).await? {
+        for (partition, stored) in self.partitions(filter).await? {
             let sqs = match SqsPartition::find(&self.client, &self.topic, partition).await {
                 Err(error) if error.is_forbidden() => None,
                 found => found?,
             };
             let mut letters = self
-                .open(filter, partition, &redriven_offsets, sqs.as_ref())
+                .open(filter, partition, &stored.offsets, sqs.as_ref())
                 .await?;
             while let Some((letter, _)) = letters.next().await? {
                 if !visit(letter) {
@@ -193,15 +193,15 @@ impl DeadLetterQueue {
     ///
     /// # Errors
     /// Returns an error if the dead-letter topic cannot be read or an original topic cannot be
-    /// written. Also returns an error if about a thousand keys or single letters of a partition
-    /// were handled while older letters remain. Dead letters whose records were acknowledged before
-    /// the error stay redriven.
+    /// written. Dead letters whose records were acknowledged before the error stay redriven.
     pub async fn redrive(&self, filter: &DeadLetterFilter) -> Result<RedriveSummary> {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();
         for (partition, stored) in self.begin(filter).await? {
             let sqs = self.writable_sqs(partition).await?;
-            let mut letters = self.open(filter, partition, &stored, sqs.as_ref()).await?;
+            let mut letters = self
+                .open(filter, partition, &stored.offsets, sqs.as_ref())
+                .await?;
             PartitionRedrive::new(Intent::new(self, &mut letters, stored), &producer, sqs)
                 .run(letters, &mut summary)
                 .await?;
@@ -214,8 +214,8 @@ impl DeadLetterQueue {
     /// redriven ones: they are not counted, listed or sent back.
     ///
     /// # Errors
-    /// Returns an error if the dead-letter topic cannot be read, or at the limit of
-    /// [`Self::redrive`]. Each partition changes completely or not at all.
+    /// Returns an error if the dead-letter topic cannot be read. Each partition changes completely
+    /// or not at all.
     pub async fn discard(&self, filter: &DeadLetterFilter) -> Result<u64> {
         let mut count = 0;
         for (partition, handled) in self.begin(filter).await? {
@@ -249,17 +249,8 @@ impl DeadLetterQueue {
         }
     }
 
-    async fn commit(&self, partition: u32, (next, metadata): (u64, String)) -> Result<()> {
-        let offset = GroupOffset {
-            metadata,
-            ..GroupOffset::new(&self.topic, partition, Offset::new(next))
-        };
-        let admin = self.client.admin();
-        admin.alter_group_offsets(&self.group(), &[offset]).await
-    }
-
     /// Like [`Self::partitions`], and resets the progress.
-    async fn begin(&self, filter: &DeadLetterFilter) -> Result<Vec<(u32, RedrivenOffsets)>> {
+    async fn begin(&self, filter: &DeadLetterFilter) -> Result<Vec<(u32, Stored)>> {
         let (admin, partitions) = (self.client.admin(), self.partitions(filter).await?);
         let mut progress = DeadLetterProgress::default();
         for (partition, handled) in &partitions {
@@ -268,7 +259,7 @@ impl DeadLetterQueue {
             let first = filter
                 .from
                 .unwrap_or_default()
-                .max(Offset::new(handled.next()));
+                .max(Offset::new(handled.offsets.next()));
             progress.total += filter.to.unwrap_or(latest).min(latest).since(first);
         }
         self.progress.with(|it| *it = progress);
@@ -279,7 +270,7 @@ impl DeadLetterQueue {
     fn partitions<'a>(
         &'a self,
         filter: &'a DeadLetterFilter,
-    ) -> BoxFuture<'a, Result<Vec<(u32, RedrivenOffsets)>>> {
+    ) -> BoxFuture<'a, Result<Vec<(u32, Stored)>>> {
         Box::pin(async move {
             let admin = self.client.admin();
             let known = admin.describe_topic(&self.topic).await?.partitions.len();
@@ -292,38 +283,19 @@ impl DeadLetterQueue {
                     known.saturating_sub(1)
                 )));
             }
-            let mut stored = self.fetch_redriven_offsets().await?;
+            let mut stored = self.load().await?;
             let mut partitions = Vec::new();
             let meant = (0..)
                 .take(known)
                 .filter(|partition| filter.partition.is_none_or(|only| only == *partition));
             for partition in meant {
-                let mut redriven_offsets = stored.remove(&partition).unwrap_or_default();
+                let mut handled = stored.remove(&partition).unwrap_or_default();
                 let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
-                redriven_offsets.advance_to(earliest.await?.offset.get());
-                partitions.push((partition, redriven_offsets));
+                handled.offsets.advance_to(earliest.await?.offset.get());
+                partitions.push((partition, handled));
             }
             Ok(partitions)
         })
-    }
-
-    fn group(&self) -> String {
-        format!("{}{}", self.topic, RedrivenOffsets::GROUP_SUFFIX)
-    }
-
-    async fn fetch_redriven_offsets(&self) -> Result<HashMap<u32, RedrivenOffsets>> {
-        let offsets = match self.client.admin().list_group_offsets(&self.group()).await {
-            Err(error) if error.is(ErrorReason::UnknownGroup) => Vec::new(),
-            offsets => offsets?,
-        };
-        let mine = offsets
-            .into_iter()
-            .filter(|offset| offset.topic == self.topic);
-        let redriven_offsets = mine.map(|stored| {
-            let redriven_offsets = RedrivenOffsets::decode(stored.offset.get(), &stored.metadata);
-            (stored.partition, redriven_offsets)
-        });
-        Ok(redriven_offsets.collect())
     }
 
     fn open<'a: 'b, 'b>(

@@ -158,8 +158,8 @@ impl<'a> PartitionRedrive<'a> {
                 }
             }
         }
-        if let Some(encoded) = self.redriven.encode().filter(|_| acknowledged > 0) {
-            self.queue.commit(self.sent.partition, encoded).await?;
+        if acknowledged > 0 {
+            self.sent.commit(self.redriven.encode()).await?;
             if let Some(sqs) = &self.sqs {
                 sqs.remove(&spans).await?;
             }

@@ -4,6 +4,9 @@
 //! The text is a list with commas. An entry is an offset `7`, a range `7-9`, or a *selection*
 //! `~CLASS.FIRST.LENGTH` in hexadecimal: all letters of one [`LetterClass`] in a range. A selection
 //! has the same size however many other letters lie between its own.
+//!
+//! An entry `#N` names a *page*: further entries in the metadata of the same partition in another
+//! group. Page 0 is the one with the committed offset, and only it names others.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -51,11 +54,43 @@ pub struct RedrivenOffsets {
 
 impl RedrivenOffsets {
     /// The name of a dead-letter topic and this suffix form the group that stores the offsets.
-    pub const GROUP_SUFFIX: &str = ".redrive";
+    const GROUP_SUFFIX: &str = ".redrive";
     /// The maximum size of the text. Kafka's protocol has strings of at most 32,767 bytes.
     pub const MAX_BYTES: usize = 32_000;
     /// The maximum size that brokers up to 0.5.0 store.
     pub const SMALL_BYTES: usize = 4096;
+
+    /// Returns the group that stores a page for a dead-letter topic.
+    pub fn group_of(topic: &str, page: u32) -> String {
+        match page {
+            0 => format!("{topic}{}", Self::GROUP_SUFFIX),
+            _ => format!("{topic}{}.{page}", Self::GROUP_SUFFIX),
+        }
+    }
+
+    /// Returns the dead-letter topic if a group has the name of a page.
+    pub fn topic_of(group: &str) -> Option<&str> {
+        let (topic, rest) = group.rsplit_once(Self::GROUP_SUFFIX)?;
+        let page = rest.strip_prefix('.').and_then(|it| it.parse::<u32>().ok());
+        (rest.is_empty() || page.is_some()).then_some(topic)
+    }
+
+    /// Returns the pages that the text of page 0 names.
+    pub fn pages_in(text: &str) -> impl Iterator<Item = u32> {
+        let numbers = text.split(',').filter_map(|it| it.strip_prefix('#'));
+        numbers.filter_map(|it| it.parse().ok().filter(|page| *page > 0))
+    }
+
+    /// Adds the letters of a further page.
+    pub fn add_page(&mut self, text: &str) {
+        let page = Self::decode(0, text);
+        for range in page.later_ranges {
+            self.insert(range);
+        }
+        for ((class, first), end) in page.selections {
+            self.select(class, first..end);
+        }
+    }
 
     /// Decodes a committed offset and its metadata. Invalid ranges are ignored, so their dead
     /// letters are redriven again.
@@ -224,6 +259,22 @@ mod tests {
                     );
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_group_names_its_dead_letter_topic() {
+        for (topic, page) in [
+            ("a.dead", 0),
+            ("a.dead", 12),
+            ("a.redrive", 0),
+            ("a.redrive.1", 1),
+        ] {
+            let group = RedrivenOffsets::group_of(topic, page);
+            assert_eq!(RedrivenOffsets::topic_of(&group), Some(topic));
+        }
+        for group in ["a", "a.redriver", "a.redrive.", "a.redrive.b"] {
+            assert_eq!(RedrivenOffsets::topic_of(group), None);
         }
     }
 

@@ -1,7 +1,13 @@
 //! Tests that the headers of records do not choose the topic that a redrive writes to.
 
 use anyhow::Result;
+use quipu_client::{
+    Assignment, Client, ConsumerConfig, Offset, ProducerConfig, Record, StartOffset, borrow_headers,
+};
 use quipu_tests::{Broker, Launch, scratch};
+
+/// Their offsets need more than one page.
+const LETTERS: usize = 7000;
 
 /// Writes a record that claims to be a dead letter of the queue `origin`.
 fn forge(broker: &Broker, topic: &str, origin: &str) -> Result<()> {
@@ -59,5 +65,50 @@ fn discarded_dead_letters_are_neither_listed_nor_sent_back() -> Result<()> {
     assert_eq!(run("dlq discard jobs")?, "discarded: 2\n");
     assert_eq!(run("dlq redrive jobs")?, "sent back: 0\n");
     assert_eq!(run("dlq redrive mail")?, "sent back: 1\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_list_of_handled_letters_continues_on_further_pages() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str| broker.client_ok(&line.split(' ').collect::<Vec<_>>(), b"");
+    run("topic create failed")?;
+    run("queue create jobs --partitions 1 --dead-letter-topic failed")?;
+    forge(&broker, "failed", "jobs")?;
+    let client = Client::connect(broker.grpc()).await?;
+    let mut consumer = client.consumer(ConsumerConfig::default());
+    let start = StartOffset::Offset(Offset::ZERO);
+    consumer
+        .assign([Assignment::new("failed", 0, start)])
+        .await?;
+    let letter = consumer.next_batch().await.unwrap()?.records.remove(0);
+    // A record with only some headers of a letter stays, so each letter needs an entry.
+    let (producer, headers) = (
+        client.producer(ProducerConfig::default()).await?,
+        borrow_headers(&letter.headers),
+    );
+    let some = ["quipu-origin-topic", "quipu-group"].map(|it| (it, Some(&b"jobs"[..])));
+    for _ in 0..LETTERS {
+        for headers in [&some[..], &headers] {
+            let record = Record::new("failed").partition(0).headers(headers);
+            drop(producer.enqueue(record).await?);
+        }
+    }
+    producer.close().await?;
+
+    let sent = run("dlq redrive failed --from 1")?;
+    assert!(
+        sent.starts_with(&format!("sent back: {LETTERS};")),
+        "{sent}"
+    );
+    assert!(run("group describe failed.redrive.1")?.contains("failed"));
+    let left = LETTERS as u64 + 1;
+    crate::monitoring::group_with(&client, "jobs", |it| it.dead_letters == left).await?;
+    assert!(run("dlq redrive failed")?.starts_with("sent back: 1;"));
+    assert_eq!(
+        run("consume jobs --format raw")?.lines().count(),
+        LETTERS + 1
+    );
     Ok(())
 }

@@ -4079,6 +4079,9 @@ pub struct ReadRedrivesRequest {
     /// The names of dead-letter topics.
     #[prost(string, repeated, tag = "1")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The page of their handled letters. Page 0 names the others.
+    #[prost(uint32, tag = "2")]
+    pub page: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadRedrivesResponse {

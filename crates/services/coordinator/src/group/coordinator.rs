@@ -264,7 +264,7 @@ impl StateMachine for GroupCoordinator {
         }
         if !deleted.is_empty() {
             self.delete_pending_of_topics(&deleted, effects);
-            self.delete_offsets_if(effects, |_, partition, _| {
+            self.delete_offsets_if(effects, |_, _, partition, _| {
                 deleted.contains(&partition.topic)
             });
         }

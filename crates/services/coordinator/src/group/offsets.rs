@@ -66,7 +66,7 @@ impl CommittedOffset {
             )));
         }
         let length = self.metadata.encode_utf16().count();
-        let max = match group.as_str().ends_with(RedrivenOffsets::GROUP_SUFFIX) {
+        let max = match RedrivenOffsets::topic_of(group.as_str()).is_some() {
             true => RedrivenOffsets::MAX_BYTES,
             false => Self::MAX_METADATA_LEN,
         };

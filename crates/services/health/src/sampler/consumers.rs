@@ -53,7 +53,7 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
         let is_namesake = image.group_configs.is_queue(topic.id, &group)
             || topic.enables_stream() && group.as_str().starts_with(&format!("{}.", topic.name));
         let topic = topic.name.clone();
-        if group.as_str().strip_suffix(RedrivenOffsets::GROUP_SUFFIX) == Some(topic.as_str()) {
+        if RedrivenOffsets::topic_of(group.as_str()) == Some(topic.as_str()) {
             continue;
         }
         let name = (QueueName { topic, group }, GroupKind::Consumers);

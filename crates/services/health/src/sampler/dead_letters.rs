@@ -65,9 +65,8 @@ impl DeadLetterCounts {
             if let Some(redrive) = redrives.get(topic.as_str())
                 && let Some(deleted) = deleted_by_sqs(sampler, &image, key).await
             {
-                let stored = redrive.offsets.get(&key.partition.get());
-                let redriven = stored.map(|it| RedrivenOffsets::decode(it.offset, &it.metadata));
-                let mut handled = redriven.unwrap_or_default();
+                let redriven = redrive.get(&key.partition.get());
+                let mut handled = redriven.cloned().unwrap_or_default();
                 for range in deleted {
                     handled.insert(range.first.get()..range.end.get());
                 }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quipu_model::RedrivenOffsets;
+
 use super::*;
 use crate::counts::resized;
 use crate::group::CommittedPosition;
@@ -276,8 +278,10 @@ impl GroupCoordinator {
             .min(newest_timestamp.get().saturating_add(passed));
         let oldest = now.saturating_sub(milliseconds(self.limits.offsets_retention));
         let oldest = TimestampMs::new(oldest);
-        self.delete_offsets_if(effects, |group, partition, value| {
-            !group.retains(partition, value.committed_at, oldest)
+        self.delete_offsets_if(effects, |name, group, partition, value| {
+            // Without these offsets, handled dead letters would be sent again.
+            RedrivenOffsets::topic_of(name.as_str()).is_none()
+                && !group.retains(partition, value.committed_at, oldest)
         });
     }
 
@@ -305,12 +309,13 @@ impl GroupCoordinator {
     pub(super) fn delete_offsets_if(
         &mut self,
         effects: &mut Effects,
-        should_delete: impl Fn(&Group, PartitionKey, &CommittedOffset) -> bool,
+        should_delete: impl Fn(&GroupId, &Group, PartitionKey, &CommittedOffset) -> bool,
     ) {
         let mut to_delete = Vec::new();
         for (name, group) in &self.groups {
             let stored = group.offsets.iter();
-            let old = stored.filter(|(partition, value)| should_delete(group, *partition, value));
+            let old =
+                stored.filter(|(partition, value)| should_delete(name, group, *partition, value));
             to_delete.extend(old.map(|(partition, _)| (name.clone(), partition)));
         }
         for (group, partition) in to_delete {

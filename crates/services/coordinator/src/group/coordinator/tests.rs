@@ -210,6 +210,14 @@ fn wrong_clock_expires_no_offsets() {
 }
 
 #[test]
+fn the_handled_dead_letters_never_expire() {
+    let (mut coordinator, mut effects) = (coordinator_with_low_limits(), Effects::default());
+    commit(&mut coordinator, 0, "t.redrive", &[(0, 5)], &mut effects).unwrap();
+    coordinator.tick(at(7000), &mut effects);
+    assert_eq!(stored(&coordinator, "t.redrive"), [(0, 5)]);
+}
+
+#[test]
 fn unused_offsets_expire() {
     let mut coordinator = coordinator_with_low_limits();
     let mut effects = Effects::default();
