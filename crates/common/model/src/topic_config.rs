@@ -1,7 +1,10 @@
 //! The settings of a topic.
 
+mod table;
+
 use std::collections::BTreeMap;
 
+use self::table::SETTINGS;
 use crate::{
     RemoteConfig, SchemaRules,
     batch::Compression,
@@ -65,8 +68,6 @@ pub struct TopicConfig {
 
 /// The maximum of settings with 64 bits. As a time in milliseconds, it means no limit.
 const I64_MAX: u64 = i64::MAX as u64;
-/// The maximum that Kafka accepts for settings with 32 bits.
-const I32_MAX: u64 = i32::MAX as u64;
 
 impl Default for TopicConfig {
     fn default() -> Self {
@@ -139,24 +140,14 @@ impl TopicConfig {
     pub const FOREVER_MS: u64 = I64_MAX;
 
     /// The names of all settings.
-    pub const NAMES: [&'static str; 16] = [
-        "retention.ms",
-        "retention.bytes",
-        "retention.records",
-        "segment.bytes",
-        "segment.ms",
-        "max.message.bytes",
-        "index.interval.bytes",
-        "cleanup.policy",
-        "delete.retention.ms",
-        "min.compaction.lag.ms",
-        "max.compaction.lag.ms",
-        "min.cleanable.dirty.ratio",
-        "message.timestamp.type",
-        "message.timestamp.before.max.ms",
-        "message.timestamp.after.max.ms",
-        "compression.type",
-    ];
+    pub const NAMES: [&'static str; SETTINGS.len()] = {
+        let (mut names, mut index) = ([""; SETTINGS.len()], 0);
+        while index < names.len() {
+            names[index] = SETTINGS[index].name;
+            index += 1;
+        }
+        names
+    };
 
     /// The upper limit of `max.message.bytes`, in bytes. A broker must be able to receive a batch
     /// of this size.
@@ -182,160 +173,22 @@ impl TopicConfig {
     /// Returns an error if the name is unknown or the value is rejected. The settings then stay as
     /// they are.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
-        match name {
-            "retention.ms" => self.retention_ms = optional("retention.ms", value)?,
-            "retention.bytes" => self.retention_bytes = optional("retention.bytes", value)?,
-            "retention.records" => self.retention_records = optional("retention.records", value)?,
-            "segment.bytes" => {
-                self.segment_bytes = parse_in_range("segment.bytes", value, 4096, 2 << 30)?
-            }
-            "segment.ms" => self.segment_ms = parse_in_range("segment.ms", value, 1, I64_MAX)?,
-            "max.message.bytes" => {
-                let bytes = parse_in_range("max.message.bytes", value, 61, I32_MAX)? as u32;
-                self.max_message_bytes = bytes.min(Self::MAX_MESSAGE_BYTES_LIMIT);
-            }
-            "index.interval.bytes" => {
-                let bytes = parse_in_range("index.interval.bytes", value, 0, I32_MAX)? as u32;
-                self.index_interval_bytes = bytes.clamp(1, 1 << 30);
-            }
-            "compression.type" => self.compression = parse_compression(value)?,
-            _ => return self.set_cleanup(name, value),
-        }
-        Ok(())
-    }
-
-    /// Changes a setting of compaction or timestamps.
-    fn set_cleanup(&mut self, name: &str, value: &str) -> Result<(), ConfigError> {
-        match name {
-            "cleanup.policy" => {
-                let expected =
-                    "use delete, compact or compact,delete, or leave it empty to keep all records";
-                let policy = CleanupPolicy::parse(value);
-                self.cleanup = policy
-                    .ok_or_else(|| ConfigError::bad_value("cleanup.policy", value, expected))?;
-            }
-            "delete.retention.ms" => {
-                self.delete_retention_ms =
-                    parse_in_range("delete.retention.ms", value, 0, I64_MAX)?;
-            }
-            "min.compaction.lag.ms" => {
-                self.min_compaction_lag_ms =
-                    parse_in_range("min.compaction.lag.ms", value, 0, I64_MAX)?;
-            }
-            "max.compaction.lag.ms" => {
-                self.max_compaction_lag_ms =
-                    parse_in_range("max.compaction.lag.ms", value, 1, I64_MAX)?;
-            }
-            "min.cleanable.dirty.ratio" => {
-                let expected = "use a number from 0 to 1";
-                let ratio = Ratio::parse(value);
-                self.min_cleanable_dirty_ratio = ratio.ok_or_else(|| {
-                    ConfigError::bad_value("min.cleanable.dirty.ratio", value, expected)
-                })?;
-            }
-            "message.timestamp.type" => {
-                self.timestamp_type = match value {
-                    "CreateTime" => TimestampType::CreateTime,
-                    "LogAppendTime" => TimestampType::LogAppendTime,
-                    _ => {
-                        let expected = "use CreateTime or LogAppendTime";
-                        return Err(ConfigError::bad_value(
-                            "message.timestamp.type",
-                            value,
-                            expected,
-                        ));
-                    }
-                }
-            }
-            "message.timestamp.before.max.ms" => {
-                self.timestamp_before_max_ms =
-                    parse_in_range("message.timestamp.before.max.ms", value, 0, I64_MAX)?;
-            }
-            "message.timestamp.after.max.ms" => {
-                self.timestamp_after_max_ms =
-                    parse_in_range("message.timestamp.after.max.ms", value, 0, I64_MAX)?;
-            }
-            _ => return Err(ConfigError::unknown_name(name)),
-        }
-        Ok(())
+        let setting = SETTINGS.iter().find(|it| it.name == name);
+        let setting = setting.ok_or_else(|| ConfigError::unknown_name(name))?;
+        (setting.set)(self, value)
+            .map_err(|expected| ConfigError::bad_value(setting.name, value, expected))
     }
 
     /// Returns all settings with their values as text.
     pub fn settings(&self) -> BTreeMap<&'static str, String> {
-        let optional =
-            |value: Option<u64>| value.map_or_else(|| "-1".to_owned(), |v| v.to_string());
-        let compression = match self.compression {
-            None => "producer",
-            Some(Compression::None) => "uncompressed",
-            Some(codec) => codec.name(),
-        };
-        BTreeMap::from([
-            ("compression.type", compression.to_owned()),
-            ("retention.ms", optional(self.retention_ms)),
-            ("retention.bytes", optional(self.retention_bytes)),
-            ("retention.records", optional(self.retention_records)),
-            ("segment.bytes", self.segment_bytes.to_string()),
-            ("segment.ms", self.segment_ms.to_string()),
-            ("max.message.bytes", self.max_message_bytes.to_string()),
-            (
-                "index.interval.bytes",
-                self.index_interval_bytes.to_string(),
-            ),
-            ("cleanup.policy", self.cleanup.to_string()),
-            ("delete.retention.ms", self.delete_retention_ms.to_string()),
-            (
-                "min.compaction.lag.ms",
-                self.min_compaction_lag_ms.to_string(),
-            ),
-            (
-                "max.compaction.lag.ms",
-                self.max_compaction_lag_ms.to_string(),
-            ),
-            (
-                "min.cleanable.dirty.ratio",
-                self.min_cleanable_dirty_ratio.to_string(),
-            ),
-            ("message.timestamp.type", self.timestamp_type.to_string()),
-            (
-                "message.timestamp.before.max.ms",
-                self.timestamp_before_max_ms.to_string(),
-            ),
-            (
-                "message.timestamp.after.max.ms",
-                self.timestamp_after_max_ms.to_string(),
-            ),
-        ])
+        let settings = SETTINGS.iter();
+        settings.map(|it| (it.name, (it.get)(self))).collect()
     }
-}
 
-fn parse_compression(value: &str) -> Result<Option<Compression>, ConfigError> {
-    match (value, value.parse()) {
-        ("producer", _) => Ok(None),
-        ("uncompressed", _) => Ok(Some(Compression::None)),
-        (_, Ok(codec)) if codec != Compression::None => Ok(Some(codec)),
-        _ => Err(ConfigError::bad_value(
-            "compression.type",
-            value,
-            "use one of producer, uncompressed, gzip, snappy, lz4, zstd",
-        )),
-    }
-}
-
-fn optional(name: &'static str, value: &str) -> Result<Option<u64>, ConfigError> {
-    if value == "-1" {
-        return Ok(None);
-    }
-    parse_in_range(name, value, 0, I64_MAX).map(Some)
-}
-
-fn parse_in_range(name: &'static str, value: &str, min: u64, max: u64) -> Result<u64, ConfigError> {
-    match value.parse::<u64>() {
-        Ok(number) if (min..=max).contains(&number) => Ok(number),
-        _ => Err(ConfigError::bad_value(
-            name,
-            value,
-            format!("use a whole number from {min} to {max}"),
-        )),
+    /// Returns the cluster's settings that give topics a default, each with the topic's setting.
+    pub fn cluster_defaults() -> impl Iterator<Item = (&'static str, &'static str)> {
+        let settings = SETTINGS.iter();
+        settings.filter_map(|it| Some((it.of_cluster?, it.name)))
     }
 }
 

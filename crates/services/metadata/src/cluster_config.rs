@@ -1,19 +1,16 @@
 //! The settings of the cluster. They change without a restart.
 
 pub(crate) mod stored;
+mod table;
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    num::NonZeroU64,
-    ops::RangeInclusive,
-    time::Duration,
-};
+use std::{collections::HashMap, num::NonZeroU64, time::Duration};
 
 use quipu_model::{
     ConfigError, NodeId, RemoteConfig, SchemaRules, SettingValues, TopicConfig, TopicName,
 };
 use quipu_proto::v1::AlterClusterConfigRequest;
 
+use self::table::SETTINGS;
 use crate::{
     error::{BrokerError, Reason},
     role::Role,
@@ -29,62 +26,6 @@ pub(crate) const MAX_PARTITIONS: u32 = 10_000;
 /// The maximum number of replicas of a partition.
 pub(crate) const MAX_REPLICATION_FACTOR: usize = 9;
 
-/// Kafka's names for the defaults of topics, with the settings of topics.
-const TOPIC_DEFAULTS: [(&str, &str); 15] = [
-    ("compression.type", "compression.type"),
-    ("log.cleaner.delete.retention.ms", "delete.retention.ms"),
-    ("log.cleaner.max.compaction.lag.ms", "max.compaction.lag.ms"),
-    (
-        "log.cleaner.min.cleanable.ratio",
-        "min.cleanable.dirty.ratio",
-    ),
-    ("log.cleaner.min.compaction.lag.ms", "min.compaction.lag.ms"),
-    ("log.index.interval.bytes", "index.interval.bytes"),
-    (
-        "log.message.timestamp.after.max.ms",
-        "message.timestamp.after.max.ms",
-    ),
-    (
-        "log.message.timestamp.before.max.ms",
-        "message.timestamp.before.max.ms",
-    ),
-    ("log.message.timestamp.type", "message.timestamp.type"),
-    ("log.retention.bytes", "retention.bytes"),
-    ("log.retention.ms", "retention.ms"),
-    ("log.retention.records", "retention.records"),
-    ("log.roll.ms", "segment.ms"),
-    ("log.segment.bytes", "segment.bytes"),
-    ("message.max.bytes", "max.message.bytes"),
-];
-/// The other settings with their defaults. An empty one depends on the node or on the cluster.
-const DEFAULTS: [(&str, &str); 20] = [
-    ("auto.create.topics.enable", ""),
-    ("default.replication.factor", ""),
-    ("delete.topic.enable", "true"),
-    ("num.partitions", ""),
-    (ClusterConfig::PRODUCER_EXPIRY, "604800000"),
-    ("quipu.balance.enable", "true"),
-    ("quipu.balance.interval.ms", "60000"),
-    ("quipu.catch.up.rate.bytes", ""),
-    ("quipu.compaction.rate.bytes", ""),
-    ("quipu.disk.limit.percent", "80"),
-    ("quipu.healing.delay.ms", "900000"),
-    (ClusterConfig::KEYSPACE_BYTES, ""),
-    (ClusterConfig::VALUE_BYTES, "16777216"),
-    (ClusterConfig::VALIDATES_SCHEMAS, "true"),
-    (BucketConfig::URL, ""),
-    (BucketConfig::READ_ONLY, "false"),
-    (BucketConfig::POINT_INTERVAL, "300000"),
-    (BucketConfig::RESTORE_WINDOW, "86400000"),
-    (BucketConfig::SKIP_MISSING, "false"),
-    (BucketConfig::DELIVERY_PAUSED, "false"),
-];
-/// A new leader loads the whole keyspace before it answers.
-const KEYSPACE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
-const VALUE_BYTES: RangeInclusive<u64> = 1 << 20..=ClusterConfig::MAX_VALUE_BYTES;
-/// The values that Kafka accepts.
-const PRODUCER_EXPIRY_MS: RangeInclusive<u64> = 1..=i32::MAX as u64;
-const MAX_DELAY_MS: u64 = 365 * 24 * 3600 * 1000;
 /// Bytes per second. A message that was sent at a lower rate would delay the next one for minutes,
 /// even after the throttle was removed.
 const MIN_THROTTLE_RATE: u64 = 64 << 10;
@@ -134,7 +75,7 @@ pub struct ClusterConfig {
 }
 
 /// The settings of the bucket and of restores.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct BucketConfig {
     pub url: Option<String>,
     /// Whether the cluster changes nothing in the bucket.
@@ -152,34 +93,8 @@ impl BucketConfig {
     pub const URL: &'static str = "quipu.bucket.url";
     pub const READ_ONLY: &'static str = "quipu.bucket.read.only";
     pub const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
-    const RESTORE_WINDOW: &'static str = "quipu.restore.window.ms";
     pub const SKIP_MISSING: &'static str = "quipu.restore.skip.missing.enable";
     pub const DELIVERY_PAUSED: &'static str = "quipu.delivery.paused";
-
-    pub(crate) fn knows(name: &str) -> bool {
-        [
-            Self::URL,
-            Self::READ_ONLY,
-            Self::POINT_INTERVAL,
-            Self::RESTORE_WINDOW,
-            Self::DELIVERY_PAUSED,
-        ]
-        .contains(&name)
-    }
-
-    fn new(values: &Values<'_>) -> Result<Self, ConfigError> {
-        Ok(Self {
-            url: values
-                .text(Self::URL)
-                .filter(|it| !it.is_empty())
-                .map(str::to_owned),
-            is_read_only: values.switch(Self::READ_ONLY)? == Some(true),
-            point_interval: values.delay(Self::POINT_INTERVAL)?,
-            restore_window: values.delay(Self::RESTORE_WINDOW)?,
-            skips_missing: values.switch(Self::SKIP_MISSING)? == Some(true),
-            is_delivery_paused: values.switch(Self::DELIVERY_PAUSED)? == Some(true),
-        })
-    }
 
     /// Returns whether the cluster uploads records and takes restore points.
     pub fn is_written(&self) -> bool {
@@ -195,21 +110,19 @@ impl Default for ClusterConfig {
 
 impl ClusterConfig {
     pub const KEYSPACE_BYTES: &'static str = "quipu.keyspace.max.bytes";
-    pub(crate) const VALUE_BYTES: &'static str = "quipu.keyspace.max.value.bytes";
     /// The highest limit for a value of the keyspace.
     pub const MAX_VALUE_BYTES: u64 = 128 << 20;
     pub(crate) const PRODUCER_EXPIRY: &'static str = "producer.id.expiration.ms";
-    pub(crate) const VALIDATES_SCHEMAS: &'static str = "schema.validate.new.schemas";
 
     pub(crate) fn new(given: HashMap<String, String>) -> Result<Self, BrokerError> {
         for (name, value) in &given {
             check_name(name)?;
             stored::check(name, value)?;
         }
-        let mut topic_defaults = TopicConfig::default();
-        for (name, of_topic) in TOPIC_DEFAULTS {
+        let mut config = Self::without_defaults();
+        for (name, of_topic) in TopicConfig::cluster_defaults() {
             let value = given.get(name);
-            let set = value.map_or(Ok(()), |value| topic_defaults.set(of_topic, value));
+            let set = value.map_or(Ok(()), |value| config.topic_defaults.set(of_topic, value));
             set.map_err(|error| match error {
                 ConfigError::BadValue {
                     value, expected, ..
@@ -217,41 +130,41 @@ impl ClusterConfig {
                 error => error,
             })?;
         }
-        let values = Values(&given);
-        if let Some(expiry_ms) = values.number(Self::PRODUCER_EXPIRY, PRODUCER_EXPIRY_MS)? {
-            topic_defaults.producer_expiry_ms = expiry_ms;
+        for setting in SETTINGS {
+            if let Some(text) = setting.text(&given) {
+                (setting.set)(&mut config, text)
+                    .map_err(|expected| ConfigError::bad_value(setting.name, text, expected))?;
+            }
         }
-        let any = || 0..=i64::MAX as u64;
-        let is_healing = values.text("quipu.healing.delay.ms") != Some("-1");
-        let healing_delay = is_healing.then(|| values.delay("quipu.healing.delay.ms"));
-        let factor = values.number(
-            "default.replication.factor",
-            1..=MAX_REPLICATION_FACTOR as u64,
-        )?;
-        let partitions = values.number("num.partitions", 1..=MAX_PARTITIONS.into())?;
-        let catch_up_rate = values.number("quipu.catch.up.rate.bytes", 1024..=*any().end())?;
-        Ok(Self {
-            topic_defaults,
-            bucket: BucketConfig::new(&values)?,
-            partitions: partitions.map(|it| it as u32),
-            replication_factor: factor.map(|it| it as u32),
-            auto_create_topics: values.switch("auto.create.topics.enable")?,
-            may_delete_topics: values.switch("delete.topic.enable")? == Some(true),
-            catch_up_rate: catch_up_rate.and_then(NonZeroU64::new),
-            compaction_rate: values.number("quipu.compaction.rate.bytes", any())?,
-            keyspace_bytes: values.number(Self::KEYSPACE_BYTES, KEYSPACE_BYTES)?,
-            value_bytes: values
-                .number(Self::VALUE_BYTES, VALUE_BYTES)?
-                .unwrap_or_default(),
-            validates_schemas: values.switch(Self::VALIDATES_SCHEMAS)? == Some(true),
-            healing_delay: healing_delay.transpose()?,
-            balances: values.switch("quipu.balance.enable")? == Some(true),
-            balance_interval: values.delay("quipu.balance.interval.ms")?,
-            disk_limit_percent: values
-                .number("quipu.disk.limit.percent", 10..=100)?
-                .unwrap_or(100),
-            given,
-        })
+        Ok(Self { given, ..config })
+    }
+
+    fn without_defaults() -> Self {
+        Self {
+            given: HashMap::new(),
+            bucket: BucketConfig::default(),
+            topic_defaults: TopicConfig::default(),
+            partitions: None,
+            replication_factor: None,
+            auto_create_topics: None,
+            may_delete_topics: false,
+            catch_up_rate: None,
+            compaction_rate: None,
+            keyspace_bytes: None,
+            value_bytes: 0,
+            validates_schemas: false,
+            healing_delay: None,
+            balances: false,
+            balance_interval: Duration::ZERO,
+            disk_limit_percent: 0,
+        }
+    }
+
+    /// Returns the lowest feature level that knows a setting.
+    pub(crate) fn level_of(key: &str) -> u32 {
+        let own = SETTINGS.iter().find(|it| it.name == key).map(|it| it.level);
+        let stored = || stored::find(key).map(|it| it.1.level);
+        own.or_else(stored).unwrap_or(0)
     }
 
     /// Returns the settings that were set.
@@ -261,10 +174,8 @@ impl ClusterConfig {
 
     /// Returns whether the cluster has a setting with this name.
     pub fn knows(name: &str) -> bool {
-        TOPIC_DEFAULTS
-            .iter()
-            .chain(&DEFAULTS)
-            .any(|it| it.0 == name)
+        TopicConfig::cluster_defaults().any(|it| it.0 == name)
+            || SETTINGS.iter().any(|it| it.name == name)
             || stored::find(name).is_some()
     }
 
@@ -301,17 +212,16 @@ impl ClusterConfig {
 
     /// Returns whether the cluster sets the default of a topic's setting.
     pub fn sets_default_of(&self, setting: &str) -> bool {
-        TOPIC_DEFAULTS
-            .iter()
-            .any(|it| it.1 == setting && self.given.contains_key(it.0))
+        TopicConfig::cluster_defaults().any(|it| it.1 == setting && self.given.contains_key(it.0))
     }
 
     /// Returns the settings, sorted by key. Those that are stored as given appear if they are set.
     pub fn list(&self) -> Vec<ClusterSetting> {
-        let (of_topics, values) = (self.topic_defaults.settings(), Values(&self.given));
-        let mut all = BTreeMap::from(TOPIC_DEFAULTS.map(|it| (it.0, &*of_topics[it.1])));
-        all.extend(DEFAULTS.map(|it| (it.0, values.text(it.0).unwrap_or_default())));
-        let settings = all.into_iter().map(|(name, value)| ClusterSetting {
+        let of_topics = self.topic_defaults.settings();
+        let defaults = TopicConfig::cluster_defaults().map(|it| (it.0, &*of_topics[it.1]));
+        let own = SETTINGS.iter();
+        let own = own.map(|it| (it.name, it.text(&self.given).unwrap_or_default()));
+        let settings = defaults.chain(own).map(|(name, value)| ClusterSetting {
             name,
             value: value.to_owned(),
             is_set: self.given.contains_key(name),
@@ -392,53 +302,12 @@ impl ClusterConfig {
     }
 }
 
-/// Parses the settings that are not defaults of topics.
-struct Values<'a>(&'a HashMap<String, String>);
-
-impl<'a> Values<'a> {
-    fn text(&self, name: &str) -> Option<&'a str> {
-        let default = DEFAULTS.iter().find(|it| it.0 == name && !it.1.is_empty());
-        self.0
-            .get(name)
-            .map(String::as_str)
-            .or(default.map(|it| it.1))
-    }
-
-    fn number(
-        &self,
-        name: &'static str,
-        range: RangeInclusive<u64>,
-    ) -> Result<Option<u64>, ConfigError> {
-        let parse = |text: &str| {
-            let (min, max) = (range.start(), range.end());
-            let expected = || format!("use a whole number from {min} to {max}");
-            let number = text.parse().ok().filter(|number| range.contains(number));
-            number.ok_or_else(|| ConfigError::bad_value(name, text, expected()))
-        };
-        self.text(name).map(parse).transpose()
-    }
-
-    fn delay(&self, name: &'static str) -> Result<Duration, ConfigError> {
-        let milliseconds = self.number(name, 1000..=MAX_DELAY_MS)?;
-        Ok(Duration::from_millis(milliseconds.unwrap_or(MAX_DELAY_MS)))
-    }
-
-    fn switch(&self, name: &'static str) -> Result<Option<bool>, ConfigError> {
-        let parse = |text: &str| {
-            let parsed = text.to_ascii_lowercase().parse();
-            parsed.map_err(|_| ConfigError::bad_value(name, text, "use true or false"))
-        };
-        self.text(name).map(parse).transpose()
-    }
-}
-
 fn check_name(name: &str) -> Result<(), BrokerError> {
     if ClusterConfig::knows(name) {
         return Ok(());
     }
-    let advice = match TOPIC_DEFAULTS
-        .iter()
-        .chain(&stored::STORED_DEFAULTS)
+    let advice = match TopicConfig::cluster_defaults()
+        .chain(stored::STORED_DEFAULTS)
         .find(|it| it.1 == name)
     {
         Some((default, _)) => format!("the default of topics is {default}"),
@@ -472,7 +341,7 @@ mod tests {
         ] {
             let config = given(&[(BucketConfig::URL, "file:///bucket"), (key, "1")]);
             let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
-            assert_eq!(crate::features::level_of(&record), 9);
+            assert_eq!(crate::level_of(&record), 9);
         }
     }
 
@@ -492,7 +361,7 @@ mod tests {
         assert_eq!(expiry_ms(ClusterConfig::default()), default);
         assert!(ClusterConfig::new(given(&[(ClusterConfig::PRODUCER_EXPIRY, "0")])).is_err());
         let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
-        assert_eq!(crate::features::level_of(&record), 12);
+        assert_eq!(crate::level_of(&record), 12);
     }
 
     #[test]

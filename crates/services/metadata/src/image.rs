@@ -39,7 +39,6 @@ use crate::{
     assignment::{self, Assignment},
     cluster_config::ClusterConfig,
     connection_quotas::ConnectionQuotas,
-    features,
     group_configs::{GroupConfigs, PushTarget},
     quotas::ClientQuotas,
     role::{Ownership, Role},
@@ -279,7 +278,9 @@ impl MetadataImage {
     /// Returns an error if the record contradicts earlier ones. The image is then unchanged.
     pub fn apply(&mut self, record: MetadataRecord) -> Result<(), ImageError> {
         let record = record.record.ok_or(ImageError::UnknownKind)?;
-        self.used_feature_level = self.used_feature_level.max(features::level_of(&record));
+        self.used_feature_level = self
+            .used_feature_level
+            .max(crate::record_level::level_of(&record));
         match record {
             Record::Node(node) => self.register_node(&node),
             Record::TopicCreated(topic) => self.create_topic(topic),

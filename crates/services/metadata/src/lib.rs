@@ -25,6 +25,7 @@ mod node_state;
 mod placement;
 mod quorum;
 mod quotas;
+mod record_level;
 mod records;
 mod recovery;
 mod registration;
@@ -54,7 +55,7 @@ pub use features::{
     KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, LIFECYCLE_LEVEL, MIRROR_LEVEL, MIXED_LETTERS_LEVEL,
     OPERATIONS_LEVEL, PARKING_LEVEL, RECORDS_LEVEL, REDIS_LEVEL, ROLES_LEVEL, SCHEMAS_LEVEL,
     SIGNED_USERS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
-    USAGE_QUOTAS_LEVEL, level_of,
+    USAGE_QUOTAS_LEVEL,
 };
 pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
@@ -74,6 +75,7 @@ pub use new_topic::NewTopic;
 pub use node_state::NodeState;
 pub use quorum::QuorumLost;
 pub use quotas::{MAX_CLIENT_ID_BYTES, Quota, QuotaChange, QuotaUser, Rate, SharedBy, Traffic};
+pub use record_level::level_of;
 pub use records::{Author, contains_credentials};
 pub use recovery::{LostPartition, lost_partitions};
 pub use registration::{REJOIN_STEP, directory_mismatch_error, node_removed_error, unused_node_id};

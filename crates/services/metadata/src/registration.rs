@@ -13,8 +13,9 @@ use crate::{
     MetadataImage,
     access::alter_user,
     error::{BrokerError, Reason},
-    features::{LIFECYCLE_LEVEL, UPGRADE_ADVICE, level_of},
+    features::{LIFECYCLE_LEVEL, UPGRADE_ADVICE},
     node_state::{NodeEvent, Transition},
+    record_level::level_of,
 };
 
 /// The upper limit of a cluster's first producer id. It leaves room for later ids below 2^53, so

@@ -1,6 +1,8 @@
 //! The settings of one group. `docs/settings.md` is generated from their comments and defaults.
 
-use std::{collections::HashMap, ops::RangeInclusive, str::FromStr, sync::Arc, time::Duration};
+mod table;
+
+use std::{collections::HashMap, time::Duration};
 
 use quipu_coordinator::{
     group::GroupId,
@@ -8,7 +10,8 @@ use quipu_coordinator::{
 };
 use quipu_model::{Isolation, TimestampMs, TopicName, escape_group};
 
-use super::filter::{Filter, Pattern};
+use self::table::SETTINGS;
+use super::filter::Filter;
 use crate::error::{BrokerError, Reason};
 
 /// The built-in group that publishes scheduled records.
@@ -215,28 +218,14 @@ impl Default for GroupConfig {
 
 impl GroupConfig {
     /// All settings and their default values.
-    pub const DEFAULTS: [(&'static str, &'static str); 20] = [
-        (COPY_RECORD, "false"),
-        (DEAD_LETTER_TOPIC, ""),
-        (BACKOFF, ""),
-        (DEDUP_WINDOW, "0"),
-        (HEADER_FILTER, ""),
-        (KEY_FILTER, ""),
-        (HEADERS, "false"),
-        (MAX_LENGTH, "-1"),
-        (MAX_MEMBER_LOCKS, "1000000"),
-        (ORDER, "none"),
-        (OVERFLOW, "reject"),
-        (RETAIN, "false"),
-        (OFFSET_RESET, "latest"),
-        (MAX_FAILURES, "5"),
-        (HEARTBEAT_INTERVAL, "5000"),
-        (ISOLATION_LEVEL, "read_committed"),
-        (MAX_LOCKS, "2000"),
-        (LOCK_DURATION, "30000"),
-        (RENEWAL, "true"),
-        (SESSION_TIMEOUT, "45000"),
-    ];
+    pub const DEFAULTS: [(&'static str, &'static str); SETTINGS.len()] = {
+        let (mut defaults, mut index) = ([("", ""); SETTINGS.len()], 0);
+        while index < defaults.len() {
+            defaults[index] = (SETTINGS[index].name, SETTINGS[index].default);
+            index += 1;
+        }
+        defaults
+    };
 
     /// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
     pub const QUEUE_DEFAULTS: [(&'static str, &'static str); 6] = [
@@ -340,95 +329,19 @@ impl GroupConfig {
 
     /// Parses the value of one setting and changes it.
     pub(super) fn set(&mut self, name: &str, value: &str) -> Result<(), BrokerError> {
-        match name {
-            OFFSET_RESET => self.offset_reset = parse_offset_reset(value)?,
-            MAX_FAILURES => self.queue.max_failures = parse_limit(name, value, 1..=10_000)?,
-            HEARTBEAT_INTERVAL => {
-                self.heartbeat_interval = parse_milliseconds(name, value, 100..=600_000)?;
-            }
-            ISOLATION_LEVEL => self.isolation = choose(name, value, &ISOLATIONS)?,
-            MAX_LOCKS => self.queue.max_locks = parse(name, value, 1..=1_000_000)?,
-            // The maximum is that of SQS.
-            LOCK_DURATION => {
-                self.queue.lock_duration = parse_milliseconds(name, value, 1000..=43_200_000)?;
-            }
-            SESSION_TIMEOUT => {
-                self.session_timeout = parse_milliseconds(name, value, 1000..=3_600_000)?;
-            }
-            RENEWAL => self.allows_renewal = choose(name, value, &BOOLEANS)?,
-            COPY_RECORD => self.copies_dead_letters = choose(name, value, &BOOLEANS)?,
-            DEAD_LETTER_TOPIC => {
-                expand(value, "topic", "group")?;
-                self.dead_letter_template = value.to_owned();
-            }
-            _ => self.set_extension(name, value)?,
+        if let Some(setting) = SETTINGS.iter().find(|it| it.name == name) {
+            return (setting.set)(self, setting.name, value);
         }
-        Ok(())
-    }
-
-    /// Changes a setting that Kafka does not have.
-    fn set_extension(&mut self, name: &str, value: &str) -> Result<(), BrokerError> {
-        let pattern = |text| {
-            Pattern::new(text).ok_or_else(|| invalid_value(name, value, "a regular expression"))
-        };
-        match name {
-            BACKOFF => self.queue.backoff = parse_backoff(value)?,
-            DEDUP_WINDOW => {
-                self.queue.dedup_window = parse_milliseconds(name, value, 0..=7 * DAY_MS)?
-            }
-            HEADER_FILTER | KEY_FILTER if value.is_empty() => {}
-            HEADER_FILTER => {
-                let (header, text) = value
-                    .split_once('=')
-                    .ok_or_else(|| invalid_value(name, value, "NAME=PATTERN"))?;
-                self.filter.header = Some((header.to_owned(), pattern(text)?));
-            }
-            KEY_FILTER => self.filter.key = Some(pattern(value)?),
-            HEADERS => self.reads_headers = choose(name, value, &BOOLEANS)?,
-            MAX_LENGTH => self.queue.max_length = parse_limit(name, value, 1..=i32::MAX as u64)?,
-            MAX_MEMBER_LOCKS => self.queue.max_member_locks = parse(name, value, 1..=1_000_000)?,
-            ORDER => self.order = choose(name, value, &ORDERS)?,
-            OVERFLOW => self.queue.overflow = choose(name, value, &OVERFLOWS)?,
-            RETAIN => self.retains_unfinished = choose(name, value, &BOOLEANS)?,
-            _ if [LABEL_PREFIX, TOPIC_PREFIX, PUSH_PREFIX]
-                .iter()
-                .any(|prefix| name.starts_with(prefix)) => {}
-            _ => {
-                let name: String = name.chars().take(64).collect();
-                let names = Self::DEFAULTS.map(|(name, _)| name).join(", ");
-                return Err(invalid(format!(
-                    "unknown group setting {name:?}: the settings are {names}"
-                )));
-            }
+        let prefixes = [LABEL_PREFIX, TOPIC_PREFIX, PUSH_PREFIX];
+        if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            return Ok(());
         }
-        Ok(())
+        let name: String = name.chars().take(64).collect();
+        let names = Self::DEFAULTS.map(|(name, _)| name).join(", ");
+        Err(invalid(format!(
+            "unknown group setting {name:?}: the settings are {names}"
+        )))
     }
-}
-
-const DAY_MS: u64 = 86_400_000;
-const BOOLEANS: [(&str, bool); 2] = [("true", true), ("false", false)];
-const ISOLATIONS: [(&str, Isolation); 2] = [
-    ("read_committed", Isolation::ReadCommitted),
-    ("read_uncommitted", Isolation::ReadUncommitted),
-];
-const ORDERS: [(&str, DeliveryOrder); 3] = [
-    ("none", DeliveryOrder::None),
-    ("key", DeliveryOrder::Key),
-    ("partition", DeliveryOrder::Partition),
-];
-const OVERFLOWS: [(&str, Overflow); 2] = [
-    ("reject", Overflow::Reject),
-    ("drop-oldest", Overflow::DropOldest),
-];
-
-fn choose<T: Copy>(name: &str, value: &str, choices: &[(&str, T)]) -> Result<T, BrokerError> {
-    let chosen = choices
-        .iter()
-        .find(|(word, _)| word.eq_ignore_ascii_case(value.trim()));
-    chosen.map(|(_, choice)| *choice).ok_or_else(|| {
-        let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-        invalid_value(name, value, &words.join(" or "))
-    })
 }
 
 /// Replaces the placeholders in the name of a dead-letter topic.
@@ -447,27 +360,6 @@ fn expand(template: &str, topic: &str, group: &str) -> Result<Option<TopicName>,
     }
 }
 
-fn parse_backoff(value: &str) -> Result<Arc<[Duration]>, BrokerError> {
-    value
-        .split_terminator(',')
-        .map(|delay| parse_milliseconds(BACKOFF, delay, 0..=366 * DAY_MS))
-        .collect()
-}
-
-/// Parses a number, or -1 for no limit.
-fn parse_limit<T>(
-    name: &str,
-    value: &str,
-    range: RangeInclusive<T>,
-) -> Result<Option<T>, BrokerError>
-where
-    T: FromStr + PartialOrd + std::fmt::Display,
-{
-    (value.trim() != "-1")
-        .then(|| parse(name, value, range))
-        .transpose()
-}
-
 pub(super) fn invalid(message: String) -> BrokerError {
     BrokerError::new(Reason::InvalidConfig, message)
 }
@@ -475,64 +367,4 @@ pub(super) fn invalid(message: String) -> BrokerError {
 fn invalid_value(name: &str, value: &str, expected: &str) -> BrokerError {
     let value: String = value.chars().take(64).collect();
     invalid(format!("{name}={value:?} is invalid: use {expected}"))
-}
-
-fn parse<T>(name: &str, value: &str, range: RangeInclusive<T>) -> Result<T, BrokerError>
-where
-    T: FromStr + PartialOrd + std::fmt::Display,
-{
-    let number = value.trim().parse().ok();
-    number
-        .filter(|number| range.contains(number))
-        .ok_or_else(|| {
-            let expected = format!("{} to {}", range.start(), range.end());
-            invalid_value(name, value, &expected)
-        })
-}
-
-fn parse_milliseconds(
-    name: &str,
-    value: &str,
-    range: RangeInclusive<u64>,
-) -> Result<Duration, BrokerError> {
-    parse(name, value, range).map(Duration::from_millis)
-}
-
-fn parse_offset_reset(value: &str) -> Result<OffsetReset, BrokerError> {
-    let max_age = |text: &str| parse_iso_duration(text).map(OffsetReset::MaxAge);
-    let reset = match value.trim() {
-        "earliest" => Some(OffsetReset::Earliest),
-        "latest" => Some(OffsetReset::Latest),
-        value => value.strip_prefix("by_duration:").and_then(max_age),
-    };
-    reset.ok_or_else(|| {
-        let expected = "earliest, latest, or by_duration: and a duration such as P1DT12H";
-        invalid_value(OFFSET_RESET, value, expected)
-    })
-}
-
-/// Parses a duration of ISO 8601 with days, hours, minutes and seconds, such as `P1DT2H30M0.5S`.
-fn parse_iso_duration(text: &str) -> Option<Duration> {
-    let text = text.strip_prefix('P')?;
-    let (mut days, mut time) = text.split_once('T').unwrap_or((text, ""));
-    if days.is_empty() && time.is_empty() {
-        return None;
-    }
-    let seconds = take_unit(&mut days, 'D')? * 86_400.0
-        + take_unit(&mut time, 'H')? * 3600.0
-        + take_unit(&mut time, 'M')? * 60.0
-        + take_unit(&mut time, 'S')?;
-    let is_complete = days.is_empty() && time.is_empty();
-    let duration = Duration::try_from_secs_f64(seconds).ok();
-    duration.filter(|_| is_complete)
-}
-
-/// Removes a number and its unit from the start of a text. Returns 0 if the unit is missing.
-fn take_unit(text: &mut &str, unit: char) -> Option<f64> {
-    let Some((number, rest)) = text.split_once(unit) else {
-        return Some(0.0);
-    };
-    *text = rest;
-    let is_number = number.chars().all(|c| c.is_ascii_digit() || c == '.');
-    number.parse().ok().filter(|_| is_number)
 }
