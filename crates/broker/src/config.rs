@@ -80,6 +80,8 @@ pub struct BrokerConfig {
     /// The maximum rate, in bytes per second, at which this node sends older records to replicas
     /// that are catching up. By default, only the pace of the disks limits it.
     pub catch_up_rate: NonZeroU64,
+    /// Whether a console is attached after the start. Its requests wait until then.
+    pub has_console: bool,
     /// How long a shutdown waits for in-flight requests.
     pub shutdown_grace: Duration,
     /// The interval at which the retention of each partition is checked.
@@ -132,6 +134,7 @@ impl BrokerConfig {
             memory_bytes: 512 << 20,
             max_connections: 4096,
             catch_up_rate: NonZeroU64::MAX,
+            has_console: false,
             shutdown_grace: Duration::from_secs(10),
             retention_interval: Duration::from_secs(30),
             offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),

@@ -7,7 +7,7 @@ mod client;
 mod connections;
 mod starting;
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -24,7 +24,7 @@ use quipu_metadata::{BrokerError, Reason};
 use quipu_model::acl::Operation;
 use quipu_replication::Opaque;
 use quipu_transport::Acceptor;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, sync::SetOnce};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt;
 
@@ -40,8 +40,8 @@ struct Shared {
     health: Arc<HealthMetrics>,
 }
 
-/// The routes for all other paths. They are set after the node has started.
-pub(crate) type Console = Arc<OnceLock<Router>>;
+/// The routes for all other paths, if the node has a console. They are set after its start.
+pub(crate) type Console = Option<Arc<SetOnce<Router>>>;
 
 /// Serves the port until `stop` is cancelled.
 async fn serve(
@@ -94,10 +94,11 @@ async fn pass_on(
     ConnectInfo(client): ConnectInfo<Client>,
     mut request: Request,
 ) -> Response {
-    let Some(console) = console.get() else {
+    let Some(console) = console else {
         let body = "this node has no console: start it with --console status\n";
         return reply(StatusCode::NOT_FOUND, TEXT_PLAIN, body.to_owned());
     };
+    let console = console.wait().await;
     if shared.api.is_secure() {
         match client.session(&shared.api, request.headers()).await {
             Ok(session) => request

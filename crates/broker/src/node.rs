@@ -154,7 +154,8 @@ impl Broker {
                 let server = client_grpc_server(&parts, &api, listener, &config);
                 client_servers.push(spawn_server(&parts, "gRPC server", serve_grpc(api, server)));
             }
-            let (console, health) = (http::Console::default(), Arc::clone(&parts.health_metrics));
+            let console: http::Console = config.has_console.then(Arc::default);
+            let health = Arc::clone(&parts.health_metrics);
             let routes = http::routes(parts.services.clone(), registry, health, console.clone());
             let broker = Self {
                 client_servers,
@@ -260,12 +261,14 @@ impl Broker {
     }
 
     /// Serves all paths of the HTTP port except `/metrics`, `/healthz` and `/readyz`. Only the
-    /// first call has an effect.
+    /// first call has an effect, and only with [`BrokerConfig::has_console`].
     ///
     /// A secure node passes on only authenticated requests, with their
     /// [`Principal`](quipu_model::acl::Principal) as an extension.
     pub fn attach_console(&self, routes: axum::Router) {
-        let _ = self.console.set(routes);
+        if let Some(console) = &self.console {
+            let _ = console.set(routes);
+        }
     }
 
     /// Starts to reload the certificates now instead of within 30 s. If the new ones are unusable,

@@ -290,7 +290,7 @@ fn warn_if_open(config: &BrokerConfig, settings: &NodeSettings) {
 }
 
 async fn serve(
-    config: BrokerConfig,
+    mut config: BrokerConfig,
     (kafka, optional): (Vec<(Port, KafkaConfig)>, OptionalFronts),
     console: &ConsoleSettings,
     ready: impl AsyncFnOnce(&Broker),
@@ -304,6 +304,7 @@ async fn serve(
         umask(Mode::RWXG | Mode::RWXO);
     }
     let registry = console.registry()?;
+    config.has_console = console.is_on();
     let ca = config.security.as_ref().map(|it| it.tls.ca.clone());
     let named = config.kafka_listeners.clone();
     let mut broker = tokio::select! {

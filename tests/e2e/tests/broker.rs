@@ -342,3 +342,19 @@ fn a_command_that_hangs_fails_its_test() {
     let error = quipu_tests::run_within(command.arg("1000"), b"", limit).unwrap_err();
     assert!(error.to_string().contains("did not end within"), "{error}");
 }
+
+#[test]
+fn the_first_request_for_the_http_api_waits_for_the_start() -> Result<()> {
+    let dir = scratch()?;
+    let mut broker = Launch::dev(&dir.path().join("data")).spawn()?;
+    // The port opens before the node has any routes.
+    let answer = loop {
+        match broker.get("/api/v1/topics", None) {
+            Ok(answer) => break answer,
+            Err(_) => ensure!(!broker.has_ended()?, "{}", broker.log()?),
+        }
+        std::thread::yield_now();
+    };
+    assert!(answer.contains(" 200 "), "{answer}");
+    Ok(())
+}

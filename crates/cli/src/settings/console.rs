@@ -114,6 +114,10 @@ impl ConsoleSettings {
         Ok(Some(Arc::new(schemas)))
     }
 
+    pub(crate) fn is_on(&self) -> bool {
+        !matches!(self.console, Some(ConsoleMode::Off))
+    }
+
     /// Returns `None` if the console is off. `ca` verifies the nodes of a secure cluster.
     pub(crate) fn config(
         &self,
