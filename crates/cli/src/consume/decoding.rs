@@ -82,7 +82,7 @@ impl Decoding {
                         && !record
                             .headers
                             .iter()
-                            .any(|it| it.key == "__value_schema_id")
+                            .any(|it| it.key == quipu_model::headers::VALUE_SCHEMA_ID)
                     {
                         self.first_plain.get_or_insert(place);
                     }

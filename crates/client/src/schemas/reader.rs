@@ -106,7 +106,7 @@ impl SchemaReader {
     /// Returns a converted [`DecodeError`] if there is no value, or if it names no known schema.
     /// Other errors are those of the registry.
     pub async fn value<'a>(&self, record: &'a ConsumerRecord) -> Result<Framed<'a>> {
-        let header = headers::value(&record.headers, "__value_schema_id");
+        let header = headers::value(&record.headers, headers::VALUE_SCHEMA_ID);
         self.read(Place("value", record), header, record.value.as_deref())
             .await
     }

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use crate::batch::RecordHeader;
+pub use crate::schema_rules::{KEY_SCHEMA_ID, VALUE_SCHEMA_ID};
 
 /// The earliest time at which a queue delivers the record.
 pub const DELIVER_AT: &str = "quipu-deliver-at-ms";

@@ -7,6 +7,11 @@ use std::{
 
 use uuid::Uuid;
 
+/// The header with the schema of the key. It has priority over the key's first bytes.
+pub const KEY_SCHEMA_ID: &str = "__key_schema_id";
+/// The same for the value.
+pub const VALUE_SCHEMA_ID: &str = "__value_schema_id";
+
 /// The rule by which a serializer derives its subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SubjectStrategy {
@@ -149,9 +154,11 @@ impl SchemaUses {
     /// Notes a header of the next record. It has priority over the first bytes of its part.
     #[inline(always)]
     pub fn add_header(&mut self, name: &[u8], value: Option<&[u8]>) {
+        const KEY: &[u8] = KEY_SCHEMA_ID.as_bytes();
+        const VALUE: &[u8] = VALUE_SCHEMA_ID.as_bytes();
         match name {
-            b"__key_schema_id" => self.in_headers[0] = value.map(SchemaTag::parse),
-            b"__value_schema_id" => self.in_headers[1] = value.map(SchemaTag::parse),
+            KEY => self.in_headers[0] = value.map(SchemaTag::parse),
+            VALUE => self.in_headers[1] = value.map(SchemaTag::parse),
             _ => {}
         }
     }

@@ -21,7 +21,6 @@ const KEY_REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 const MAX_HEADER_BYTES: usize = 256;
 const KEY_HEADER: &str = "__key_schema_id";
-const VALUE_HEADER: &str = "__value_schema_id";
 
 /// A [`Decoder`], and the registry from which it gets its schemas.
 #[derive(Clone, Debug)]
@@ -67,7 +66,7 @@ impl ValueDecoder {
     /// # Errors
     /// Returns an error if the registry does not respond, or refuses the request.
     pub async fn decoder_for(&mut self, record: &Record) -> Result<&Decoder> {
-        if let Some(header) = headers::value(&record.headers, VALUE_HEADER)
+        if let Some(header) = headers::value(&record.headers, headers::VALUE_SCHEMA_ID)
             && self.load_header(header).await?
         {
             return Ok(&self.by_header[header]);

@@ -34,8 +34,8 @@ impl Part {
     /// The header in which Confluent's serializers can name the schema.
     pub(crate) fn header(self) -> &'static str {
         match self {
-            Self::Key => "__key_schema_id",
-            Self::Value => "__value_schema_id",
+            Self::Key => quipu_model::headers::KEY_SCHEMA_ID,
+            Self::Value => quipu_model::headers::VALUE_SCHEMA_ID,
         }
     }
 }
