@@ -154,7 +154,7 @@ async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
             Change::RegisterSchema { subject, schema } => (schema_preview(visit, subject, schema).await?),
             Change::DeleteRecords { topic, deletion, .. } => {
                 @let (deleted, kept) = deletion.count(&visit.admin(), topic).await?;
-                (layout::figures(&[("Records deleted", format::count(deleted)), ("Records kept", format::count(kept))]))
+                (layout::figures(&[("Records to delete", format::count(deleted)), ("Records to keep", format::count(kept))]))
                 p { "The position is looked up again when you apply the change." }
             }
             Change::AbortTransaction { started_at, .. } => p {
