@@ -9,6 +9,7 @@ mod read_committed;
 mod receive;
 mod retention;
 mod usage;
+pub(crate) mod wasted_votes;
 
 use std::{
     ops::RangeInclusive,
@@ -85,6 +86,7 @@ pub(crate) struct Inner {
     pub(crate) copied_bytes: AtomicU64,
     pub(crate) began_abstention: Notify,
     pub(crate) sync_samples: SyncSamples,
+    pub(crate) wasted_votes: wasted_votes::WastedVotes,
     pub(crate) producer_locks: ProducerLocks,
     pub(crate) remote: Arc<RemoteStore>,
     /// Most partitions never use the bucket.

@@ -451,6 +451,7 @@ impl Replicator {
             copied_bytes: AtomicU64::new(0),
             began_abstention: Notify::new(),
             sync_samples: SyncSamples::default(),
+            wasted_votes: Default::default(),
             producer_locks: ProducerLocks::default(),
             remote: Arc::clone(&self.remote),
             uploads: OnceLock::new(),

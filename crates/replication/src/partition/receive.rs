@@ -16,7 +16,7 @@ use crate::{
     error::AppendError,
     idle::wakes::Need,
     instance::{lifecycle::Caller, raft_handle::Raft},
-    partition::Partition,
+    partition::{Partition, wasted_votes::Turn},
     protocol::{
         messages::{
             AppendRequest, AppendResponse, BadMessage, QuiesceRequest, QuiesceResponse, Request,
@@ -169,8 +169,10 @@ impl Partition {
             {
                 return Ok(raft_handle.vote_rejection());
             }
-            let request = request.into_raft(self.log().vote());
-            let answer = raft_handle.raft.vote(request).await;
+            let before = self.log().vote();
+            // The candidate can cancel this call before the vote is stored.
+            self.inner().wasted_votes.record(before, request.candidate);
+            let answer = raft_handle.raft.vote(request.into_raft(before)).await;
             answer.map(VoteResponse::from_raft).map_err(failed)
         })
     }
@@ -192,7 +194,19 @@ impl Partition {
             let raft_handle = self.instance_for(Caller::Replica).await?;
             let answer = raft_handle.raft.pre_vote(request.into_raft(None)).await;
             let mut answer = VoteResponse::from_raft(answer.map_err(failed)?);
-            if answer.granted {
+            let (wasted, stored) = (&self.inner().wasted_votes, self.log().vote());
+            let turn = wasted.turn(raft_handle.node(), stored, request.candidate.node);
+            if turn != Turn::Candidate && answer.last == request.last {
+                answer.granted = false;
+                if turn == Turn::Begins {
+                    raft_handle
+                        .raft
+                        .trigger()
+                        .elect(true)
+                        .await
+                        .map_err(failed)?;
+                }
+            } else if answer.granted {
                 let network = &self.inner().network;
                 answer.granted = network.upholds_pre_vote(request, raft_handle.node()).await;
             } else if answer.last > request.last {
