@@ -1,5 +1,6 @@
 //! The task of a channel: performs its methods in order.
 
+mod ack_delay;
 mod confirms;
 mod consume;
 mod declare;
@@ -12,6 +13,7 @@ use std::{
     time::Duration,
 };
 
+use futures::future::OptionFuture;
 use quipu_broker::api::{MemoryPermit, amqp::Message};
 use tokio::{
     sync::mpsc,
@@ -138,6 +140,7 @@ impl Channel {
     ) -> Result<std::convert::Infallible, End> {
         let mut renewal = std::pin::pin!(sleep_until(Instant::now() + RENEWAL_INTERVAL));
         loop {
+            let acks_due = self.deliveries.deadline();
             tokio::select! {
                 first = inbox.recv() => {
                     self.perform(first.ok_or(End::ConnectionEnded)?).await?;
@@ -149,19 +152,26 @@ impl Channel {
                 () = self.confirms.arrived() => self.send_confirms()?,
                 Some(event) = self.events.1.recv() => self.on_event(event).await?,
                 _ = self.deliveries.request_ended() => {}
+                Some(()) = OptionFuture::from(acks_due.map(sleep_until)) => {}
                 () = &mut renewal, if self.deliveries.has_open() => {
                     self.deliveries.check_timeouts(renewal.deadline().elapsed())?;
                     self.deliveries.renew(RENEWAL_INTERVAL);
                     renewal.as_mut().reset(Instant::now() + RENEWAL_INTERVAL);
                 }
             }
-            self.deliveries.send();
+            self.deliveries.send_due();
         }
     }
 
     async fn perform(&mut self, command: Command) -> Result<(), End> {
         // A consumer that this task has woken runs on the same thread, and only after it yields.
         tokio::task::coop::consume_budget().await;
+        // Another command can wait for long, even for the space that acknowledgements free.
+        if self.deliveries.deadline().is_some()
+            && !matches!(command, Command::Method(_, Method::Ack { .. }, _))
+        {
+            self.deliveries.send();
+        }
         let (id, result) = match command {
             Command::Publish(publish) => (PUBLISH, self.publish(publish).await),
             Command::Refuse(error, _window) => (PUBLISH, Err(error)),

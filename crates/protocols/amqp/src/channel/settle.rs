@@ -12,6 +12,7 @@ use quipu_broker::api::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
+use super::ack_delay::AckDelay;
 use crate::{
     error::{Code, Result},
     link::Link,
@@ -62,6 +63,7 @@ pub(super) struct Deliveries {
     last_tag: u64,
     open: BTreeMap<u64, Open>,
     unsent: Vec<Request>,
+    delay: AckDelay,
     /// Each returns whether it has stored its outcomes.
     requests: JoinSet<bool>,
 }
@@ -73,6 +75,7 @@ impl Deliveries {
             last_tag: 0,
             open: BTreeMap::new(),
             unsent: Vec::new(),
+            delay: AckDelay::default(),
             requests: JoinSet::new(),
         }
     }
@@ -257,9 +260,25 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
         self.open = open;
     }
 
+    /// Like [`Self::send`], but a few acknowledgements can wait until [`Self::deadline`].
+    pub(super) fn send_due(&mut self) {
+        let settlements = || self.unsent.iter().flat_map(|it| &it.settlements);
+        let count = self.unsent.iter().map(|it| it.settlements.len()).sum();
+        let is_accepted = |it: &Settlement| matches!(it.action, SettleAction::Accept);
+        if count == 0 || !self.delay.holds(count, self.last_tag) || !settlements().all(is_accepted)
+        {
+            self.send();
+        }
+    }
+
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        self.delay.deadline()
+    }
+
     /// Starts the requests that may start. The limit is for each holder, so that a queue without a
     /// leader does not delay the others.
     pub(super) fn send(&mut self) {
+        self.delay.end();
         for Request {
             holder,
             settlements,
