@@ -78,7 +78,8 @@ impl Partition {
         let responder = self.responder(Arc::clone(&checked.pending_append), counted);
         let write = Write { checked, responder };
         if !must_wait && !appends.holds_batches() {
-            return write.send().await;
+            // Its future is larger than that of all other steps of a proposal together.
+            return Box::pin(write.send()).await;
         }
         if !(rounds.hold(appends, write) && must_wait) {
             rounds.send_held(appends).await;
