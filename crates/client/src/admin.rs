@@ -12,7 +12,7 @@ use quipu_proto::v1::{
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DrainNodeRequest,
     ListOffsetsRequest, ListQuotasRequest, ListTopicsRequest, PlanRebalanceRequest,
     ReassignPartitionRequest, RemoveNodeRequest, TransferLeaderRequest,
-    delete_records_request::Before,
+    delete_records_request::{Before, HighWatermark},
     list_offsets_request::{At, Earliest, Latest},
 };
 pub use quipu_proto::v1::{
@@ -334,21 +334,25 @@ impl Admin {
     ) -> Result<Offset> {
         // With a fixed offset, the call can be repeated on the successor of a stalled leader.
         let before = match before {
-            Some(offset) => offset,
-            None => {
-                let end = self.list_offset(topic, partition, OffsetSpec::Latest);
-                Box::pin(end).await?.offset
-            }
+            Some(offset) => Some(offset),
+            None => match Box::pin(self.list_offset(topic, partition, OffsetSpec::Latest)).await {
+                Err(error) if error.is_forbidden() => None,
+                end => Some(end?.offset),
+            },
         };
         let request = DeleteRecordsRequest {
             topic: topic.to_owned(),
             partition,
-            before: Some(Before::Offset(before.get())),
+            before: Some(match before {
+                Some(offset) => Before::Offset(offset.get()),
+                None => Before::HighWatermark(HighWatermark {}),
+            }),
         };
-        let response = self
-            .cluster
-            .call_long_running(&rpc::admin::DELETE_RECORDS.with(&request))
-            .await?;
+        let call = rpc::admin::DELETE_RECORDS.with(&request);
+        let response = match before {
+            Some(_) => self.cluster.call_long_running(&call).await?,
+            None => self.cluster.call_non_idempotent(&call).await?,
+        };
         Ok(Offset::new(response.log_start_offset))
     }
 
