@@ -1,14 +1,14 @@
 //! `quipu topic list --unused`.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     io::{Write, stdout},
     time::{Duration, UNIX_EPOCH},
 };
 
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{Admin, Client, OffsetSpec, TimestampMs, Topic};
+use quipu_client::{Admin, Client, OffsetSpec, Queue, TimestampMs, Topic};
 use quipu_console::Owners;
 use quipu_model::TopicNotes;
 use serde_json::{Value, json};
@@ -38,8 +38,12 @@ pub(super) async fn list(
     let (admin, since) = (&client.admin(), TimestampMs::new(since.as_millis() as i64));
     let (commits, owners) = (last_commits(admin).await?, Owners::read(client).await?);
     // A queue or a stream can have readers that commit no offsets.
+    let queues = Queue::list(client).await?.into_iter();
+    let queued: HashSet<_> = queues.filter_map(|it| Some(it.queue?.topic)).collect();
     let candidates = topics.into_iter().filter(|it| {
-        owners.get(&it.name).is_none() && commits.get(&it.name).is_none_or(|it| it.0 < since)
+        owners.get(&it.name).is_none()
+            && !queued.contains(&it.name)
+            && commits.get(&it.name).is_none_or(|it| it.0 < since)
     });
     let checks = stream::iter(candidates).map(|topic| async move {
         let failure = format!("cannot tell whether topic {} is used", topic.name);

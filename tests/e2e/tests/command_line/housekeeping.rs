@@ -70,6 +70,7 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
         ("test-old", &[90, 40, 60][..]),
         ("test-empty", &[]),
         ("read", &[40]),
+        ("queued", &[40]),
         ("written", &[40, 1]),
     ] {
         fill(&broker, topic, now, days)?;
@@ -78,6 +79,7 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
         &broker,
         "group reset-offsets reader --topic read --to latest",
     )?;
+    run(&broker, "queue create queued --group workers")?;
     run(&broker, "topic alter test-old --config quipu.team=payments")?;
     assert!(run(&broker, "topic list")?.contains("payments"));
 
@@ -113,8 +115,8 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
                 .count(),
         )
     };
-    assert_eq!(count()?, 4);
+    assert_eq!(count()?, 5);
     run(&broker, "topic delete --match test-* --yes")?;
-    assert_eq!(count()?, 2);
+    assert_eq!(count()?, 3);
     Ok(())
 }
