@@ -219,6 +219,33 @@ def beside_readers(turn: Turn) -> Figures:
     return {"MB/s": written["megabytes_per_second"]} | {f"p99 ms {name}": p99(reader) for name, reader in readers.items()}
 
 
+def beside_replay(turn: Turn) -> Figures:
+    """The readers run at idle priority, because a consumer normally has its own machine."""
+
+    def cold_replay() -> None:
+        for segment in history:
+            with open(segment, "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        turn.cluster.run("chrt", "--idle", "0", *turn.light_command("replay", f"-duration={turn.seconds / 2}s"))
+
+    def busy_loop() -> None:
+        turn.cluster.run("timeout", 1, "chrt", "--idle", "0", "sh", "-c", "while :; do :; done", check=False)
+
+    def p99(reader: Callable[[], None]) -> float:
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            producing = pool.submit(turn.light, "produce", f"-duration={turn.seconds}s", *turn.scenario.light_flags())
+            while not producing.done():
+                reader()
+        return last_json(producing.result())["p99 ms"]
+
+    turn.create_files()
+    turn.light("produce", f"-duration={turn.seconds}s", *dataclasses.replace(turn.scenario, rate=0).light_flags())
+    os.sync()
+    history = [it for it in turn.cluster.folder.rglob("*.log") if it.stat().st_size > 1 << 20]
+    readers: dict[str, Callable[[], None]] = {"alone": lambda: time.sleep(0.1), "beside a busy loop": busy_loop, "beside a cold replay": cold_replay}
+    return {f"p99 ms {name}": p99(reader) for name, reader in readers.items()}
+
+
 def share_groups(turn: Turn) -> Figures:
     records = int(java_producer(turn)["records"])
     # This program and the next one run two rounds, because the first warms up their own JVM.
@@ -257,5 +284,6 @@ ON_REQUEST = {
     "share-groups": Scenario("Java's share consumer", share_groups, ("share group, records/s",), nodes=1, partitions=16),
     "transactions": Scenario("Java's transactions", transactions, ("one record, 64 producers, transactions/s",), nodes=1, partitions=1),
     "beside-readers": Scenario("Single records beside readers", beside_readers, peers=("quipu",), nodes=1, partitions=4),
+    "beside-replay": Scenario("Batches beside a cold replay", beside_replay, ("p99 ms beside a cold replay",), nodes=1, partitions=16, rate=60_000),
     "quorum-queue": Scenario("A quorum queue", quorum_queue, ("one channel with prefetch 256, messages/s",), ("rabbitmq",), nodes=1),
 }

@@ -78,6 +78,21 @@ func count(admin *kadm.Client) (records int64) {
 	return records
 }
 
+// replay reads the first records of the topic, for at most the duration.
+func replay(records int64) {
+	reading, stop := context.WithTimeout(ctx, *duration)
+	defer stop()
+	consumer := must(kgo.NewClient(kgo.SeedBrokers(*broker), kgo.ConsumeTopics(*topic)))
+	for records > 0 {
+		fetches := consumer.PollFetches(reading)
+		if reading.Err() != nil {
+			return
+		}
+		check(fetches.Err())
+		records -= int64(fetches.NumRecords())
+	}
+}
+
 func main() {
 	flag.Parse()
 	if flag.Arg(0) == "link" {
@@ -122,6 +137,8 @@ func main() {
 		}
 	case "catch-up":
 		check(json.NewEncoder(os.Stdout).Encode(catchUp(admin, connect(client, eventually(settled)))))
+	case "replay":
+		replay(count(admin))
 	case "paced":
 		led := eventually(func() (map[int32][]int32, error) { return placement(admin, false) })
 		check(json.NewEncoder(os.Stdout).Encode(paced(connect(client, led))))
@@ -146,7 +163,7 @@ func main() {
 	case "delete":
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
-		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, paced, brokers, "+
+		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, replay, paced, brokers, "+
 			"settings, configure, probe, state, count, delete or link", flag.Arg(0))
 	}
 }
