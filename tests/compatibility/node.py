@@ -89,6 +89,15 @@ class Node:
                 cwd=directory,
             )
 
+    def wait_healthy(self, binary):
+        status = ["cluster", "status"]
+        until(f"the start of {self.data}", lambda: run(binary, self.grpc, status).returncode == 0)
+
+    def ok(self, binary, command, text=""):
+        done = run(binary, self.grpc, command.split(), text)
+        assert done.returncode == 0, f"{binary} {command}: {done.stderr}"
+        return done.stdout
+
     def stop(self):
         self.process.send_signal(signal.SIGTERM)
         assert self.process.wait(PATIENCE) == 0, self.log.read_text()

@@ -31,6 +31,11 @@ class Account:
                 self.expect(number not in self.finished, f"{number} was finished, and read again")
                 self.reads[number] += 1
 
+    def read_all(self, numbers):
+        """A reader has read from the start, so it must have found all its earlier records too."""
+        self.check_stored(numbers, expected=self.reads.keys())
+        self.read(set(numbers) - self.reads.keys())
+
     def finish(self, numbers):
         """The cluster has confirmed a commit or a settlement, so these must not come again."""
         with self.lock:
@@ -48,10 +53,10 @@ class Account:
         with self.lock:
             return sorted(self.acknowledged - self.reads.keys())
 
-    def check_stored(self, numbers):
-        """The log must have each acknowledged record, and none twice."""
+    def check_stored(self, numbers, expected=None):
+        """The log must have each acknowledged record, or each expected one, and none twice."""
         counts = Counter(numbers)
-        missing = sorted(self.acknowledged - counts.keys())
+        missing = sorted((self.acknowledged if expected is None else expected) - counts.keys())
         repeated = [number for number, count in counts.items() if count > 1]
         self.expect(not missing, f"acknowledged, but not stored: {missing}")
         self.expect(not repeated, f"stored twice: {repeated}")

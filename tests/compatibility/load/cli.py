@@ -1,11 +1,11 @@
 """Clients of gRPC: the command lines of both releases, which take turns."""
 
 import itertools
+import json
 import os
 import subprocess
 
 from load.client import Client
-from node import run
 
 RECORDS_PER_COMMAND = 5
 
@@ -28,9 +28,12 @@ class Commands(Client):
     def create(self):
         self.cluster.ok(self.cluster.old, f"{self.creation} {self.name} --partitions 2")
 
+    def value(self, number):
+        return number
+
     def send(self):
         numbers = [self.account.next_number() for _ in range(RECORDS_PER_COMMAND)]
-        text = "".join(f"{it}\n" for it in numbers)
+        text = "".join(f"{self.value(it)}\n" for it in numbers)
         check(self.run(next(self.senders), self.sending, text))
         self.account.acknowledge(numbers)
 
@@ -41,13 +44,19 @@ class Commands(Client):
         check(done)
         self.account.finish(numbers)
 
+    def records(self):
+        """Reads the whole topic."""
+        done = check(self.run(next(self.readers), "consume --format json"))
+        return [*map(json.loads, done.stdout.splitlines())]
+
     def run(self, binary, command, text=""):
-        return run(binary, self.cluster.brokers, [*command.split(), self.name], text)
+        return self.cluster.run(binary, f"{command} {self.name}", text)
 
 
 def check(done):
     if done.returncode != 0:
         raise CommandError(f"{done.args[0]}: {done.stderr}")
+    return done
 
 
 class Group(Commands):

@@ -1,17 +1,30 @@
 """Starts the clients of all protocols, and judges their accounts."""
 
 from load.amqp import Amqp
+from load.bucket import Points, Tiered
 from load.cli import Follower, Group, Queue
+from load.export import Export, RolledExport
+from load.jobs import Jobs, Scheduled
 from load.kafka import Kafka
+from load.mirror import Mirror
 from load.redis import Keys, Stream
+from load.schemas import Schemas
 from load.sqs import Sqs
 from node import until
 
 
 class Clients:
-    def __init__(self, cluster):
+    def __init__(self, cluster, old_level):
         kinds = (Kafka, Group, Follower, Queue, Sqs, Amqp, Stream, Keys)
-        self.all = [kind(cluster) for kind in kinds]
+        kinds += (Jobs, Scheduled, Schemas, Mirror, Export, RolledExport)
+        tiered = Tiered(cluster)
+        # The audit of the points comes last, because it restores the records of the others.
+        clients = [*(kind(cluster) for kind in kinds), tiered, Points(cluster, tiered)]
+        self.all = [it for it in clients if it.level <= old_level]
+        for client in clients:
+            if client not in self.all:
+                reason = f"needs a release of level {client.level}, and the old one has {old_level}"
+                print(f"omitted the client {client.name} {reason}")
 
     def start(self):
         for client in self.all:

@@ -1,5 +1,7 @@
 """Clients of a Redis stream and of keys, which ask the nodes in turn."""
 
+from contextlib import contextmanager
+
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
@@ -25,13 +27,24 @@ class Commands(Client):
         nodes = cluster.nodes.values()
         self.servers = {it: redis.from_url(f"redis://{it.redis}", **options) for it in nodes}
 
-    def call(self, command):
+    @contextmanager
+    def server(self):
         try:
-            return self.servers[self.next_node()].execute_command(*command.split())
+            yield self.servers[self.next_node()]
         except redis.ResponseError as error:
             if "may have taken effect" in str(error):
                 raise UnknownResultError(error) from error
             raise
+
+    def call(self, command, *arguments):
+        with self.server() as server:
+            return server.execute_command(*command.split(), *arguments)
+
+    def transaction(self, *commands):
+        with self.server() as server, server.pipeline() as pipeline:
+            for words in commands:
+                pipeline.execute_command(*words)
+            return pipeline.execute()
 
 
 class Stream(Commands):
