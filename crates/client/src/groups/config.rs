@@ -40,14 +40,15 @@ impl Assignor {
 /// The methods run in the background, not in the task that reads records.
 /// [`on_partitions_assigned`](Self::on_partitions_assigned) and
 /// [`on_partitions_lost`](Self::on_partitions_lost) delay heartbeats while they run, so they must
-/// not block.
+/// not block. A panic in any method ends the member with an error.
 #[allow(deprecated, reason = "the defaults call the deprecated methods")]
 pub trait RebalanceListener: Send + Sync + 'static {
     /// Chooses where a newly assigned partition starts, for example at an offset that a database
     /// stores. With `None`, it starts at the committed offset, or else at [`GroupConfig::start`].
     ///
     /// The previous owner has released the partition or lost its session. After an error, the
-    /// member calls this again, and returns no record of the partition meanwhile.
+    /// member calls this again, and returns no record of the partition meanwhile. An offset after
+    /// the end of the partition ends the member with an error.
     fn choose_start<'a>(
         &'a self,
         partition: &'a TopicPartition,

@@ -97,7 +97,7 @@ const MAX_HANDLER_COST: u128 = 64;
 #[derive(Debug)]
 pub struct GroupConsumer {
     pub(super) consumer: Consumer,
-    auto_commit: bool,
+    config: Arc<GroupConfig>,
     pub(super) progress: Arc<Progress>,
     pub(super) positions: PositionTracker,
     pub(super) events: mpsc::UnboundedReceiver<Event>,
@@ -135,21 +135,21 @@ impl GroupConsumer {
         let (event_sender, events) = mpsc::unbounded_channel();
         let (commands, command_receiver) = mpsc::unbounded_channel();
         let consumer = Consumer::for_group_member(Arc::clone(&cluster), config.consumer.clone());
-        let auto_commit = config.auto_commit_interval.is_some();
+        let config = Arc::new(config);
         tokio::spawn(warn_missing_topics(
             Arc::clone(&cluster),
             config.group.clone(),
             config.topics.clone(),
         ));
         let membership = MembershipManager::new(
-            Arc::new(config),
+            Arc::clone(&config),
             Arc::clone(&progress),
             event_sender,
             command_receiver,
         );
         Ok(Self {
             consumer,
-            auto_commit,
+            config,
             positions: PositionTracker::new(Arc::clone(&progress)),
             progress,
             events,
@@ -262,11 +262,13 @@ impl GroupConsumer {
     /// has moved to another member, because each assignment starts without a pause.
     ///
     /// # Errors
-    /// Returns no errors.
+    /// Returns an error if the member does not subscribe to the topic.
     pub fn resume(&mut self, topic: &str, partition: u32) -> Result<()> {
+        let (topics, pattern) = (&self.config.topics, &self.config.pattern);
         match self.position(topic, partition) {
             Some(_) => self.consumer.resume(topic, partition),
-            None => Ok(()),
+            None if pattern.is_some() || topics.iter().any(|it| it == topic) => Ok(()),
+            None => Err(self.not_assigned(topic, partition)),
         }
     }
 
@@ -324,7 +326,8 @@ impl GroupConsumer {
     ///
     /// If that transaction does not commit, call [`GroupConsumer::rewind`] before reading on.
     pub fn positions(&mut self) -> GroupPositions {
-        self.positions.capture(&self.consumer, self.auto_commit)
+        let auto_commit = self.config.auto_commit_interval.is_some();
+        self.positions.capture(&self.consumer, auto_commit)
     }
 
     /// Returns whether a position has changed since [`GroupConsumer::positions`].
@@ -356,9 +359,9 @@ impl GroupConsumer {
     /// Returns an error if the offsets could not be committed. The member has left the group
     /// nevertheless, and records since the last commit are processed again.
     pub async fn close(mut self) -> Result<()> {
-        let stored = match self.auto_commit {
-            true => self.commit().await,
-            false => Ok(()),
+        let stored = match self.config.auto_commit_interval {
+            Some(_) => self.commit().await,
+            None => Ok(()),
         };
         // If this fails, the membership has already ended.
         let _ = self.commands.send(Command::Close);

@@ -6,10 +6,12 @@ mod start;
 
 use std::{
     collections::{BTreeSet, HashMap, VecDeque},
+    panic::AssertUnwindSafe,
     sync::Arc,
     time::Duration,
 };
 
+use futures::FutureExt;
 use quipu_model::{Offset, TopicId};
 use quipu_proto::v1::{
     GroupMember, JoinGroup, LeaveGroup, ReleasePartitions, SessionHeartbeat, SessionRequest,
@@ -17,7 +19,7 @@ use quipu_proto::v1::{
 };
 use tokio::{
     sync::mpsc,
-    task::JoinSet,
+    task::{JoinError, JoinSet},
     time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -48,7 +50,7 @@ pub(super) enum Event {
     Revoked(Vec<TopicPartition>),
     /// Stop reading these partitions. They may already belong to another member.
     Lost(Vec<TopicPartition>),
-    /// The group cannot be joined.
+    /// The group cannot be joined, or the listener has failed for good.
     Failed(Error),
 }
 
@@ -89,6 +91,8 @@ enum TaskResult {
         failures: u32,
         found: Result<Offset>,
     },
+    /// The listener has chosen a start that does not exist.
+    Refused(Error),
     Released(Vec<TopicPartition>),
     Committed,
 }
@@ -101,7 +105,7 @@ enum SessionEnd {
     Disconnected(Error),
     /// The coordinator removed the member, which has lost all its partitions.
     Fenced,
-    /// The member cannot join the group.
+    /// The member cannot join the group, or cannot go on.
     Rejected(Error),
 }
 
@@ -172,8 +176,24 @@ impl MembershipManager {
         }
     }
 
-    /// Maintains the membership until the consumer is closed.
+    /// Maintains the membership until the consumer is closed. A failure reaches the consumer.
     pub(super) async fn run(mut self) {
+        let error = match AssertUnwindSafe(self.maintain()).catch_unwind().await {
+            Ok(Ok(())) => return,
+            Ok(Err(error)) => {
+                self.lose_all_partitions();
+                error
+            }
+            Err(_) => Error::invalid(format_args!(
+                "the member of group {:?} has stopped, because its listener panicked",
+                self.config.group
+            )),
+        };
+        // This fails if the consumer was dropped.
+        let _ = self.events.send(Event::Failed(error));
+    }
+
+    async fn maintain(&mut self) -> Result<()> {
         let (mut attempt, warnings) = (0, OutageWarnings::default());
         let mut connected_at = Instant::now();
         self.reset_member_id();
@@ -185,18 +205,13 @@ impl MembershipManager {
             }
             self.progress.set_coordinator(None);
             match ended {
-                SessionEnd::Left => return,
+                SessionEnd::Left => return Ok(()),
                 SessionEnd::Fenced => {
                     self.lose_all_partitions();
                     self.reset_member_id();
                     attempt = 0;
                 }
-                SessionEnd::Rejected(error) => {
-                    self.lose_all_partitions();
-                    // This fails if the consumer was dropped.
-                    let _ = self.events.send(Event::Failed(error));
-                    return;
-                }
+                SessionEnd::Rejected(error) => return Err(error),
                 SessionEnd::Disconnected(error) => {
                     tracing::debug!(group = self.progress.group(), %error, "reconnecting to the group coordinator");
                     if warnings.is_due(connected_at.elapsed()) {
@@ -210,8 +225,8 @@ impl MembershipManager {
             }
             attempt += 1;
             let pause = Instant::now() + backoff(attempt, INITIAL_BACKOFF, MAX_BACKOFF);
-            if self.idle_until(pause).await.is_err() {
-                return;
+            if !self.idle_until(pause).await? {
+                return Ok(());
             }
         }
     }
@@ -225,17 +240,17 @@ impl MembershipManager {
         self.progress.granted.send_replace(None);
     }
 
-    /// Waits without a session. Returns an error if the consumer is closed meanwhile.
-    async fn idle_until(&mut self, until: Instant) -> Result<(), ()> {
+    /// Waits without a session. Returns `false` if the consumer is closed meanwhile.
+    async fn idle_until(&mut self, until: Instant) -> Result<bool> {
         loop {
             let lease = self.lease;
             tokio::select! {
-                () = sleep_until(until) => return Ok(()),
+                () = sleep_until(until) => return Ok(true),
                 () = lease_expired(lease) => self.on_session_expired(),
-                Some(Ok(done)) = self.tasks.join_next() => { self.on_task_done(done); }
+                Some(done) = self.tasks.join_next() => { self.on_task_done(done)?; }
                 command = self.commands.recv() => match command {
                     Some(Command::Released(partitions)) => self.finish_revocation(partitions),
-                    Some(Command::Close) | None => return Err(()),
+                    Some(Command::Close) | None => return Ok(false),
                 },
             }
         }
@@ -330,9 +345,9 @@ impl MembershipManager {
                     self.on_session_expired();
                     Err(SessionEnd::Disconnected(Error::unreachable("the group coordinator does not respond")))
                 }
-                Some(Ok(done)) = self.tasks.join_next() => match self.on_task_done(done) {
-                    Some(released) => self.release(&session, &released).await,
-                    None => Ok(()),
+                Some(done) = self.tasks.join_next() => match self.on_task_done(done) {
+                    Ok(released) => self.release(&session, &released).await,
+                    Err(error) => Err(SessionEnd::Rejected(error)),
                 },
                 () = &mut commits => {
                     commits = commit_timer(auto_commit_interval);

@@ -139,6 +139,43 @@ async fn start_of_the_listener_overrides_the_commit_also_after_an_error() {
     assert_eq!(consumer.recv().await.unwrap().unwrap().offset.get(), 3);
 }
 
+/// Chooses this offset, or panics.
+struct Chooses(Option<u64>);
+
+impl RebalanceListener for Chooses {
+    fn choose_start<'a>(
+        &'a self,
+        _: &'a TopicPartition,
+    ) -> BoxFuture<'a, Result<Option<StartOffset>, Box<dyn Error + Send + Sync>>> {
+        Box::pin(async { Ok(Some(StartOffset::Offset(Offset::new(self.0.unwrap())))) })
+    }
+}
+
+struct PanicsWhenAssigned;
+
+impl RebalanceListener for PanicsWhenAssigned {
+    fn on_partitions_assigned(&self, _: &[TopicPartition]) {
+        panic!("a mistake of the application");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_of_the_listener_ends_the_member_with_an_error() {
+    let listeners: [(Arc<dyn RebalanceListener>, _); 3] = [
+        (Arc::new(Chooses(Some(6))), "which ends at 5"),
+        (Arc::new(Chooses(None)), "listener panicked"),
+        (Arc::new(PanicsWhenAssigned), "listener panicked"),
+    ];
+    for (listener, cause) in listeners {
+        let broker = filled_broker(1).await;
+        let mut consumer = member(&broker, |it| it.listener = Some(listener));
+        let first = timeout(Duration::from_secs(60), consumer.recv()).await;
+        let error = first.unwrap().unwrap().unwrap_err().to_string();
+        assert!(error.contains(cause), "{error}");
+        assert!(consumer.recv().await.is_none());
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn seek_waits_for_the_first_assignment() {
     let broker = filled_broker(1).await;
@@ -163,6 +200,7 @@ async fn partition_that_has_moved_can_be_resumed_and_refuses_a_seek_at_once() {
     let (_, record) = tokio::join!(idle(&mut first), second.recv());
     let (moved, began) = (record.unwrap().unwrap().partition, Instant::now());
     first.resume(TOPIC, moved).unwrap();
+    first.resume("misspelled", moved).unwrap_err();
     let error = first
         .seek(TOPIC, moved, StartOffset::Earliest)
         .await

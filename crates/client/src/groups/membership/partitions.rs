@@ -1,6 +1,9 @@
 //! The assigned partitions of a member: start, revocation and commits.
 
-use super::{start::start_offset, *};
+use super::{
+    start::{Start, start_offset},
+    *,
+};
 
 /// How long a revoked partition waits for its unfinished records. A failed one is never finished.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,8 +96,13 @@ impl MembershipManager {
             if failures > 0 {
                 sleep(backoff(failures, INITIAL_BACKOFF, MAX_START_BACKOFF)).await;
             }
+            let found = match start_offset(&progress, member, &partition, &config).await {
+                Ok(Start::At(offset)) => Ok(offset),
+                Ok(Start::Refused(error)) => return TaskResult::Refused(error),
+                Err(error) => Err(error),
+            };
             TaskResult::Started {
-                found: start_offset(&progress, member, &partition, &config).await,
+                found,
                 partition,
                 number,
                 failures,
@@ -153,8 +161,18 @@ impl MembershipManager {
     }
 
     /// Handles the result of a spawned task. Returns partitions that can be released now.
-    pub(super) fn on_task_done(&mut self, done: TaskResult) -> Option<Vec<TopicPartition>> {
+    pub(super) fn on_task_done(
+        &mut self,
+        done: Result<TaskResult, JoinError>,
+    ) -> Result<Vec<TopicPartition>> {
+        let done = match done.map_err(JoinError::try_into_panic) {
+            Ok(done) => done,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // Only the end of the runtime cancels a task.
+            Err(Err(_)) => return Ok(Vec::new()),
+        };
         match done {
+            TaskResult::Refused(error) => return Err(error),
             TaskResult::Committed => self.committing = false,
             TaskResult::Started {
                 partition,
@@ -163,7 +181,7 @@ impl MembershipManager {
                 found,
             } => {
                 if self.partitions.get(&partition) != Some(&PartitionState::Starting(number)) {
-                    return None;
+                    return Ok(Vec::new());
                 }
                 match found {
                     Ok(start) => {
@@ -211,9 +229,9 @@ impl MembershipManager {
                 let revoking = &self.assignment.revoking;
                 released.retain(|partition| revoking.contains(partition));
                 free.extend(released);
-                return (!free.is_empty()).then_some(free);
+                return Ok(free);
             }
         }
-        None
+        Ok(Vec::new())
     }
 }

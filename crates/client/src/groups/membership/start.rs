@@ -4,11 +4,11 @@
 //! it. The commits of partition 0 carry their number, so that every later member knows which
 //! partitions were added.
 
-use quipu_model::Offset;
+use quipu_model::{Isolation, Offset};
 use quipu_proto::v1::GroupMember;
 
 use crate::{
-    Error, Result, StartOffset,
+    Error, ErrorReason, Result, StartOffset,
     admin::Freshness,
     consumer::resolve_start,
     groups::{
@@ -22,6 +22,12 @@ use crate::{
 /// Precedes the number of partitions in the metadata of a commit.
 const FIRST_PARTITIONS: &str = "quipu.partitions=";
 
+/// The result of a lookup that needs no repetition.
+pub(super) enum Start {
+    At(Offset),
+    Refused(Error),
+}
+
 /// Returns the start that the listener chooses, or the committed offset, or the configured start.
 ///
 /// A start that depends on the end of the partition is committed first. The next owner would
@@ -32,7 +38,7 @@ pub(super) async fn start_offset(
     member: GroupMember,
     name @ (topic, partition): &TopicPartition,
     config: &GroupConfig,
-) -> Result<Offset> {
+) -> Result<Start> {
     let began = now();
     let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
     let is_relative = starts_at_end(config);
@@ -50,12 +56,14 @@ pub(super) async fn start_offset(
     let resolve = |start| resolve_start(cluster, topic, *partition, start, isolation, freshness);
     if let Some(listener) = &config.listener {
         let failed = |error| Error::invalid(format_args!("the listener chose no start: {error}"));
-        if let Some(chosen) = listener.choose_start(name).await.map_err(failed)? {
-            return resolve(chosen).await;
+        match listener.choose_start(name).await.map_err(failed)? {
+            Some(StartOffset::Offset(chosen)) => return check_chosen(progress, name, chosen).await,
+            Some(chosen) => return resolve(chosen).await.map(Start::At),
+            None => {}
         }
     }
     if let Some(stored) = stored.first() {
-        return Ok(stored.offset);
+        return Ok(Start::At(stored.offset));
     }
     let mut offset = resolve(start).await?;
     if is_recreated {
@@ -77,7 +85,28 @@ pub(super) async fn start_offset(
             commit_offsets(cluster, group, coordinator, Some(member), None, &offsets).await?;
         }
     }
-    Ok(offset)
+    Ok(Start::At(offset))
+}
+
+/// Refuses an offset after the end. It belongs to other records, and a reset would return records
+/// that the application takes for processed ones.
+async fn check_chosen(
+    progress: &Progress,
+    (topic, partition): &TopicPartition,
+    chosen: Offset,
+) -> Result<Start> {
+    let (cluster, latest) = (progress.cluster(), StartOffset::Latest);
+    let (all, freshness) = (Isolation::ReadUncommitted, Freshness::Confirmed);
+    let end = resolve_start(cluster, topic, *partition, latest, all, freshness).await?;
+    Ok(match chosen <= end {
+        true => Start::At(chosen),
+        false => Start::Refused(Error::refused(
+            ErrorReason::OffsetOutOfRange,
+            format_args!(
+                "the listener chose offset {chosen} of {topic}/{partition}, which ends at {end}: if the topic was created again or restored, correct the stored offset"
+            ),
+        )),
+    })
 }
 
 /// Notes the ids of the topics before a member joins. An assignment has them only for a member with
