@@ -25,6 +25,8 @@ use super::{
     streams::MemberSession,
 };
 
+type RejectedOffsets = Vec<(PartitionKey, GroupError)>;
+
 /// The offsets of a group.
 #[derive(Clone, Debug, Default)]
 pub struct FetchedOffsets {
@@ -336,21 +338,39 @@ impl<'a> GroupCalls<'a> {
         committer: Committer,
         offsets: Vec<(PartitionKey, CommittedOffset)>,
     ) -> BoxFuture<'a, Result<Vec<(PartitionKey, GroupError)>, GroupRequestError>> {
+        let committing = self.replace_offsets(group, committer, Vec::new(), offsets);
+        Box::pin(async move { Ok(committing.await?.unwrap_or_default()) })
+    }
+
+    /// Like [`Self::commit_offsets`], if the group has the `expected` offsets. Otherwise, it stores
+    /// nothing and returns `None`.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::commit_offsets`].
+    pub fn replace_offsets(
+        self,
+        group: GroupId,
+        committer: Committer,
+        expected: Vec<(PartitionKey, CommittedOffset)>,
+        offsets: Vec<(PartitionKey, CommittedOffset)>,
+    ) -> BoxFuture<'a, Result<Option<RejectedOffsets>, GroupRequestError>> {
         Box::pin(async move {
             let services = self
                 .session
                 .authorize(Operation::Read, Resource::Group(&group))?;
-            for (key, _) in &offsets {
+            for (key, _) in expected.iter().chain(&offsets) {
                 self.session
                     .authorize(Operation::Read, Resource::TopicId(key.topic))?;
             }
             let committing =
                 services
                     .groups
-                    .call_coordinator(group, |groups, group, now, effects| {
-                        groups.commit(now, group, Commit { committer, offsets }, effects)
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        let commit = Commit { committer, offsets };
+                        let is_current = groups.has_offsets(group, &expected);
+                        is_current.then(|| groups.commit(now, group, commit, effects))
                     });
-            Ok(committing.await??)
+            Ok(committing.await?.transpose()?)
         })
     }
 

@@ -201,38 +201,77 @@ pub(super) fn commit_offsets<'a>(
     transaction: Option<TransactionalProducer>,
     offsets: &'a [GroupOffset],
 ) -> BoxFuture<'a, Result<()>> {
-    Box::pin(async move {
-        let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
-        for offset in offsets {
-            let partition = PartitionOffset {
-                partition: offset.partition,
-                offset: offset.offset.get(),
-                leader_epoch: offset.leader_epoch.map(LeaderEpoch::get),
-                metadata: offset.metadata.clone(),
-                committed_at_ms: 0,
-            };
-            topics.entry(&offset.topic).or_default().push(partition);
-        }
-        let topics = topics.into_iter().map(|(topic, partitions)| TopicOffsets {
-            topic: topic.to_owned(),
-            partitions,
-        });
-        let request = CommitOffsetsRequest {
-            group: group.to_owned(),
-            member,
-            transaction,
-            topics: topics.collect(),
+    let request = CommitOffsetsRequest {
+        group: group.to_owned(),
+        member,
+        transaction,
+        topics: topic_offsets(offsets),
+        expected: Vec::new(),
+    };
+    Box::pin(async move { commit(cluster, coordinator, &request).await.map(drop) })
+}
+
+/// The result of [`replace_offset`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replacement {
+    Stored,
+    Outdated,
+    /// The group has another offset, which an earlier attempt may have stored.
+    OutdatedAfterRetry,
+}
+
+/// Commits an offset if the group has the `expected` one. Brokers up to 0.5 commit it in any case.
+pub(crate) fn replace_offset<'a>(
+    cluster: &'a Cluster,
+    group: &str,
+    expected: GroupOffset,
+    offset: GroupOffset,
+) -> BoxFuture<'a, Result<Replacement>> {
+    let request = CommitOffsetsRequest {
+        group: group.to_owned(),
+        member: None,
+        transaction: None,
+        topics: topic_offsets(&[offset]),
+        expected: topic_offsets(&[expected]),
+    };
+    Box::pin(async move { commit(cluster, None, &request).await })
+}
+
+async fn commit(
+    cluster: &Cluster,
+    coordinator: Option<Box<str>>,
+    request: &CommitOffsetsRequest,
+) -> Result<Replacement> {
+    let call = rpc::groups::COMMIT_OFFSETS.with(request);
+    let answer = coordinator::call(cluster, &request.group, coordinator, &call).await?;
+    let refused = answer.refused.into_iter().find_map(|refused| refused.error);
+    // An earlier attempt may have stored the offset.
+    match (refused, call.attempts() > 1) {
+        (Some(error), true) => Err(Error::from_proto(error).into_indefinite()),
+        (Some(error), false) => Err(Error::from_proto(error)),
+        (None, _) if !answer.outdated => Ok(Replacement::Stored),
+        (None, true) => Ok(Replacement::OutdatedAfterRetry),
+        (None, false) => Ok(Replacement::Outdated),
+    }
+}
+
+fn topic_offsets(offsets: &[GroupOffset]) -> Vec<TopicOffsets> {
+    let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
+    for offset in offsets {
+        let partition = PartitionOffset {
+            partition: offset.partition,
+            offset: offset.offset.get(),
+            leader_epoch: offset.leader_epoch.map(LeaderEpoch::get),
+            metadata: offset.metadata.clone(),
+            committed_at_ms: 0,
         };
-        let call = rpc::groups::COMMIT_OFFSETS.with(&request);
-        let answer = coordinator::call(cluster, group, coordinator, &call).await?;
-        let refused = answer.refused.into_iter().find_map(|refused| refused.error);
-        match refused {
-            None => Ok(()),
-            // An earlier attempt may have stored the offset.
-            Some(error) if call.attempts() > 1 => Err(Error::from_proto(error).into_indefinite()),
-            Some(error) => Err(Error::from_proto(error)),
-        }
-    })
+        topics.entry(&offset.topic).or_default().push(partition);
+    }
+    let topics = topics.into_iter().map(|(topic, partitions)| TopicOffsets {
+        topic: topic.to_owned(),
+        partitions,
+    });
+    topics.collect()
 }
 
 fn by_topic(partitions: &[(&str, u32)]) -> Vec<TopicPartitions> {

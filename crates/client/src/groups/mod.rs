@@ -20,7 +20,10 @@ mod tracker;
 pub use self::admin::{
     GroupDescription, GroupListing, GroupOffset, MemberDescription, TopicPartitions,
 };
-pub(crate) use self::progress::is_membership_lost;
+pub(crate) use self::{
+    admin::{Replacement, replace_offset},
+    progress::is_membership_lost,
+};
 pub use self::{
     config::{Assignor, GroupConfig, RebalanceListener, TopicPartition},
     consumer::GroupConsumer,

@@ -1,4 +1,4 @@
-//! Code generated from the files in `proto/`. This crate contains no handwritten code.
+//! Code generated from the files in `proto/`, and the path that its unary methods share.
 //!
 //! The code is committed, so that a build needs neither `proto/` nor a Protobuf compiler.
 //! `tests/generated.rs` checks and rewrites it.
@@ -10,6 +10,9 @@
     missing_debug_implementations,
     reason = "generated clients and servers"
 )]
+
+#[cfg(feature = "server")]
+mod unary;
 
 /// The public API.
 pub mod v1 {

@@ -83,9 +83,41 @@ fn generate(descriptors: FileDescriptorSet) -> TempDir {
     for (file, code) in files_in(directory.path()) {
         let code = String::from_utf8(code).unwrap();
         let code = code.replace("#[async_trait]", "#[trait_variant::make(Send)]");
-        fs::write(directory.path().join(file), code).unwrap();
+        fs::write(directory.path().join(file), share_unary_path(&code)).unwrap();
     }
     directory
+}
+
+/// Lets each unary method of a server call `unary::serve`. The service `Log` keeps its own code,
+/// because it is on the record path.
+fn share_unary_path(code: &str) -> String {
+    const ARM: &str = "\n                \"/quipu.";
+    const ARM_END: &str = "\n                }";
+    let between = |text: &str, start: &str, end: &str| {
+        let rest = text.split_once(start).unwrap().1;
+        rest.split_once(end).unwrap().0.trim().to_owned()
+    };
+    let mut arms = code.split(ARM);
+    let mut shared = arms.next().unwrap().to_owned();
+    for text in arms {
+        shared.push_str(ARM);
+        let (head, rest) = text.split_once('\n').unwrap();
+        let arm = rest.split_once(ARM_END).filter(|_| head.ends_with("=> {"));
+        match arm.filter(|it| it.0.contains("grpc.unary(") && !head.starts_with("v1.Log/")) {
+            Some((arm, after)) => {
+                let method = between(arm, "<T as ", "(");
+                shared.push_str(&format!(
+                    "{head}
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {{
+                        <T as {method}(&inner, request).await
+                    }}){ARM_END}{after}"
+                ));
+            }
+            None => shared.push_str(text),
+        }
+    }
+    shared
 }
 
 fn assert_current(name: &str, fresh: &Path) {

@@ -52,8 +52,7 @@ impl groups_server::Groups for GroupsService {
         request: Request<CommitOffsetsRequest>,
     ) -> Result<Response<CommitOffsetsResponse>, Status> {
         let (session, request) = accept(request)?;
-        let refused = commit(&session, request).await?;
-        Ok(Response::new(CommitOffsetsResponse { refused }))
+        Ok(Response::new(commit(&session, request).await?))
     }
 
     async fn fetch_offsets(
@@ -158,7 +157,7 @@ impl groups_server::Groups for GroupsService {
 async fn commit(
     session: &Session,
     request: CommitOffsetsRequest,
-) -> Result<Vec<RefusedOffset>, BrokerError> {
+) -> Result<CommitOffsetsResponse, BrokerError> {
     let group = group_id(&request.group)?;
     session.check(Operation::Read, Resource::Group(&group))?;
     let producer = request
@@ -180,28 +179,36 @@ async fn commit(
     // An error of the coordinator would hide that the client may commit nothing.
     let mut errors = refused.iter().filter_map(|it| it.error.as_ref());
     if offsets.is_empty() && errors.any(|it| it.reason() == v1::ErrorReason::TopicForbidden) {
-        return Ok(refused);
+        let outdated = false;
+        return Ok(CommitOffsetsResponse { refused, outdated });
+    }
+    let (groups, mut expected) = (session.groups(), Vec::new());
+    for topic in request.expected {
+        for partition in topic.partitions {
+            expected.push(offset_of(session, &topic.topic, partition)?);
+        }
     }
     let errors = match &producer {
         None => {
-            session
-                .groups()
-                .commit_offsets(group, committer, offsets)
-                .await?
+            let replacing = groups.replace_offsets(group, committer, expected, offsets);
+            replacing.await?
         }
-        Some(producer) => {
-            session
-                .groups()
-                .commit_offsets_in_transaction(producer, group, committer, offsets)
-                .await?
+        Some(producer) if expected.is_empty() => {
+            let sending = groups.commit_offsets_in_transaction(producer, group, committer, offsets);
+            Some(sending.await?)
+        }
+        Some(_) => {
+            let message = "a commit in a transaction cannot have expected offsets";
+            return Err(BrokerError::new(Reason::InvalidRequest, message));
         }
     };
-    for (key, error) in errors {
+    let outdated = errors.is_none();
+    for (key, error) in errors.into_iter().flatten() {
         let name = session.topic_name(key.topic);
         let name = name.as_ref().map_or("", |name| name.as_str());
         refused.push(refused_offset(name, key.partition.get(), error.into()));
     }
-    Ok(refused)
+    Ok(CommitOffsetsResponse { refused, outdated })
 }
 
 async fn committed(
@@ -209,14 +216,22 @@ async fn committed(
     topic: &str,
     partition: PartitionOffset,
 ) -> Result<(PartitionKey, CommittedOffset), BrokerError> {
-    session.check(Operation::Read, Resource::Topic(topic))?;
-    let key = session.partition_key(topic, partition.partition)?;
     let offset = Offset::new(partition.offset);
+    let (key, value) = offset_of(session, topic, partition)?;
     session.groups().check_not_past_end(key, offset).await?;
+    Ok((key, value))
+}
+
+fn offset_of(
+    session: &Session,
+    topic: &str,
+    partition: PartitionOffset,
+) -> Result<(PartitionKey, CommittedOffset), BrokerError> {
+    session.check(Operation::Read, Resource::Topic(topic))?;
     Ok((
-        key,
+        session.partition_key(topic, partition.partition)?,
         CommittedOffset {
-            position: CommittedPosition::At(offset),
+            position: CommittedPosition::At(Offset::new(partition.offset)),
             leader_epoch: partition.leader_epoch.map(LeaderEpoch::new),
             metadata: partition.metadata.into(),
             // The coordinator sets the time when it stores the offset.

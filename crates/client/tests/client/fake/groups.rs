@@ -174,7 +174,8 @@ impl Groups for Services {
                 state.offset_metadata.insert(key, partition.metadata);
             }
         }
-        Ok(Response::new(CommitOffsetsResponse { refused }))
+        let outdated = false;
+        Ok(Response::new(CommitOffsetsResponse { refused, outdated }))
     }
 
     async fn fetch_offsets(

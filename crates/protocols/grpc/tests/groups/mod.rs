@@ -31,6 +31,7 @@ pub(crate) fn commit(group: &str, topic: &str, offsets: &[(u32, u64)]) -> v1::Co
         group: group.to_owned(),
         member: None,
         transaction: None,
+        expected: Vec::new(),
         topics: vec![v1::TopicOffsets {
             topic: topic.to_owned(),
             partitions: partitions.collect(),

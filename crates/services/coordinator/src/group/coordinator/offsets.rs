@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_model::RedrivenOffsets;
+use quipu_model::{Offset, RedrivenOffsets};
 
 use super::*;
 use crate::counts::resized;
@@ -41,6 +41,23 @@ impl GroupCoordinator {
             }
         }
         Ok(refused)
+    }
+
+    /// Returns whether a group has these positions with this metadata. A partition without an
+    /// offset is at 0, and has no metadata.
+    pub fn has_offsets(
+        &self,
+        group: &GroupId,
+        expected: &[(PartitionKey, CommittedOffset)],
+    ) -> bool {
+        expected.iter().all(|(partition, expected)| {
+            let stored = self.groups.get(group);
+            let stored = stored.and_then(|it| it.offsets.get(*partition));
+            let stored = stored.filter(|it| matches!(it.position, CommittedPosition::At(_)));
+            let none = (CommittedPosition::At(Offset::new(0)), "");
+            let found = stored.map_or(none, |it| (it.position, &*it.metadata));
+            found == (expected.position, &*expected.metadata)
+        })
     }
 
     /// A commit from a clock that is behind must not look older than a recovery that it follows.
