@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 
-use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, pages::Stored, sqs::push_span};
+use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, sqs::push_span, stored::Stored};
 use crate::Result;
 
 /// Marks the selected dead letters of one partition as handled, and returns their number.

@@ -1,11 +1,9 @@
 //! Ensures that a dead letter can be stored as handled, before it is sent.
 
-use quipu_model::RedrivenOffsets;
-
 use super::{
     DeadLetterQueue, DeadLetterReader,
     handled::{Handled, Place, Size},
-    pages::{Pages, Stored},
+    stored::{Encoded, Stored},
 };
 use crate::Result;
 
@@ -14,7 +12,7 @@ pub(super) struct Intent<'a> {
     pub(super) queue: &'a DeadLetterQueue,
     partition: u32,
     pub(super) handled: Handled,
-    pages: Pages,
+    stored: Stored,
     /// The largest size that the broker is known to store for this client.
     room: Size,
 }
@@ -23,14 +21,14 @@ impl<'a> Intent<'a> {
     pub(super) fn new(
         queue: &'a DeadLetterQueue,
         letters: &mut DeadLetterReader<'_>,
-        Stored { offsets, pages }: Stored,
+        stored: Stored,
     ) -> Self {
         letters.progress = Some(queue.progress.clone());
         Self {
             queue,
             partition: letters.partition,
-            handled: Handled::new(offsets, letters.span_start),
-            pages,
+            handled: Handled::new(stored.offsets.clone(), letters.span_start),
+            stored,
             room: Size::Small,
         }
     }
@@ -40,14 +38,13 @@ impl<'a> Intent<'a> {
         let size = self.handled.add(place);
         if size > self.room {
             // An older broker or an ACL must refuse the size before a letter is sent.
-            let (page, (next, text)) = match size {
-                Size::Large if self.pages.is_empty() => (0, done.encode()),
-                _ => (self.pages.unused_number(), (0, String::new())),
-            };
-            // Readers skip commas.
-            let padded = format!("{text:,<0$}", RedrivenOffsets::MAX_BYTES);
-            let probe = self.queue.write_page(self.partition, page, (next, padded));
-            probe.await?;
+            if size == Size::Large && !self.stored.has_pages() {
+                let done = done.encode();
+                self.store(&done, true).await?;
+                self.store(&done, false).await?;
+            } else {
+                self.queue.try_page(self.partition).await?;
+            }
             self.room = size;
         }
         self.queue.progress.with(|it| it.handled += 1);
@@ -55,7 +52,17 @@ impl<'a> Intent<'a> {
     }
 
     /// Stores the result of [`Handled::encode`].
-    pub(super) async fn commit(&mut self, encoded: (u64, String)) -> Result<()> {
-        Box::pin(self.queue.commit(self.partition, &mut self.pages, encoded)).await
+    pub(super) async fn commit(&mut self, encoded: Encoded) -> Result<()> {
+        self.store(&encoded, false).await
+    }
+
+    /// Returns whether a commit has found that another program has handled this letter.
+    pub(super) fn is_handled_by_other(&self, Place { span, class }: &Place) -> bool {
+        self.stored.is_shared && self.stored.offsets.has_in(*class, span.end - 1)
+    }
+
+    async fn store(&mut self, encoded: &Encoded, pads: bool) -> Result<()> {
+        let (queue, stored) = (self.queue, &mut self.stored);
+        Box::pin(queue.commit(self.partition, stored, encoded, pads)).await
     }
 }

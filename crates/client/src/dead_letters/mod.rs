@@ -8,6 +8,7 @@ mod pages;
 mod progress;
 mod redrive;
 mod sqs;
+mod stored;
 mod topic_name;
 
 use bytes::Bytes;
@@ -22,8 +23,8 @@ pub use self::{
     failure_metadata::FailureMetadata, progress::DeadLetterProgress, topic_name::dead_letter_topic,
 };
 use self::{
-    handled::Place, intent::Intent, pages::Stored, progress::SharedProgress,
-    redrive::PartitionRedrive, sqs::SqsPartition,
+    handled::Place, intent::Intent, progress::SharedProgress, redrive::PartitionRedrive,
+    sqs::SqsPartition, stored::Stored,
 };
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, OffsetSpec, ProducerConfig, QueueName, Result,
@@ -102,7 +103,7 @@ pub struct RedriveSummary {
 ///
 /// Neither redriving nor discarding deletes dead letters. The offsets of the handled ones are
 /// stored as the committed offsets of the group `<topic>.redrive`. A long list continues in the
-/// groups `<topic>.redrive.1`, `.2` and so on. If the topic is an SQS queue, the letters also leave
+/// groups `<topic>.redrive.<number>`. If the topic is an SQS queue, the letters also leave
 /// that queue, and those that have left it count as handled.
 ///
 /// # Example
@@ -193,7 +194,8 @@ impl DeadLetterQueue {
     ///
     /// # Errors
     /// Returns an error if the dead-letter topic cannot be read or an original topic cannot be
-    /// written. Dead letters whose records were acknowledged before the error stay redriven.
+    /// written, or if another program handles the same letters meanwhile. Dead letters whose
+    /// records were acknowledged before the error stay redriven.
     pub async fn redrive(&self, filter: &DeadLetterFilter) -> Result<RedriveSummary> {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();

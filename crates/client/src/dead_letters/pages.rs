@@ -1,42 +1,26 @@
-//! Stores the handled dead letters of a partition, in as many pages as they need.
+//! Divides the handled dead letters of a partition into pages.
 //!
-//! A page that page 0 names never changes. A commit writes its new pages first, and takes effect
-//! with page 0, so an interruption loses no entry.
+//! A page after page 0 never changes. Its number is random, so that two programs do not write the
+//! same one.
 
-use std::collections::{BTreeMap, HashMap, HashSet, hash_map::Entry};
+use std::collections::{BTreeMap, HashSet};
 
-use quipu_model::{Offset, RedrivenOffsets};
-
-use super::DeadLetterQueue;
-use crate::{ErrorReason, GroupOffset, Result};
+use quipu_model::RedrivenOffsets;
 
 /// The pages of a partition after page 0, by number.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Pages(BTreeMap<u32, String>);
+pub(super) struct Pages(pub(super) BTreeMap<u32, String>);
 
-/// What is stored for a partition.
-#[derive(Debug, Default)]
-pub(super) struct Stored {
-    pub(super) offsets: RedrivenOffsets,
-    pub(super) pages: Pages,
+pub(super) fn new_number() -> u32 {
+    rand::random_range(1..=u32::MAX)
 }
 
 impl Pages {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub(super) fn unused_number(&self) -> u32 {
-        (1..)
-            .find(|it| !self.0.contains_key(it))
-            .unwrap_or(u32::MAX)
-    }
-
     /// Divides the entries of `text` into page 0 and further pages. Those that are still needed
-    /// keep their numbers, and new ones get numbers that `self` does not use.
+    /// keep their numbers.
     pub(super) fn divide(&self, text: &str) -> (String, Self) {
         let mut rest: HashSet<&str> = text.split_terminator(',').collect();
-        let (mut pages, mut used) = (Self::default(), self.clone());
+        let mut pages = Self::default();
         for (number, page) in &self.0 {
             // A page can have entries that others have replaced. They still describe handled
             // letters, so they do no harm.
@@ -65,90 +49,8 @@ impl Pages {
             if parts.len() == 0 && fits || part.is_empty() {
                 return (first, pages);
             }
-            let number = used.unused_number();
-            used.0.insert(number, String::new());
-            pages.0.insert(number, part);
+            pages.0.insert(new_number(), part);
         }
-    }
-}
-
-impl DeadLetterQueue {
-    /// Returns what is stored for each partition.
-    pub(super) async fn load(&self) -> Result<HashMap<u32, Stored>> {
-        let (mut all, mut read) = (HashMap::new(), HashMap::new());
-        for (partition, first) in self.read_page(0).await? {
-            let mut stored = Stored {
-                offsets: RedrivenOffsets::decode(first.offset.get(), &first.metadata),
-                pages: Pages::default(),
-            };
-            for number in RedrivenOffsets::pages_in(&first.metadata) {
-                let page = match read.entry(number) {
-                    Entry::Occupied(page) => page.into_mut(),
-                    Entry::Vacant(page) => page.insert(self.read_page(number).await?),
-                };
-                let text = page.remove(&partition).map(|it| it.metadata);
-                let text = text.unwrap_or_default();
-                stored.offsets.add_page(&text);
-                stored.pages.0.insert(number, text);
-            }
-            all.insert(partition, stored);
-        }
-        Ok(all)
-    }
-
-    /// Stores the first offset that is not handled, and the entries after it.
-    pub(super) async fn commit(
-        &self,
-        partition: u32,
-        pages: &mut Pages,
-        (next, text): (u64, String),
-    ) -> Result<()> {
-        let (first, new) = pages.divide(&text);
-        for (number, text) in &new.0 {
-            if !pages.0.contains_key(number) {
-                self.write_page(partition, *number, (0, text.clone()))
-                    .await?;
-                // Page 0 can name it even if the next write fails.
-                pages.0.insert(*number, text.clone());
-            }
-        }
-        self.write_page(partition, 0, (next, first)).await?;
-        let old = std::mem::replace(pages, new);
-        for number in old.0.into_keys().filter(|it| !pages.0.contains_key(it)) {
-            self.write_page(partition, number, (0, String::new()))
-                .await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn write_page(
-        &self,
-        partition: u32,
-        page: u32,
-        (next, metadata): (u64, String),
-    ) -> Result<()> {
-        let offset = GroupOffset {
-            metadata,
-            ..GroupOffset::new(&self.topic, partition, Offset::new(next))
-        };
-        let (admin, group) = (
-            self.client.admin(),
-            RedrivenOffsets::group_of(&self.topic, page),
-        );
-        Box::pin(admin.alter_group_offsets(&group, &[offset])).await
-    }
-
-    async fn read_page(&self, page: u32) -> Result<HashMap<u32, GroupOffset>> {
-        let (admin, group) = (
-            self.client.admin(),
-            RedrivenOffsets::group_of(&self.topic, page),
-        );
-        let offsets = match Box::pin(admin.list_group_offsets(&group)).await {
-            Err(error) if error.is(ErrorReason::UnknownGroup) => Vec::new(),
-            offsets => offsets?,
-        };
-        let mine = offsets.into_iter().filter(|it| it.topic == self.topic);
-        Ok(mine.map(|it| (it.partition, it)).collect())
     }
 }
 

@@ -12,8 +12,8 @@ use super::{
     sqs::{SqsPartition, push_span},
 };
 use crate::{
-    DeliveryFuture, FailureMetadata, Payload, Producer, Queue, Record, Result, borrow_headers,
-    dead_letter_topic,
+    DeliveryFuture, Error, FailureMetadata, Payload, Producer, Queue, Record, Result,
+    borrow_headers, dead_letter_topic,
 };
 
 /// The number of dead letters after which the progress of a redrive is committed.
@@ -23,6 +23,8 @@ pub(super) struct PartitionRedrive<'a> {
     queue: &'a DeadLetterQueue,
     producer: &'a Producer,
     sqs: Option<SqsPartition>,
+    /// Whether the caller wants to send handled letters again.
+    repeats: bool,
     /// The dead letters whose records are acknowledged.
     redriven: Handled,
     /// The dead letters in `redriven` and in `unacknowledged`.
@@ -39,6 +41,7 @@ impl<'a> PartitionRedrive<'a> {
             queue: sent.queue,
             producer,
             sqs,
+            repeats: false,
             redriven: sent.handled.clone(),
             sent,
             unacknowledged: Vec::new(),
@@ -54,6 +57,7 @@ impl<'a> PartitionRedrive<'a> {
         summary: &'a mut RedriveSummary,
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
+            self.repeats = letters.filter.include_redriven;
             let sent = self.send_all(letters, summary).await;
             let committed = self.commit_progress().await;
             sent?;
@@ -143,14 +147,14 @@ impl<'a> PartitionRedrive<'a> {
     /// Waits until each sent record is acknowledged or has failed, and commits the acknowledged
     /// ones. Returns their number, or the first error.
     async fn commit_progress(&mut self) -> Result<u64> {
-        let (mut acknowledged, mut spans) = (0, Vec::new());
+        let (mut acknowledged, mut spans) = (Vec::new(), Vec::new());
         let mut first_failure = Ok(());
         for (place, delivery) in self.unacknowledged.drain(..) {
             match OptionFuture::from(delivery).await {
                 Some(Ok(_)) => {
                     self.redriven.add(&place);
-                    push_span(&mut spans, place.span);
-                    acknowledged += 1;
+                    push_span(&mut spans, place.span.clone());
+                    acknowledged.push(place);
                 }
                 failed => {
                     self.redriven.leave(&place);
@@ -158,12 +162,20 @@ impl<'a> PartitionRedrive<'a> {
                 }
             }
         }
-        if acknowledged > 0 {
+        if !acknowledged.is_empty() {
             self.sent.commit(self.redriven.encode()).await?;
             if let Some(sqs) = &self.sqs {
                 sqs.remove(&spans).await?;
             }
         }
-        first_failure.map(|()| acknowledged)
+        first_failure?;
+        let twice = acknowledged.iter();
+        match twice.filter(|it| self.sent.is_handled_by_other(it)).count() {
+            twice @ 1.. if !self.repeats => Err(Error::invalid(format_args!(
+                "another redrive or discard has also handled {twice} dead letters of {} that this redrive has sent: let it end, and then redrive the rest",
+                self.queue.topic
+            ))),
+            _ => Ok(acknowledged.len() as u64),
+        }
     }
 }

@@ -170,13 +170,15 @@ impl RedrivenOffsets {
     /// Returns whether a dead letter was redriven.
     pub fn has(&self, letter: &Record) -> bool {
         let offset = letter.offset.get();
-        let is_selected = |by_key| {
-            let class = LetterClass::of(letter, by_key);
-            let mut earlier = self.selections.range((class, 0)..=(class, offset));
-            earlier.next_back().is_some_and(|(_, end)| offset < *end)
-        };
+        let is_selected = |by_key| self.has_in(LetterClass::of(letter, by_key), offset);
         self.contains(offset)
             || !self.selections.is_empty() && (is_selected(false) || is_selected(true))
+    }
+
+    /// Returns whether a range or a selection of this class has an offset.
+    pub fn has_in(&self, class: LetterClass, offset: u64) -> bool {
+        let mut earlier = self.selections.range((class, 0)..=(class, offset));
+        earlier.next_back().is_some_and(|(_, end)| offset < *end) || self.contains(offset)
     }
 
     /// Adds the letters of a class in a range of offsets.

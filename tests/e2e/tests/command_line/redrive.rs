@@ -102,7 +102,13 @@ async fn a_list_of_handled_letters_continues_on_further_pages() -> Result<()> {
         sent.starts_with(&format!("sent back: {LETTERS};")),
         "{sent}"
     );
-    assert!(run("group describe failed.redrive.1")?.contains("failed"));
+    let pages = async || {
+        let groups = client.admin().list_groups().await.unwrap().into_iter();
+        groups
+            .filter(|it| it.group.starts_with("failed.redrive."))
+            .count()
+    };
+    assert!(pages().await > 0);
     let left = LETTERS as u64 + 1;
     crate::monitoring::group_with(&client, "jobs", |it| it.dead_letters == left).await?;
     assert!(run("dlq redrive failed")?.starts_with("sent back: 1;"));
@@ -110,5 +116,32 @@ async fn a_list_of_handled_letters_continues_on_further_pages() -> Result<()> {
         run("consume jobs --format raw")?.lines().count(),
         LETTERS + 1
     );
+    Ok(())
+}
+
+#[test]
+fn concurrent_redrives_and_discards_keep_the_progress_of_each() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let run = |line: &str| broker.client_ok(&line.split(' ').collect::<Vec<_>>(), b"");
+    run("topic create failed --partitions 1")?;
+    let queues: Vec<_> = (0..8).map(|it| format!("jobs{it}")).collect();
+    for queue in &queues {
+        run(&format!(
+            "queue create {queue} --partitions 1 --dead-letter-topic failed"
+        ))?;
+    }
+    for queue in queues.iter().chain(&queues) {
+        forge(&broker, "failed", queue)?;
+    }
+    std::thread::scope(|scope| {
+        for (queue, verb) in queues.iter().zip(["redrive", "discard"].iter().cycle()) {
+            scope.spawn(move || {
+                let said = run(&format!("dlq {verb} {queue}")).unwrap();
+                assert!(said.ends_with(": 2\n"), "{said}");
+            });
+        }
+    });
+    assert_eq!(run("dlq list failed --json")?, "");
     Ok(())
 }
