@@ -42,6 +42,13 @@ const MAX_REPLY_BYTES: usize = 2 * TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize
 /// An operation that a node can send to another one.
 pub trait Remote: Operation<Reply: WireReply> {
     fn encode(self, subject: Subject) -> OnStream;
+
+    /// Performs the operation on this node. Unless it is an append, its body is behind a box, so
+    /// that the crates of the callers do not compile it again.
+    fn perform_here(
+        self,
+        at: Target<'_>,
+    ) -> impl Future<Output = Result<Self::Reply, BrokerError>> + Send;
 }
 
 /// The reply of a remote operation.
@@ -59,11 +66,16 @@ macro_rules! requests {
                 let $($typed)* = self;
                 $wrap($($wire)*, subject)
             }
+
+            #[allow(refining_impl_trait, reason = "the box is the purpose")]
+            fn perform_here(self, at: Target<'_>) -> BoxFuture<'_, Result<Self::Reply, BrokerError>> {
+                Box::pin(perform(self, at))
+            }
         })*
 
         async fn $serve(message: Option<$message>, at: Target<'_>) -> Result<StreamReply, BrokerError> {
             match message {
-                $(Some($($wire)*) => Box::pin(perform($($typed)*, at)).await.map(WireReply::encode),)*
+                $(Some($($wire)*) => Remote::perform_here($($typed)*, at).await.map(WireReply::encode),)*
                 _ => Err(unknown_operation()),
             }
         }
@@ -109,6 +121,10 @@ requests! {
 impl Remote for Append {
     fn encode(self, _: Subject) -> OnStream {
         OnStream::Append(self.0.into_bytes())
+    }
+
+    async fn perform_here(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
+        perform(self, at).await
     }
 }
 
@@ -214,7 +230,7 @@ impl<O: Remote> LeaderCall for Call<'_, O> {
             subject: &self.subject,
             token: self.token,
         };
-        perform(self.operation.clone(), at).await
+        self.operation.clone().perform_here(at).await
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {

@@ -1,8 +1,8 @@
 //! Brings a call to the leader of a partition, on this node or on another one.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use quipu_metadata::{BrokerError, NodeAddress, Outcome, Reason};
 use quipu_model::{NodeId, PartitionKey};
 use quipu_replication::AppendError;
@@ -140,21 +140,30 @@ impl Node {
         limit: Instant,
     ) -> Result<C::Reply, BrokerError> {
         let limit = limit.min(Instant::now() + C::ATTEMPT_TIMEOUT);
-        let replaced = async {
+        let send = |channel| async move { call.send(key, channel).await.map(tonic::Response::new) };
+        let calling = pin!(self.peers.call(&leader, send, limit));
+        match select(calling, self.when_replaced(key, &leader, limit)).await {
+            Either::Left((reply, _)) => reply?,
+            Either::Right((error, _)) => Err(error),
+        }
+    }
+
+    /// Returns the error of a call whose leader was replaced, or whose time is over.
+    fn when_replaced<'a>(
+        &'a self,
+        key: PartitionKey,
+        leader: &'a NodeAddress,
+        limit: Instant,
+    ) -> BoxFuture<'a, BrokerError> {
+        Box::pin(async move {
             let leads = || self.leader_hint(key).is_some_and(|it| it.0 == leader.id);
             while leads() && Instant::now() < limit {
                 sleep(LEADER_POLL_INTERVAL).await;
             }
             // After a planned transfer, the answer of the previous leader may be on its way.
             sleep(LEADER_POLL_INTERVAL).await;
-        };
-        let send = |channel| async move { call.send(key, channel).await.map(tonic::Response::new) };
-        tokio::select! {
-            reply = self.peers.call(&leader, send, limit) => reply?,
-            () = replaced => {
-                let message = format!("{leader} did not answer for {key}: retry shortly");
-                Err(BrokerError::indefinite(Reason::TimedOut, message))
-            }
-        }
+            let message = format!("{leader} did not answer for {key}: retry shortly");
+            BrokerError::indefinite(Reason::TimedOut, message)
+        })
     }
 }

@@ -44,40 +44,57 @@ impl PeerConnections {
     /// Returns a retryable error if the node is unreachable.
     pub async fn call<T, F: Future<Output = Result<Response<T>, Status>>>(
         &self,
-
         node: &NodeAddress,
         call: impl FnOnce(PeerChannel) -> F,
         deadline: Instant,
     ) -> Result<T, BrokerError> {
-        let unreachable =
-            |cause: &str| format!("the leader, {node}, does not answer ({cause}): retry shortly");
-        let connections = Arc::clone(self.open.lock().entry(node.address.clone()).or_default());
-        let mut open = connections.lock().await;
-        let channel = match open.iter().find(|it| Arc::strong_count(it) <= MAX_CALLS) {
-            Some(channel) => Arc::clone(channel),
-            None => {
-                let connected = self.connect(&node.address, deadline).await;
-                let channel =
-                    Arc::new(connected.map_err(|cause| {
-                        BrokerError::new(Reason::NotLeader, unreachable(&cause))
-                    })?);
-                open.push(Arc::clone(&channel));
-                channel
-            }
-        };
-        drop(open);
+        let channel = self.channel_to(node, deadline).await?;
         match call((*channel).clone()).await {
             Ok(reply) => Ok(reply.into_inner()),
-            Err(status) => {
-                connections
-                    .lock()
-                    .await
-                    .retain(|it| !Arc::ptr_eq(it, &channel));
-                Err(BrokerError::indefinite(
-                    Reason::NotLeader,
-                    unreachable(status.message()),
-                ))
-            }
+            Err(status) => Err(self.discard(node, channel, status).await),
         }
     }
+
+    fn connections_to(&self, node: &NodeAddress) -> Arc<Connections> {
+        Arc::clone(self.open.lock().entry(node.address.clone()).or_default())
+    }
+
+    /// Returns a connection with room for a call. The box keeps this out of each kind of call.
+    fn channel_to<'a>(
+        &'a self,
+        node: &'a NodeAddress,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<Arc<PeerChannel>, BrokerError>> {
+        Box::pin(async move {
+            let connections = self.connections_to(node);
+            let mut open = connections.lock().await;
+            if let Some(channel) = open.iter().find(|it| Arc::strong_count(it) <= MAX_CALLS) {
+                return Ok(Arc::clone(channel));
+            }
+            let refused = |cause: String| BrokerError::new(Reason::NotLeader, silent(node, &cause));
+            let connected = self.connect(&node.address, deadline).await;
+            let channel = Arc::new(connected.map_err(refused)?);
+            open.push(Arc::clone(&channel));
+            Ok(channel)
+        })
+    }
+
+    /// Gives up the connection of a failed call, and returns the error of that call.
+    fn discard<'a>(
+        &'a self,
+        node: &'a NodeAddress,
+        channel: Arc<PeerChannel>,
+        status: Status,
+    ) -> BoxFuture<'a, BrokerError> {
+        Box::pin(async move {
+            let connections = self.connections_to(node);
+            let mut open = connections.lock().await;
+            open.retain(|it| !Arc::ptr_eq(it, &channel));
+            BrokerError::indefinite(Reason::NotLeader, silent(node, status.message()))
+        })
+    }
+}
+
+fn silent(node: &NodeAddress, cause: &str) -> String {
+    format!("the leader, {node}, does not answer ({cause}): retry shortly")
 }
