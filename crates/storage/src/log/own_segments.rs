@@ -39,6 +39,7 @@ impl PartitionLog {
     ) -> Option<Vec<ManifestSegment>> {
         // The copy of a single segment costs little.
         let end = theirs.get(1..)?.last()?.next_offset;
+        let base = theirs[0].base;
         let own: Vec<_> = {
             let core = &self.inner.lock().core;
             // The other replica can have removed a tombstone whose record is still here.
@@ -47,22 +48,26 @@ impl PartitionLog {
             }
             let overlapping = core
                 .segments()
-                .filter(|it| it.next_offset() > start && it.base < end);
+                .filter(|it| it.next_offset() > base && it.base < end);
             overlapping.cloned().collect()
         };
         // The first segment cannot be copied, because the other replica may lack its beginning.
-        let (first, last) = (own.first()?, own.last()?);
+        let kept = &own[own.partition_point(|it| it.next_offset() <= start)..];
+        let (first, last) = (kept.first()?, kept.last()?);
         let stays = first.is_sealed() && first.base <= start && first.next_offset() <= end;
         if !stays || last.next_offset() < end {
             return None;
         }
-        // The sizes differ if the topic was compacted in the past.
-        let compared = &theirs[usize::from(first.base > theirs[0].base)..];
-        let bytes = self.bytes_before(&own, end)? - self.bytes_before(&own, compared[0].base)?;
-        if bytes != compared.iter().map(|it| it.bytes).sum::<u64>() {
+        // The sizes differ if the other replica has compacted in the past. Two compacted logs can
+        // have one size by chance, and a manifest has no size for a part of its first segment.
+        if own[0].base > base || own.iter().any(|it| it.compacted().is_some()) {
             return None;
         }
-        own.iter()
+        let bytes = self.bytes_before(&own, end)? - self.bytes_before(&own, base)?;
+        if bytes != theirs.iter().map(|it| it.bytes).sum::<u64>() {
+            return None;
+        }
+        kept.iter()
             .map(|it| self.manifest_segment(it, end).ok())
             .collect()
     }

@@ -1,5 +1,6 @@
 //! Tests of compaction against a model. Readers must always see the same newest record of each key.
 
+mod changed_policy;
 mod crash_points;
 mod guarantees;
 mod harness;
