@@ -17,8 +17,8 @@ pub(crate) struct LogCommands {
 #[derive(Debug, Subcommand)]
 enum LogCommand {
     /// Print the contents of a data file: a segment (topics/…/….log), its .index, .seal,
-    /// .markers or .producers file, a write-ahead log (wal/….wal), summary, raft-state or
-    /// raft-state.changes, which has only the partitions that differ from raft-state
+    /// .markers or .producers file, a write-ahead log (wal/….wal), unreplayed.N, summary,
+    /// raft-state or raft-state.changes, which has only the partitions that differ from raft-state
     #[command(after_help = "\
 Examples:
   quipu log dump quipu-data/raft-state

@@ -13,13 +13,13 @@ use crate::{
         SummaryPart, decode_index_entry,
     },
     store::{CHANGES_FILE, RAFT_STATE_FILE, read_raft_state_at},
-    wal::{FileItem, RecordKind, dump_file},
+    wal::{FileItem, RecordKind, SET_ASIDE_STEM, dump_file, read_set_aside},
 };
 
 /// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal`,
-/// `.producers` or `.markers` file, a `.wal` file, `summary` or `raft-state`. If the file is not
-/// full, stops at the end of the data. Takes no lock, so a file that is being written may appear
-/// incomplete.
+/// `.producers` or `.markers` file, a `.wal` file, `unreplayed.N`, `summary` or `raft-state`. If
+/// the file is not full, stops at the end of the data. Takes no lock, so a file that is being
+/// written may appear incomplete.
 ///
 /// # Errors
 /// Returns an error if the file cannot be read, has another type, or is corrupt. The items before
@@ -38,6 +38,12 @@ pub fn dump(
     if path.file_name().is_some_and(|name| name == SUMMARY_FILE) {
         return summary(disk, path, visit);
     }
+    if path.file_stem().is_some_and(|stem| stem == SET_ASIDE_STEM) {
+        return read_set_aside(disk, path, &mut |item| {
+            visit(wal_item(item));
+            Ok(())
+        });
+    }
     match path.extension().and_then(|extension| extension.to_str()) {
         Some("log") => batches(disk, path, None, |position, batch| {
             let header = *batch.header();
@@ -53,7 +59,7 @@ pub fn dump(
         Some("wal") => dump_file(disk, path, &mut |item| visit(wal_item(item))),
         _ => {
             let detail = "only .log, .index, .seal, .producers, .markers and .wal files, \
-                          summary and raft-state are supported";
+                          unreplayed.N, summary and raft-state are supported";
             let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, detail);
             Err(io_error(path, error))
         }

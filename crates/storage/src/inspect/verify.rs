@@ -74,10 +74,14 @@ pub fn verify(disk: &Arc<dyn Disk>) -> Result<VerifyReport, OpenError> {
     let (after, states) = report.record(read_raft_state(&**disk)).unwrap_or_default();
     let mut removed_ranges = RemovedRanges::default();
     let mut references = References::default();
-    let wal = check_wal(disk, after, |record| {
+    let mut visit = |record: &ReplayedRecord| {
         removed_ranges.record(record);
         references.record(record);
-    });
+    };
+    for state in &states {
+        report.check_set_aside(&**disk, state, &mut visit);
+    }
+    let wal = check_wal(disk, after, visit);
     if let Some(records) = report.record(wal) {
         report.wal_records = records;
     }
@@ -182,6 +186,25 @@ impl VerifyReport {
             OpenError::OlderCopy => self.problem(REVISIONS_FILE.into(), 0, whole),
         }
         None
+    }
+
+    fn check_set_aside(
+        &mut self,
+        disk: &dyn Disk,
+        state: &PartitionState,
+        mut visit: impl FnMut(&ReplayedRecord),
+    ) {
+        let Some(set_aside) = state.set_aside else {
+            return;
+        };
+        let dir = partition_dir(state.key);
+        self.record(set_aside.read(disk, (&dir, state.lsn), &mut |record| {
+            visit(&record);
+            Ok(())
+        }));
+        let detail = "damage has stopped the replay of the partition, and no start or repair has \
+                      completed it yet";
+        self.problem(dir, 0, detail.to_owned());
     }
 
     fn check_partition(

@@ -49,9 +49,11 @@ impl PartitionLog {
         if inner.removed {
             return None;
         }
-        if std::mem::replace(&mut inner.is_captured, true) {
+        // The state before a replay needs no sync, and the next replay needs all files.
+        let before_replay = inner.state_before_replay();
+        if before_replay.is_some() || std::mem::replace(&mut inner.is_captured, true) {
             return Some(CapturedPartition {
-                state: None,
+                state: before_replay.map(PartitionState::encoded),
                 unsynced: Vec::new(),
                 obsolete: Vec::new(),
                 truncated: Vec::new(),
@@ -200,6 +202,7 @@ impl Inner {
             compacted_to: core.compacted_to,
             base_producer_snapshot: core.base_producer_snapshot.clone(),
             remote: Arc::clone(&core.remote),
+            set_aside: None,
         }
     }
 }

@@ -83,7 +83,8 @@ pub enum RepairError {
     /// The damage is not limited to the bytes of segments, so batches from other replicas cannot
     /// repair it.
     #[error(
-        "{damage}; it cannot be repaired in place, and this node frees no disk space until the log of another replica has replaced it: start the other replicas, or restore the file from a backup"
+        "{damage}; it cannot be repaired in place, so the log of another replica must replace \
+         it: start the other replicas, or restore the file from a backup and restart the node"
     )]
     NotRepairable {
         /// The damage.

@@ -65,7 +65,7 @@ impl PartitionLog {
         inner.removed_entries = RemovedEntries::MayBeReplayed;
         inner.recent_entries.clear();
         inner.unopened_segments.clear();
-        inner.unreplayed_to = None;
+        inner.unreplayed = None;
         inner.applied = (Some(manifest.last), membership);
         let record = self.record(
             RecordKind::Install,

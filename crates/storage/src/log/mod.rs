@@ -61,6 +61,7 @@ mod transfer;
 mod truncation;
 mod types;
 mod unneeded_files;
+mod unreplayed;
 mod unstable;
 mod upload;
 
@@ -84,6 +85,7 @@ use self::{
     reference::RemovedEntries,
     segment::SegmentError,
     summarize::SummaryFile,
+    unreplayed::Unreplayed,
 };
 use crate::{PartitionDamage, context::Context, error::StorageFailure, wal::Lsn};
 
@@ -182,9 +184,8 @@ struct Inner {
     obsolete: Vec<PathBuf>,
     /// Segments that could not be opened. The log is damaged, and they have to be repaired.
     unopened_segments: Vec<SegmentState>,
-    /// The newest entry that the replica can have acknowledged, if recovery could not apply all
-    /// records of the write-ahead log. These must stay there until another log replaces this one.
-    unreplayed_to: Option<Box<LogId>>,
+    /// Set if recovery could not apply all records of the write-ahead log.
+    unreplayed: Option<Box<Unreplayed>>,
 }
 
 impl PartitionLog {
@@ -305,11 +306,6 @@ impl PartitionLog {
 
     fn check_undamaged(&self) -> Result<(), Arc<PartitionDamage>> {
         self.damage().map_or(Ok(()), Err)
-    }
-
-    /// Returns whether some acknowledged data of the partition is only in the write-ahead log.
-    pub(crate) fn has_unreplayed_records(&self) -> bool {
-        self.inner.lock().unreplayed_to.is_some()
     }
 
     /// Marks the partition as damaged because acknowledged data is corrupt. The partition is no

@@ -38,7 +38,7 @@ use super::{
     seal::Seal,
     segment::{Segment, SegmentError, parse_base_offset},
     segment_repair,
-    state::{PartitionState, SegmentState},
+    state::{PartitionState, SegmentState, SetAside},
     summarize::SummaryFile,
     transfer::remove_stale_transfer,
     truncation::{TRIM_KEPT_ACTIVE, purged_membership},
@@ -61,23 +61,27 @@ pub(super) struct RecoveredLog {
 /// A partition's log during recovery. It is not checked or served yet.
 #[derive(Debug)]
 pub(crate) struct RecoveringLog {
-    core: LogCore,
+    pub(super) core: LogCore,
     applied: Applied,
-    lsn: Lsn,
+    pub(super) lsn: Lsn,
     /// The newest entry that a record names, even if damage prevents its replay.
-    newest_entry: Option<LogId>,
-    damage: Option<PartitionDamage>,
+    pub(super) newest_entry: Option<LogId>,
+    /// The files of the loaded state that are still to be replayed.
+    pub(super) set_aside: Option<SetAside>,
+    /// The state for checkpoints, once the unreplayed records are set aside.
+    pub(super) stored: Option<Box<PartitionState>>,
+    pub(super) damage: Option<PartitionDamage>,
     /// Damage that was recorded before the restart and is not repaired.
     marked_damage: Option<PartitionDamage>,
     /// Segments that do not match the checkpoint. This is damage, unless the write-ahead log later
     /// truncates or trims them. Other segments may then already have taken their place.
-    unloadable: Vec<(SegmentState, PathBuf, String)>,
+    pub(super) unloadable: Vec<(SegmentState, PathBuf, String)>,
     /// The base offsets of the existing segment files. They are listed when the first batch is
     /// replayed.
     segment_starts: Option<HashSet<Offset>>,
     /// The paths, without extension, of all segments in the checkpoint or the write-ahead log. This
     /// includes segments that were removed later: another replay needs their files.
-    needed: HashSet<PathBuf>,
+    pub(super) needed: HashSet<PathBuf>,
     referenced_segments: ReferencedSegments,
     now: TimestampMs,
     removed: bool,
@@ -102,6 +106,8 @@ impl RecoveringLog {
             applied: (None, None),
             lsn: Lsn::default(),
             newest_entry: None,
+            set_aside: None,
+            stored: None,
             damage: None,
             marked_damage: None,
             unloadable: Vec::new(),
@@ -137,6 +143,7 @@ impl RecoveringLog {
         core.raft = Arc::new(raft);
         self.applied = (state.applied, state.membership);
         self.lsn = state.lsn;
+        self.set_aside = state.set_aside;
         for segment in &state.segments {
             let path = segment.path(&self.core.dir, "log");
             self.needed.insert(path.with_extension(""));
@@ -217,7 +224,7 @@ impl RecoveringLog {
         Ok(segment)
     }
 
-    fn record_damage(&mut self, path: PathBuf, position: u64, detail: String) {
+    pub(super) fn record_damage(&mut self, path: PathBuf, position: u64, detail: String) {
         let damage = PartitionDamage {
             key: self.core.key,
             path,
@@ -445,12 +452,6 @@ impl RecoveringLog {
         };
     }
 
-    /// Returns whether some records could not be replayed. The write-ahead log must then be kept.
-    fn has_unreplayed_records(&self) -> bool {
-        let end = self.core.end_offset;
-        self.damage.is_some() || self.unloadable.iter().any(|(s, ..)| s.next_offset > end)
-    }
-
     /// Skips the records up to `lsn`, because the partition was created after them.
     pub(crate) fn skip_records_through(&mut self, lsn: Lsn) {
         self.lsn = lsn;
@@ -507,8 +508,7 @@ impl RecoveringLog {
 
     /// Checks the log. Damage is part of the result, not an error.
     pub(super) fn verify(mut self) -> io::Result<RecoveredLog> {
-        let newest = self.newest_entry.max(self.core.last).unwrap_or_default();
-        let unreplayed_to = self.has_unreplayed_records().then(|| Box::new(newest));
+        let unreplayed = self.take_unreplayed();
         let mut unopened_segments = Vec::new();
         for (segment, path, detail) in std::mem::take(&mut self.unloadable) {
             unopened_segments.push(segment);
@@ -548,7 +548,7 @@ impl RecoveringLog {
             removed: false,
             obsolete,
             unopened_segments,
-            unreplayed_to,
+            unreplayed,
         };
         Ok(RecoveredLog {
             inner,

@@ -84,7 +84,7 @@ impl DamagedLog {
     /// error if the disk fails or is full.
     pub fn examine(&self) -> Result<Vec<SegmentRepair>, RepairError> {
         let log = &self.log;
-        if log.has_unreplayed_records() {
+        if log.inner.lock().unreplayed.is_some() {
             return Err(RepairError::NotRepairable {
                 damage: Arc::clone(&self.damage),
             });
@@ -126,7 +126,13 @@ impl DamagedLog {
     /// can be committed. This is the case if the last committed entry of the other log is not older
     /// than the last entry of this log.
     fn check_source_reaches_end(&self, manifest: &Manifest) -> Result<(), RepairError> {
-        let unreplayed_to = self.log.inner.lock().unreplayed_to.as_deref().copied();
+        let unreplayed_to = self
+            .log
+            .inner
+            .lock()
+            .unreplayed
+            .as_ref()
+            .map(|it| it.newest);
         match self.log.state().last.max(unreplayed_to) {
             Some(last) if manifest.last < last => Err(RepairError::SourceBehind {
                 source_last: manifest.last,

@@ -91,6 +91,42 @@ pub(crate) const STATE_FORMAT: u32 = 5;
 /// writes a state that earlier releases can read.
 const REMOTE_LOG_INDEX: RaftIndex = RaftIndex::new(u64::MAX);
 
+/// The files with the records that follow a state. See [`super::unreplayed`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct SetAside {
+    pub(crate) files: u32,
+    /// The newest entry that the replica can have acknowledged.
+    pub(crate) newest: LogId,
+}
+
+impl SetAside {
+    const NEXT_OFFSET: Offset = Offset::new(u64::MAX);
+
+    /// Returns the stored form: a last segment that has no files and reaches beyond the log. A
+    /// release that ignores the records therefore opens the directory, but neither serves nor
+    /// changes this partition.
+    fn as_segment(self) -> SegmentState {
+        SegmentState {
+            base: Offset::ZERO,
+            next_offset: Self::NEXT_OFFSET,
+            first: self.newest,
+            sealed: true,
+            bytes: 0,
+            created: TimestampMs::NONE,
+            generation: self.files,
+            compacted: None,
+        }
+    }
+
+    fn take_from(segments: &mut Vec<SegmentState>) -> Option<Self> {
+        let stored = segments.pop_if(|last| last.next_offset == Self::NEXT_OFFSET)?;
+        Some(Self {
+            files: stored.generation,
+            newest: stored.first,
+        })
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PartitionState {
     pub(crate) key: PartitionKey,
@@ -113,6 +149,7 @@ pub(crate) struct PartitionState {
     /// The encoded producer state at the start of the first segment.
     pub(crate) base_producer_snapshot: Bytes,
     pub(crate) remote: Arc<RemoteLog>,
+    pub(crate) set_aside: Option<SetAside>,
 }
 
 /// A [`PartitionState`] in two consecutive parts.
@@ -181,8 +218,9 @@ impl PartitionState {
             out.put_u8(control.kind as u8);
             put_bytes(out, &control.bytes);
         }
-        out.put_u32_le(self.segments.len() as u32);
-        for segment in &self.segments {
+        let set_aside = self.set_aside.map(SetAside::as_segment);
+        out.put_u32_le((self.segments.len() + set_aside.iter().len()) as u32);
+        for segment in self.segments.iter().chain(&set_aside) {
             out.put_u64_le(segment.base.get());
             out.put_u64_le(segment.next_offset.get());
             out.put_u64_le(segment.first.term.get());
@@ -263,6 +301,7 @@ impl PartitionState {
         for _ in 0..bytes.try_get_u32_le()? {
             state.segments.push(get_segment(bytes, format)?);
         }
+        state.set_aside = SetAside::take_from(&mut state.segments);
         if format > 3 {
             state.compacted_to = Offset::new(bytes.try_get_u64_le()?);
         }

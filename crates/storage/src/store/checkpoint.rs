@@ -40,12 +40,12 @@ pub(super) fn run(
     layout: Layout,
 ) -> Result<(), StorageFailure> {
     let _alone = context.checkpointing.lock();
-    // If a damaged partition could not replay all of its records, they exist only in the
-    // write-ahead log. No part of the log may be recycled until its log is replaced or removed.
+    // If a full disk had no room to set the unreplayed records of a partition aside, they exist
+    // only in the write-ahead log. No part of it may be recycled until they are no longer needed.
     let held_by = partitions
         .read()
         .values()
-        .find(|log| log.has_unreplayed_records())
+        .find(|log| log.forbids_checkpoints())
         .map(|log| log.key());
     context.wal.set_held_by(held_by);
     if held_by.is_some() {

@@ -17,6 +17,7 @@ mod peers;
 mod progress;
 mod revisions;
 mod scrub;
+mod set_aside;
 mod shared_checkpoints;
 mod stored_states;
 mod stores;

@@ -15,6 +15,7 @@ use super::{
     format::{self, FORMAT_FILE, RAFT_STATE_FILE, io_error},
     housekeeper,
     progress::{RecoveryProgress, Stage},
+    set_aside,
 };
 use crate::{
     PartitionLog,
@@ -173,7 +174,12 @@ impl UnrecoveredStore {
             return self.recover();
         }
         self.progress.begin(Stage::Replaying, verified.records);
-        let (wal, replayed) = wal.replay(after, &*self.workers, &mut |record| {
+        for key in &found.keys {
+            if let Some(log) = recovering.get_mut(key) {
+                log.replay_set_aside()?;
+            }
+        }
+        let wal = wal.replay(after, &mut |record| {
             self.progress.advance();
             if record.kind == RecordKind::Mark {
                 return Ok(());
@@ -187,6 +193,8 @@ impl UnrecoveredStore {
             log.replay(record)
                 .map_err(|error| io_error("replaying into", partition_dir(key), error))
         })?;
+        set_aside::run(&*self.disk, &wal, &mut recovering, &found.removals())?;
+        let (wal, replayed) = wal.resume(&*self.workers)?;
         let context = Arc::new(Context {
             disk: self.disk,
             clock: self.clock,
@@ -280,11 +288,7 @@ impl UnrecoveredStore {
         let (after, states) = format::read_raft_state(&*self.disk)?;
         let mut states: HashMap<_, _> =
             states.into_iter().map(|state| (state.key, state)).collect();
-        let mut removals: HashMap<PartitionKey, Lsn> = HashMap::new();
-        for removed in &found.removed {
-            let newest = removals.entry(removed.key).or_default();
-            *newest = removed.lsn.max(*newest);
-        }
+        let removals = found.removals();
         let stored = found.keys.iter().map(|key| (*key, states.remove(key)));
         let (disk, clock) = (Arc::clone(&self.disk), Arc::clone(&self.clock));
         let stage = (&self.progress, Stage::Loading);
@@ -300,6 +304,7 @@ impl UnrecoveredStore {
                     log.load(state).map_err(|error| {
                         io_error("opening the segments of", partition_dir(key), error)
                     })?;
+                    log.preview_set_aside()?;
                 }
                 Ok(Box::new(log))
             })?;
@@ -352,6 +357,18 @@ struct FoundPartitions {
     removed: Vec<RemovedDir>,
     /// The directories of topics without partitions here.
     unused_topics: Vec<PathBuf>,
+}
+
+impl FoundPartitions {
+    /// Returns the LSN of the last removal of each removed partition.
+    fn removals(&self) -> HashMap<PartitionKey, Lsn> {
+        let mut removals: HashMap<PartitionKey, Lsn> = HashMap::new();
+        for removed in &self.removed {
+            let newest = removals.entry(removed.key).or_default();
+            *newest = removed.lsn.max(*newest);
+        }
+        removals
+    }
 }
 
 fn new_log(disk: &Arc<dyn Disk>, clock: &dyn Clock, key: PartitionKey) -> RecoveringLog {

@@ -2,8 +2,8 @@
 //!
 //! One worker takes all queued records, writes them with one call, syncs once, and reports
 //! completion. A second one writes their batches to the segments. A third one keeps the next file
-//! ready, so that switching files takes no time. To open the log, call [`UnrecoveredWal::open`] and
-//! then [`UnrecoveredWal::replay`].
+//! ready, so that switching files takes no time. To open the log, call [`UnrecoveredWal::open`],
+//! [`UnrecoveredWal::replay`] and [`ReplayedWal::resume`].
 
 mod active_file;
 mod bandwidth;
@@ -17,6 +17,7 @@ mod reference;
 mod referenced;
 mod scan;
 mod segment_writer;
+mod set_aside;
 mod shared;
 mod slow_syncs;
 mod tails;
@@ -25,8 +26,9 @@ mod writer;
 
 pub(crate) use dump::{FileItem, dump_file};
 pub(crate) use metrics::WalMetrics;
-pub(crate) use reader::{ReplayedRecord, UnrecoveredWal};
+pub(crate) use reader::{ReplayedRecord, ReplayedWal, UnrecoveredWal};
 pub(crate) use reference::{Reference, ReferencedFile};
+pub(crate) use set_aside::{SET_ASIDE_STEM, SetAsideWriter, read_set_aside, set_aside_path};
 pub(crate) use shared::stopped_failure;
 pub(crate) use tails::{FileError, Tail, Written};
 pub(crate) use writeback::{WRITEBACK_BYTES, WrittenRange, completed_units};

@@ -95,6 +95,39 @@ struct LogEnd {
     torn: u64,
 }
 
+/// A log whose records were replayed, and whose files have not changed yet.
+pub(crate) struct ReplayedWal {
+    wal: UnrecoveredWal,
+    after: Lsn,
+    report: WalReport,
+    end: LogEnd,
+    backlog: Backlog,
+}
+
+impl ReplayedWal {
+    /// Visits the replayed records once more.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`UnrecoveredWal::replay`].
+    pub(crate) fn read_again(
+        &self,
+        visit: &mut dyn FnMut(ReplayedRecord) -> Result<(), OpenError>,
+    ) -> Result<(), OpenError> {
+        self.wal.verify(self.after, visit).map(drop)
+    }
+
+    /// Cuts off a torn end, and opens the log for writing. `workers` run its background work.
+    ///
+    /// # Errors
+    /// Returns an error if the disk fails.
+    pub(crate) fn resume(self, workers: &dyn Workers) -> Result<(Wal, WalReport), OpenError> {
+        let wal = self
+            .wal
+            .resume(&self.end, self.after, self.backlog, workers)?;
+        Ok((wal, self.report))
+    }
+}
+
 impl UnrecoveredWal {
     /// Lists the files of the log and reads their headers. Changes nothing. Files that are opened
     /// with [`OpenMode::Read`] must not be replayed.
@@ -133,8 +166,7 @@ impl UnrecoveredWal {
         })
     }
 
-    /// Visits all records after `after` in order, cuts off a torn end, and opens the log for
-    /// writing. `workers` run its background work.
+    /// Visits all records after `after` in order, and finds the end at which the log resumes.
     ///
     /// # Errors
     /// Returns the errors of `visit`, or [`OpenError::Damaged`] if records are missing that were
@@ -142,13 +174,16 @@ impl UnrecoveredWal {
     pub(crate) fn replay(
         self,
         after: Lsn,
-        workers: &dyn Workers,
         visit: &mut dyn FnMut(ReplayedRecord) -> Result<(), OpenError>,
-    ) -> Result<(Wal, WalReport), OpenError> {
-        let used = self.used();
-        let (report, end, backlog) = self.read(&used, after, visit)?;
-        let wal = self.resume(used, &end, after, backlog, workers)?;
-        Ok((wal, report))
+    ) -> Result<ReplayedWal, OpenError> {
+        let (report, end, backlog) = self.read(&self.used(), after, visit)?;
+        Ok(ReplayedWal {
+            wal: self,
+            after,
+            report,
+            end,
+            backlog,
+        })
     }
 
     /// Visits all records after `after` in order. Changes nothing.
@@ -290,13 +325,12 @@ impl UnrecoveredWal {
 
     fn resume(
         self,
-        used: Vec<UsedFile>,
         end: &LogEnd,
         after: Lsn,
         backlog: Backlog,
         workers: &dyn Workers,
     ) -> Result<Wal, OpenError> {
-        let directory = Path::new(DIRECTORY);
+        let (directory, used) = (Path::new(DIRECTORY), self.used());
         if !self.disk.exists(directory) {
             self.disk
                 .create_dir_all(directory)

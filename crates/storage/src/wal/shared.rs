@@ -130,7 +130,7 @@ pub(super) struct State {
     pub(super) next_sequence: u64,
     /// The error of the last attempt to preallocate a file. Cleared when an attempt succeeds.
     pub(super) disk_full: Option<String>,
-    /// The partition whose unreplayed records forbid each checkpoint.
+    /// The partition that forbids each checkpoint, because its unreplayed records are only here.
     pub(super) held_by: Option<PartitionKey>,
     pub(super) failure: Option<StorageFailure>,
     pub(super) on_failure: Vec<Box<dyn FnOnce(StorageFailure) + Send>>,
@@ -311,15 +311,17 @@ impl Shared {
         }
         let reserved = state.reserved_bytes + frame_len(bytes);
         if state.live_bytes().saturating_add(reserved) > self.config.max_bytes {
-            return Err(state.held_by.map_or(ReserveError::Busy, |key| {
-                ReserveError::DiskFull {
+            return Err(state
+                .held_by
+                .map_or(ReserveError::Busy, |key| ReserveError::DiskFull {
                     path: PathBuf::from(DIRECTORY),
                     bytes,
                     detail: format!(
-                        "it keeps records of the damaged partition {key}; start the other replicas of that partition, restore its file from a backup, or delete its topic"
+                        "it keeps records of the damaged partition {key}, because the disk was \
+                         full at the start; free space on the disk and restart the node, start \
+                         the other replicas of that partition, or delete its topic"
                     ),
-                }
-            }));
+                }));
         }
         let largest = state.largest_frame.max(frame_len(bytes));
         let before = std::mem::replace(&mut state.largest_frame, largest);

@@ -58,14 +58,12 @@ fn open(
     let clock = Arc::new(ManualClock::new(TimestampMs::new(0)));
     let mut records = Vec::new();
     let (wal, report) =
-        UnrecoveredWal::open(Arc::new(disk.clone()), clock, config, OpenMode::Write)?.replay(
-            after,
-            &Threads,
-            &mut |record| {
+        UnrecoveredWal::open(Arc::new(disk.clone()), clock, config, OpenMode::Write)?
+            .replay(after, &mut |record| {
                 records.push(record);
                 Ok(())
-            },
-        )?;
+            })?
+            .resume(&Threads)?;
     records.retain(|record| record.kind != RecordKind::Mark);
     Ok((wal, report, records))
 }
@@ -522,7 +520,8 @@ fn write_and_replay(disk: &Arc<RealDisk>) {
             }
             Ok(())
         };
-        unrecovered.replay(Lsn::default(), &Threads, visit).unwrap()
+        let replayed = unrecovered.replay(Lsn::default(), visit).unwrap();
+        replayed.resume(&Threads).unwrap()
     };
     let (wal, _) = open(&mut Vec::new());
     let outcomes: Vec<Outcome> = (0..5000)

@@ -30,4 +30,5 @@ mod support;
 mod tail;
 mod time;
 mod truncation;
+mod unreplayed;
 mod watched_disk;

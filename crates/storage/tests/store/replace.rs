@@ -18,14 +18,14 @@ use super::{
     support::*,
 };
 
-const LEADER: Vote = Vote {
+pub(super) const LEADER: Vote = Vote {
     term: Term::new(6),
     node: NodeId::new(2),
     committed: true,
 };
 
 /// Replaces a damaged log by another one, and returns the number of copied bytes.
-fn replace(log: &Arc<PartitionLog>, other: &PartitionLog) -> Result<u64, RepairError> {
+pub(super) fn replace(log: &Arc<PartitionLog>, other: &PartitionLog) -> Result<u64, RepairError> {
     let damaged = log.damaged().expect("the partition is damaged");
     let mut incoming = damaged.start_transfer(full_manifest(other))?;
     let mut copied = 0;
@@ -41,7 +41,7 @@ fn replace(log: &Arc<PartitionLog>, other: &PartitionLog) -> Result<u64, RepairE
 }
 
 /// Opens a replica, and detects its damage by reading it.
-fn open_corrupt(disk: &FaultyDisk) -> (Store, Arc<PartitionLog>) {
+pub(super) fn open_corrupt(disk: &FaultyDisk) -> (Store, Arc<PartitionLog>) {
     let (store, _) = try_open(disk).unwrap();
     let log = store.partition(key(0)).unwrap();
     assert!(values(&log).is_err() && log.damage().is_some());
@@ -57,7 +57,7 @@ fn trimmed(original: &FaultyDisk) -> (Store, Arc<PartitionLog>) {
     (store, log)
 }
 
-fn assert_replaced(store: Store, disk: &FaultyDisk, other: &PartitionLog, what: &str) {
+pub(super) fn assert_replaced(store: Store, disk: &FaultyDisk, other: &PartitionLog, what: &str) {
     let log = store.partition(key(0)).unwrap();
     assert!(log.damage().is_none(), "{what}");
     assert_eq!(values(&log).unwrap(), values(other).unwrap(), "{what}");
@@ -228,7 +228,10 @@ fn replaced_log_keeps_its_vote() {
 
 /// Returns the disk of a crash whose replay must truncate a damaged segment, and the disk of a
 /// replica that has only the first of the entries after that truncation.
-fn crash_with_unreplayed_records(original: &FaultyDisk, vote: Vote) -> (FaultyDisk, FaultyDisk) {
+pub(super) fn crash_with_unreplayed_records(
+    original: &FaultyDisk,
+    vote: Vote,
+) -> (FaultyDisk, FaultyDisk) {
     let store = open(original);
     let log = store.partition(key(0)).unwrap();
     let active = segments(original) - 1;
@@ -285,10 +288,14 @@ fn a_log_that_cannot_be_replayed_is_replaced_without_a_loss() {
 }
 
 #[test]
-fn a_log_that_cannot_be_replayed_names_itself_when_its_neighbours_lack_room() {
+fn a_log_whose_records_cannot_be_set_aside_names_itself_when_its_neighbours_lack_room() {
     let (original, _) = replica();
     let (disk, _) = crash_with_unreplayed_records(&original, LEADER);
+    // The first start takes the space that a replay needs.
+    drop(open_corrupt(&disk));
+    disk.set_capacity(0);
     let (store, log) = open_corrupt(&disk);
+    disk.set_capacity(u64::MAX);
     let neighbour = store.create_partition(key(1), small_segments()).unwrap();
     let refusal = || {
         store.checkpoint().unwrap();
