@@ -37,6 +37,12 @@ fn same_seed_gives_same_trace_of_whole_brokers() {
 }
 
 #[test]
+fn redis_clients_violate_no_invariant() {
+    let (good, printed) = simulate(&["--brokers", "--front=streams", "--minutes-each=0.1"]);
+    assert!(good, "{printed}");
+}
+
+#[test]
 fn random_operator_violates_no_invariant() {
     let (good, printed) = simulate(&["--operator", "--minutes-each=2"]);
     assert!(good, "{printed}");

@@ -28,7 +28,7 @@ pub use quipu_streams::{
     SubscriptionCount, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd, WaitForNew, keyspace,
     page_bytes,
 };
-use quipu_streams::{Subject, group_resource, no_times_error, topic_of};
+use quipu_streams::{NEW_STREAM_SETTINGS, Subject, group_resource, no_times_error, topic_of};
 
 pub use self::{channels::Subscriber, requests::StreamRequest};
 pub use super::redis_metrics::RedisMetrics;
@@ -228,13 +228,9 @@ impl<'a> RedisCalls<'a> {
             return Err(StreamError::NoStream);
         }
         self.session.authorize_new_topic(name.as_str())?;
-        let settings = [
-            (REDIS_STREAM, "true"),
-            ("message.timestamp.type", "LogAppendTime"),
-            ("retention.ms", "-1"),
-            ("segment.bytes", "67108864"),
-        ];
-        let settings = HashMap::from(settings.map(|(name, value)| (name.into(), value.into())));
+        // A value can still get the key. The leader of the stream then deletes it before any use.
+        let settings = NEW_STREAM_SETTINGS.map(|(name, value)| (name.into(), value.into()));
+        let settings = HashMap::from(settings);
         let wanted = Provision::new(name, Some(1), settings, redis_stream(name));
         Ok(node.provide_topic(wanted, self.session.author()).await?)
     }

@@ -188,7 +188,7 @@ impl Streams {
 
 impl Led {
     /// Returns the offset after `last` if the log continues there. The caller excludes appends.
-    async fn first_unread(&self, last: EntryId) -> Result<Option<u64>, BrokerError> {
+    pub(crate) async fn first_unread(&self, last: EntryId) -> Result<Option<u64>, BrokerError> {
         self.confirm_log().await?;
         let end = self.log.end();
         match self.log.partition.end_offset().get() > end || self.last_id(end).await? > last {
@@ -213,7 +213,7 @@ impl Led {
         deadline.is_some_and(|it| it <= streams.node.now().get())
     }
 
-    fn deletion(&self) -> Change {
+    pub(crate) fn deletion(&self) -> Change {
         Change::DeleteOwnedTopic(DeleteOwnedTopic {
             topic_id: self.topic.id.as_bytes().to_vec().into(),
             by: Kind::RedisStream.into(),
@@ -222,7 +222,7 @@ impl Led {
     }
 
     /// The next attempt of the operation finds that the topic is gone.
-    fn expired_error(&self) -> BrokerError {
+    pub(crate) fn expired_error(&self) -> BrokerError {
         let message = format!("stream {} is being deleted: retry shortly", self.topic.name);
         BrokerError::new(Reason::CoordinatorLoading, message)
     }

@@ -77,6 +77,7 @@ impl Streams {
         };
         if *led.state.prepared_in.lock() != Some(leadership.since) {
             Box::pin(led.prepare()).await?;
+            Box::pin(led.yield_to_value(self)).await?;
             *led.state.prepared_in.lock() = Some(leadership.since);
         }
         Ok(led)

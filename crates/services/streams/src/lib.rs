@@ -24,6 +24,7 @@ mod operations;
 mod page;
 mod peer;
 mod rewrite;
+mod rivalry;
 mod streams;
 mod upkeep;
 
@@ -50,6 +51,7 @@ pub use self::{
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
     peer::{Remote, StreamsService},
+    rivalry::NEW_STREAM_SETTINGS,
     streams::{StreamLag, Streams},
 };
 pub use quipu_proto::{

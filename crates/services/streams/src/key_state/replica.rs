@@ -1,7 +1,10 @@
 //! The local replica of the keyspace, and the calls that wait at it.
 
 use std::{
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
@@ -10,7 +13,7 @@ use parking_lot::Mutex;
 use quipu_coordinator::{EffectsOf, RequestId};
 use quipu_keyspace::{Command, Keyspace, Notice, Statistics};
 use quipu_metadata::{BrokerError, Reason};
-use quipu_node::{CoordinatorHandle, NotificationHandler};
+use quipu_node::{CoordinatorHandle, Node, NotificationHandler};
 use quipu_proto::peer::v1::{ChannelMessage, KeyspaceReply, ListenForMessages, WaitForElement};
 use quipu_replication::Watchable;
 use tokio::{
@@ -41,6 +44,30 @@ pub(crate) struct Leadership {
     pub(crate) audience: Audience,
     published: Notify,
     pub(crate) changes: Watchable<()>,
+    /// Grows between any two times in which the machine is active.
+    stops: AtomicU64,
+    /// The node has caught up with the metadata while `stops` was one below this.
+    informed: AtomicU64,
+}
+
+impl KeysReplica {
+    /// Waits until this node knows the streams for which earlier leaders have confirmed that no
+    /// value has their keys. Only the first writes of a leader wait.
+    pub(crate) async fn learn_streams(&self, node: &Node) -> Result<(), BrokerError> {
+        let Leadership {
+            stops, informed, ..
+        } = &*self.leadership;
+        loop {
+            let needed = stops.load(SeqCst) + 1;
+            if informed.load(SeqCst) >= needed {
+                return Ok(());
+            }
+            self.machine.handle.while_active(|| ())?;
+            let learned = Box::pin(node.controller()?.catch_up()).await;
+            learned.map_err(|it| BrokerError::new(Reason::CoordinatorLoading, it.message))?;
+            informed.fetch_max(needed, SeqCst);
+        }
+    }
 }
 
 impl NotificationHandler<Notice> for Leadership {
@@ -54,6 +81,7 @@ impl NotificationHandler<Notice> for Leadership {
     }
 
     fn coordinator_stopped(&self) {
+        self.stops.fetch_add(1, SeqCst);
         self.audience.clear();
         self.published.notify_waiters();
         self.changes.set(());

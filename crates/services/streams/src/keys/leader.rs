@@ -154,6 +154,7 @@ impl Streams {
                 let changed = Box::pin(self.node.controller()?.change_and_wait(change, None)).await;
                 changed.map_err(|it| BrokerError::new(it.reason, it.message))?;
             }
+            replica.learn_streams(&self.node).await?;
         }
         let awaited = Arc::new((request, Arc::clone(&replica.leadership)));
         let (examined, queued) = (Arc::downgrade(&awaited), Arc::downgrade(&awaited));

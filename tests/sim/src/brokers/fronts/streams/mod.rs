@@ -11,6 +11,7 @@
 //! | `drained` | The `DEL`, `EXPIRE` or `XTRIM` after an `XRANGE` removes no entry that a client of any protocol has added in between |
 //! | `retired` | The `DELCONSUMER` after a claim drops no entry that the consumer has got in between |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
+//! | `unshared` | A stream and a value never get one key, even if the leader of the keyspace lacks metadata |
 //! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type |
 
 mod account;
@@ -18,6 +19,7 @@ mod commands;
 mod drains;
 mod expiry;
 mod keys;
+mod rivals;
 mod stops;
 
 use std::sync::Arc;
@@ -92,7 +94,8 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     }
     in_time("the reading of the keys", keys.finish(client)).await?;
     stops::check(client).await?;
-    drains::check(client).await
+    drains::check(client).await?;
+    rivals::check(client).await
 }
 
 impl Work {
