@@ -34,7 +34,7 @@ use quipu_proto::peer::v1::{
 use quipu_queues::{Queues, QueuesService};
 use quipu_replication::{Opaque, Replicator};
 use quipu_schemas::{SchemaMetrics, Schemas, SchemasService};
-use quipu_storage::{StorageFailure, Stores};
+use quipu_storage::{StorageFailure, Stores, io::Disk};
 use quipu_streams::{Streams, StreamsService};
 use quipu_transport::{
     Acceptor, ClusterClock, MAX_MESSAGE_BYTES, TransportSecurity,
@@ -66,6 +66,8 @@ pub struct Environment {
     /// The `host:port` of the gRPC listener.
     pub advertised: String,
     pub stores: Stores,
+    /// The disk of the first store.
+    pub disk: Arc<dyn Disk>,
     pub notes: DirectoryNotes,
     pub clock: Arc<ClusterClock>,
     pub replicator: Replicator,
@@ -404,6 +406,7 @@ fn services(
         Arc::clone(&queues) as _,
         &writer,
         config.memory_bytes,
+        (Arc::clone(&host.store), Arc::clone(&environment.disk)),
     );
     registry.register_collector(Box::new(OwnerMetrics(Arc::clone(&node().metadata))));
     let for_mirrors = MirrorParts {

@@ -11,7 +11,7 @@ use std::{
 
 use quipu_storage::{
     OpenError, RecoveryProgress, RecoveryReport, Store, Stores, UnrecoveredStore,
-    io::{Clock, RealDisk, place_wal},
+    io::{Clock, Disk, RealDisk, place_wal},
 };
 
 use crate::{BrokerConfig, StartError, cluster::older_copy_error};
@@ -19,19 +19,22 @@ use crate::{BrokerConfig, StartError, cluster::older_copy_error};
 /// The time between two lines about the progress of a recovery.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Returns the stores, and the sum of their reports.
+/// Returns the stores, the disk of the first one, and the sum of their reports.
 pub(crate) async fn open_stores(
     config: &BrokerConfig,
     clock: Arc<dyn Clock>,
     progress: &Arc<RecoveryProgress>,
-) -> Result<(Stores, RecoveryReport), StartError> {
+) -> Result<(Stores, Arc<dyn Disk>, RecoveryReport), StartError> {
     let mut opener = Opener {
         config: config.clone(),
         clock,
         progress: Arc::clone(progress),
         report: RecoveryReport::default(),
     };
-    let mut opening = tokio::task::spawn_blocking(move || Ok((opener.open_all()?, opener.report)));
+    let mut opening = tokio::task::spawn_blocking(move || {
+        let (stores, disk) = opener.open_all()?;
+        Ok((stores, disk, opener.report))
+    });
     loop {
         match tokio::time::timeout(REPORT_INTERVAL, &mut opening).await {
             Ok(opened) => return opened?,
@@ -48,7 +51,7 @@ struct Opener {
 }
 
 impl Opener {
-    fn open_all(&mut self) -> Result<Stores, StartError> {
+    fn open_all(&mut self) -> Result<(Stores, Arc<dyn Disk>), StartError> {
         let (path, paths) = (
             self.config.data_dir.clone(),
             self.config.further_data_dirs.clone(),
@@ -61,10 +64,11 @@ impl Opener {
         store.compaction_bytes_per_second = store.compaction_bytes_per_second.div_ceil(count);
         check_paths(&self.config)?;
         let (used, new): (Vec<_>, Vec<_>) = paths.into_iter().partition(|it| is_data_dir(it));
-        let first = self.open(path.clone(), None)?;
+        let (first, disk) = self.open(&path, None)?;
+        let first = (path.clone(), first);
         let used = self.open_further(used, &first.1)?;
         let opened = Stores::open(first, used, |first| self.open_further(new, first));
-        opened.map_err(|error| match error {
+        opened.map(|it| (it, disk)).map_err(|error| match error {
             StartError::Open(OpenError::OlderCopy) => StartError::Refused(format!(
                 "data directory {}: {}",
                 path.display(),
@@ -79,38 +83,42 @@ impl Opener {
         paths: Vec<PathBuf>,
         first: &Store,
     ) -> Result<Vec<(PathBuf, Store)>, StartError> {
-        let further = paths.into_iter().map(|it| self.open(it, Some(first)));
+        let further = paths.into_iter().map(|path| {
+            let (store, _) = self.open(&path, Some(first))?;
+            Ok((path, store))
+        });
         further.collect()
     }
 
     fn open(
         &mut self,
-        path: PathBuf,
+        path: &Path,
         first: Option<&Store>,
-    ) -> Result<(PathBuf, Store), StartError> {
+    ) -> Result<(Store, Arc<dyn Disk>), StartError> {
         let inaccessible = |error| StartError::DataDirectory {
-            path: path.clone(),
+            path: path.to_owned(),
             error,
         };
         let unusable = |error| match self.config.further_data_dirs.is_empty() {
             true => StartError::Open(error),
             false => StartError::OpenOneOfSeveral {
-                path: path.clone(),
+                path: path.to_owned(),
                 error,
             },
         };
-        let disk = Arc::new(open_disk(&path).map_err(inaccessible)?);
+        let disk: Arc<dyn Disk> = Arc::new(open_disk(path).map_err(inaccessible)?);
         let (clock, settings) = (Arc::clone(&self.clock), self.config.store.clone());
-        let mut locked = UnrecoveredStore::open(disk, clock, settings).map_err(unusable)?;
+        let mut locked =
+            UnrecoveredStore::open(Arc::clone(&disk), clock, settings).map_err(unusable)?;
         locked = locked.with_progress(Arc::clone(&self.progress));
         if let Some(first) = first {
             locked = locked.with_metrics_of(first);
         }
         let wal_dir = self.config.wal_dir.as_deref();
-        place_wal(&path, locked.directory_id(), wal_dir).map_err(inaccessible)?;
+        place_wal(path, locked.directory_id(), wal_dir).map_err(inaccessible)?;
         let (store, report) = locked.recover().map_err(unusable)?;
-        self.count(&path, report);
-        Ok((path, store))
+        self.count(path, report);
+        Ok((store, disk))
     }
 
     fn count(&mut self, path: &Path, report: RecoveryReport) {

@@ -117,7 +117,7 @@ impl Broker {
                 http_stop.clone(),
             );
             let opening = open_stores(&config, Arc::clone(&clock) as _, &progress);
-            let (stores, recovery) = http_server.during(opening).await?;
+            let (stores, disk, recovery) = http_server.during(opening).await?;
             let connector = Connector::new(security.clone());
             let dir = config.data_dir.clone();
             let birthmark = spawn_blocking(move || identity::birthmark(&dir)).await?;
@@ -136,6 +136,7 @@ impl Broker {
                 .max_instances((config.memory_bytes >> 20).max(128))
                 .max_busy_groups(32 * tokio::runtime::Handle::current().metrics().num_workers()),
                 stores,
+                disk,
                 notes,
                 clock,
                 links: Arc::clone(&links),

@@ -92,7 +92,7 @@ impl Recovery {
                 further_data_dirs,
                 ..BrokerConfig::new(NodeId::new(0), data_dir.clone(), unused, unused)
             };
-            let (stores, _) =
+            let (stores, ..) =
                 open_stores(&config, Arc::new(SystemClock::default()), &Arc::default()).await?;
             let recovery = Self::plan_opened(stores, data_dir, &loss)?;
             check_gone(&recovery.lost_addresses).await?;

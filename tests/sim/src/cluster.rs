@@ -437,7 +437,7 @@ impl Cluster {
             match Broker::start(
                 self,
                 own,
-                Arc::clone(&up.store),
+                (Arc::clone(&up.store), Arc::new(up.disk.clone())),
                 clock,
                 up.replicator.clone(),
             ) {

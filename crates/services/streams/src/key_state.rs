@@ -5,17 +5,19 @@ pub(crate) mod client;
 pub(crate) mod numbers;
 pub(crate) mod popped;
 pub(crate) mod replica;
+pub(crate) mod room;
 pub(crate) mod subscriptions;
 pub(crate) mod withdrawals;
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 use quipu_keyspace::session_of;
 use quipu_model::NodeId;
 
 use self::{
-    numbers::Numbers, replica::KeysReplica, subscriptions::Subscriptions, withdrawals::Withdrawals,
+    numbers::Numbers, replica::KeysReplica, room::Room, subscriptions::Subscriptions,
+    withdrawals::Withdrawals,
 };
 
 /// It allocates nothing until a client uses it.
@@ -29,11 +31,11 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    pub(crate) fn new(node: NodeId, memory_bytes: usize) -> Self {
+    pub(crate) fn new(node: NodeId, memory_bytes: usize, room: Arc<Room>) -> Self {
         Self {
             replica: RwLock::default(),
             numbers: Numbers::new(session_of(node.get(), rand::random())),
-            withdrawals: Withdrawals::default(),
+            withdrawals: Withdrawals::new(room),
             subscriptions: Subscriptions::new(memory_bytes / 8),
             default_max_bytes: memory_bytes / 4,
         }

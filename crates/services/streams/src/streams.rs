@@ -17,12 +17,13 @@ use quipu_node::{
     Admission, Appender, CoordinatorHandle, Lanes, Node, Resting, RunningReplica, Runtime, Writer,
 };
 use quipu_replication::Watchable;
+use quipu_storage::{Store, io::Disk};
 
 use crate::{
     cursor::Cursor,
     drain::Drain,
     extent::Hidden,
-    key_state::Keys,
+    key_state::{Keys, room::Room},
     ledger::{Deadline, Ledger, LedgerMemory, Plan},
     machine::Machine,
 };
@@ -101,17 +102,19 @@ pub(crate) struct Turn {
 
 impl Streams {
     /// The groups of streams get an eighth of `memory_bytes`, and so do the messages that wait for
-    /// subscribers. The keyspace gets a quarter, unless the cluster has a setting for it.
+    /// subscribers. The keyspace gets a quarter, unless the cluster has a setting for it. `store`
+    /// is the first one of the node.
     pub fn new(
         appender: Arc<Appender>,
         admission: Arc<dyn Admission + Send>,
         writer: &Arc<Writer>,
         memory_bytes: usize,
+        (store, disk): (Arc<Store>, Arc<dyn Disk>),
     ) -> Arc<Self> {
         let streams = Arc::new(Self {
             drain: Drain::new(&appender.node.stop),
             node: Arc::clone(&appender.node),
-            keys: Keys::new(appender.node.id, memory_bytes),
+            keys: Keys::new(appender.node.id, memory_bytes, Room::new(store, disk)),
             appender,
             admission,
             states: RwLock::default(),

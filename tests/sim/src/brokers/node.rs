@@ -13,7 +13,7 @@ use quipu_broker::{
 };
 use quipu_model::NodeId;
 use quipu_replication::Replicator;
-use quipu_storage::Store;
+use quipu_storage::{Store, io::Disk};
 use quipu_transport::peer::{self, Host};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
@@ -70,7 +70,7 @@ impl Broker {
     pub(crate) fn start(
         cluster: &Cluster,
         own: Link,
-        store: Arc<Store>,
+        (store, disk): (Arc<Store>, Arc<dyn Disk>),
         clock: Arc<ClusterClock>,
         replicator: Replicator,
     ) -> Result<Arc<Self>, StartError> {
@@ -86,6 +86,7 @@ impl Broker {
             notes: cluster.notes.lock().clone().unwrap_or_default(),
             advertised: address_of(node),
             stores: store.into(),
+            disk,
             clock,
             replicator,
             links: Arc::clone(&links),

@@ -314,6 +314,8 @@ impl Machine {
             ..BrokerConfig::new(checked, "simulated".into(), unused, unused)
         };
         let stores = self.open_stores()?;
+        let disk = self.state.lock().mounted.clone();
+        let disk = Arc::new(disk.expect("the open store has mounted its disk"));
         let own = Link {
             network: site.network.clone(),
             from: place,
@@ -358,6 +360,7 @@ impl Machine {
             advertised: address_of(place),
             replicator,
             stores,
+            disk,
             notes,
             clock: Arc::new(ClusterClock::new(Arc::clone(&site.clock) as _)),
             links: Arc::clone(&links),

@@ -1,6 +1,10 @@
 //! The jobs that have left the keyspace, and whose reply has not left the node.
 
+use std::sync::Arc;
+
 use quipu_keyspace::{Expiry, Removal, Reply, Step};
+
+use super::room::Claim;
 
 /// A pop with its reply. Dropping it says that the client has got the reply.
 ///
@@ -15,4 +19,6 @@ pub struct Popped {
     /// Set if the step cannot be undone.
     pub(crate) removal: Option<Removal>,
     pub(crate) expiries: Vec<Expiry>,
+    /// The room for the pushes that return the jobs. The pops of a request share it.
+    pub(crate) claim: Option<Arc<Claim>>,
 }

@@ -10,23 +10,31 @@ use std::{
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use parking_lot::Mutex;
-use quipu_keyspace::Request;
+use quipu_keyspace::{Command, Request};
 use quipu_replication::blocking;
 use quipu_storage::{StorageFailure, Store, io::is_disk_full};
 use tokio::time::sleep;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::room::{Claim, Room};
+
 const FILE: &str = "withdrawals";
 /// This fits into the space that a store reserves.
 const RESERVED_BYTES: usize = 3 << 20;
 const FULL_DISK_BACKOFF: Duration = Duration::from_secs(5);
+/// The most that a packed request, a step or a command, and a word take beside their contents.
+const REQUEST_BYTES: usize = 64;
+const PART_BYTES: usize = 24;
+const WORD_BYTES: usize = 5;
 
-#[derive(Default)]
-pub(crate) struct Withdrawals(Mutex<Table>);
+pub(crate) struct Withdrawals {
+    table: Mutex<Table>,
+    pub(crate) room: Arc<Room>,
+}
 
 #[derive(Default)]
 struct Table {
-    requests: BTreeMap<u64, Arc<Request>>,
+    requests: BTreeMap<u64, (Arc<Request>, Vec<Arc<Claim>>)>,
     /// The lines of the file, which the next stop must replace.
     loaded: Vec<Weak<Request>>,
 }
@@ -35,31 +43,37 @@ struct Table {
 pub(crate) type Entry = (u64, Arc<Request>);
 
 impl Table {
-    fn add(&mut self, request: Arc<Request>) -> Entry {
+    fn add(&mut self, request: Arc<Request>, claims: Vec<Arc<Claim>>) -> Entry {
         let id = self.requests.last_key_value().map_or(0, |(it, _)| it + 1);
-        self.requests.insert(id, Arc::clone(&request));
+        self.requests.insert(id, (Arc::clone(&request), claims));
         (id, request)
     }
 
     /// Returns the number of unfinished requests that an earlier stop has stored.
     fn count_in_file(&self) -> usize {
         let loaded = BTreeSet::from_iter(self.loaded.iter().map(Weak::as_ptr));
-        let requests = self.requests.values().map(Arc::as_ptr);
+        let requests = self.requests.values().map(|it| Arc::as_ptr(&it.0));
         requests.filter(|it| loaded.contains(it)).count()
     }
 
     fn lines(&self) -> Vec<String> {
-        self.requests.values().map(|it| line(it)).collect()
+        self.requests.values().map(|it| line(&it.0)).collect()
     }
 }
 
 impl Withdrawals {
-    pub(crate) fn add(&self, request: Arc<Request>) -> Entry {
-        self.0.lock().add(request)
+    pub(crate) fn new(room: Arc<Room>) -> Self {
+        let table = Mutex::default();
+        Self { table, room }
+    }
+
+    /// The claims must cover the line of the request.
+    pub(crate) fn add(&self, request: Arc<Request>, claims: Vec<Arc<Claim>>) -> Entry {
+        self.table.lock().add(request, claims)
     }
 
     pub(crate) fn remove(&self, id: u64) {
-        self.0.lock().requests.remove(&id);
+        self.table.lock().requests.remove(&id);
     }
 
     /// Adds the requests of the file. It stays, because the node can crash before it is done.
@@ -81,8 +95,11 @@ impl Withdrawals {
                 "the file `{FILE}` is damaged, so some jobs that Redis clients were popping at the last stop are not returned: check the disk"
             );
         }
-        let mut table = self.0.lock();
-        let entries = Vec::from_iter(requests.into_iter().map(|it| table.add(Arc::new(it))));
+        let mut table = self.table.lock();
+        let entries = Vec::from_iter(requests.into_iter().map(|it| {
+            let claim = self.room.owe(line(&it).len());
+            table.add(Arc::new(it), vec![Arc::new(claim)])
+        }));
         table.loaded = entries.iter().map(|it| Arc::downgrade(&it.1)).collect();
         entries
     }
@@ -97,12 +114,19 @@ impl Withdrawals {
         blocking(store, clearing).await?
     }
 
-    /// Waits for room on a full disk, because this process can have the only copy of a job.
+    /// A file system that copies on write can lack space even for the room. The stop then waits,
+    /// because this process can have the only copy of a job.
     pub(crate) async fn save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
         loop {
             match self.try_to_save(store).await {
                 Err(failure) if is_disk_full(&failure.error) => tracing::error!(
-                    needed_bytes = self.0.lock().lines().iter().map(String::len).sum::<usize>(),
+                    needed_bytes = self
+                        .table
+                        .lock()
+                        .lines()
+                        .iter()
+                        .map(String::len)
+                        .sum::<usize>(),
                     "the stop waits, because the disk has no room for jobs that Redis clients were popping: free some space in the first data directory; a kill or a second signal loses these jobs"
                 ),
                 saved => return saved,
@@ -113,15 +137,24 @@ impl Withdrawals {
 
     async fn try_to_save(&self, store: &Arc<Store>) -> Result<(), StorageFailure> {
         let (lines, in_file) = {
-            let table = self.0.lock();
+            let table = self.table.lock();
             if table.requests.is_empty() && table.loaded.is_empty() {
                 return Ok(());
             }
             (table.lines(), table.count_in_file())
         };
         let (requests, shared) = (lines.len(), Arc::clone(store));
+        let room = Arc::clone(&self.room);
         let written = blocking(store, move || {
-            write_most(lines, in_file > 0, |it| shared.write_vital_note(FILE, it))
+            let text = lines.concat();
+            let mut written = shared.write_note(FILE, &text);
+            if written.as_ref().is_err_and(is_disk_full) && !text.is_empty() {
+                written = room.turn_into(FILE, &text);
+            }
+            match written.as_ref().is_err_and(is_disk_full) {
+                true => write_most(lines, in_file > 0, |it| shared.write_vital_note(FILE, it)),
+                false => written,
+            }
         })
         .await;
         written
@@ -164,6 +197,17 @@ fn write_most(
     written
 }
 
+/// Returns a bound for the line of a request. `parts` counts its steps and its commands, and
+/// `commands` has those that keep their words.
+pub(crate) fn max_line_bytes<'a>(
+    parts: usize,
+    commands: impl Iterator<Item = &'a Command>,
+) -> usize {
+    let words = commands.flat_map(Command::words);
+    let bytes: usize = words.map(|it| WORD_BYTES + it.len()).sum();
+    (REQUEST_BYTES + parts * PART_BYTES + bytes).div_ceil(3) * 4 + "01234567 \n".len()
+}
+
 fn line(request: &Request) -> String {
     let packed = request.pack();
     format!(
@@ -201,7 +245,7 @@ fn parse(line: &str) -> Option<Request> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_keyspace::{Command, Step};
+    use quipu_keyspace::{Origin, Step};
 
     use super::*;
     use crate::key_state::numbers::Numbers;
@@ -225,6 +269,26 @@ mod tests {
             let other = if &line[at..=at] == "1" { "2" } else { "1" };
             let changed = [&line[..at], other, &line[at + 1..]].concat();
             assert!(parse(&changed).or(parse(&line[..at])).is_none(), "{at}");
+        }
+    }
+
+    #[test]
+    fn bound_covers_the_line() {
+        for (count, length) in [(0, 0), (1, 0), (1000, 0), (3, 1 << 16)] {
+            let words = vec!["lpush".into(), "q".into(), vec![0; length].into()];
+            let request = Request {
+                origin: Origin::Numbered {
+                    session: u64::MAX,
+                    number: u64::MAX,
+                    confirmed_below: u64::MAX,
+                    is_repeat: true,
+                },
+                steps: vec![Step::Command(Command::new(15, words).unwrap()); count],
+                is_worker: true,
+                due: Default::default(),
+            };
+            let commands = request.steps.iter().flat_map(Step::commands);
+            assert!(line(&request).len() <= max_line_bytes(count, commands));
         }
     }
 

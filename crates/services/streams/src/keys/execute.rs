@@ -164,8 +164,10 @@ impl Streams {
     ) -> Result<Outcome, BrokerError> {
         // Even a read leaves a session, which the next rewrite stores.
         self.use_level().await?;
-        let flight = Flight::new(self, steps, user, client.due_jobs());
-        let outcome = tokio::select! {
+        let claim = withdrawal::claim_for(self, &steps).await;
+        let claim = claim.inspect_err(|_| client.fail(&steps))?;
+        let flight = Flight::new(self, steps, user, client.due_jobs(), claim);
+        let (outcome, pops) = tokio::select! {
             // A reply that arrives after its client has left must not count as delivered.
             biased;
             () = client.abandons(flight.steps()) => return Err(abandoned_error()),
@@ -176,7 +178,7 @@ impl Streams {
             return Err(BrokerError::indefinite(Reason::Internal, message));
         }
         client.observe(&outcome);
-        withdrawal::keep_popped(flight.steps(), &outcome, client);
+        client.popped.lock().extend(pops);
         Ok(outcome)
     }
 

@@ -8,13 +8,14 @@ use tokio::time::Instant;
 
 use super::{attempts::Attempts, withdrawal};
 use crate::{
-    key_state::{client::User, numbers::spares_for},
+    key_state::{client::User, numbers::spares_for, popped::Popped, room::Claim},
     peer::TIMEOUT,
     streams::{KEYS, Streams},
 };
 
 /// A numbered request. If it is dropped while a pop is in doubt, a task withdraws that pop.
-pub(super) struct Flight<'a>(Attempts<'a>);
+/// Only a request that can take jobs has a claim, which is for that withdrawal.
+pub(super) struct Flight<'a>(Attempts<'a>, Option<Claim>);
 
 impl<'a> Flight<'a> {
     pub(super) fn new(
@@ -22,6 +23,7 @@ impl<'a> Flight<'a> {
         steps: Vec<Step>,
         user: User,
         worker: Option<DueJobs>,
+        claim: Option<Claim>,
     ) -> Self {
         let request = Request {
             origin: streams.keys.numbers.take(spares_for(&steps)),
@@ -29,16 +31,23 @@ impl<'a> Flight<'a> {
             is_worker: worker.is_some(),
             due: worker.unwrap_or_default(),
         };
-        Self(Attempts::new(streams, request, user))
+        Self(Attempts::new(streams, request, user), claim)
     }
 
     pub(super) fn steps(&self) -> &[Step] {
         &self.0.request.steps
     }
 
-    pub(super) async fn land(&self) -> Result<Outcome, BrokerError> {
-        let deadline = Instant::now() + TIMEOUT;
-        let result = self.0.streams.node.on_leader(KEYS, &self.0, deadline).await;
+    /// The leader keeps the reply until this node has the room to store its jobs.
+    pub(super) async fn land(&self) -> Result<(Outcome, Vec<Popped>), BrokerError> {
+        let (streams, deadline) = (self.0.streams, Instant::now() + TIMEOUT);
+        let result = match streams.node.on_leader(KEYS, &self.0, deadline).await {
+            Ok(outcome) => {
+                let pops = withdrawal::take_over(streams, self.steps(), &outcome).await;
+                pops.map(|it| (outcome, it))
+            }
+            Err(error) => Err(error),
+        };
         if result
             .as_ref()
             .err()
@@ -55,8 +64,10 @@ impl Drop for Flight<'_> {
         let Attempts {
             streams, request, ..
         } = &self.0;
-        if self.0.is_in_doubt.load(Relaxed) && self.steps().iter().any(Step::takes) {
-            withdrawal::start(streams, request);
+        if self.0.is_in_doubt.load(Relaxed)
+            && let Some(claim) = self.1.take()
+        {
+            withdrawal::start(streams, request, claim);
         } else {
             streams.keys.numbers.confirm(request.origin);
         }

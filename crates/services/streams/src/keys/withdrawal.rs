@@ -1,20 +1,20 @@
 //! Returns the jobs that no client has received, also after a restart of their node.
 
-use std::{iter::from_fn, sync::Arc, time::Duration};
+use std::{io, iter::from_fn, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use quipu_keyspace::{Command, DueJobs, Origin, Outcome, Removal, Reply, Request, Step};
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_storage::{StorageFailure, Store};
 use tokio::time::{Instant, sleep};
 
 use super::attempts::Attempts;
 use crate::{
     key_state::{
-        client::KeyClient,
         numbers::{repeated, spare, spares_for},
         popped::Popped,
-        withdrawals::{Entry, Withdrawals},
+        room::Claim,
+        withdrawals::{Entry, Withdrawals, max_line_bytes},
     },
     streams::{KEYS, Streams},
 };
@@ -62,16 +62,55 @@ impl Streams {
                 is_worker: true,
                 due: DueJobs::default(),
             };
-            begin(self, request);
+            let claims = pops.into_iter().filter_map(|it| it.claim);
+            begin(self, request, claims.collect());
         }
     }
 }
 
-/// Lets the client's connection return the jobs of an outcome.
-pub(super) fn keep_popped(steps: &[Step], outcome: &Outcome, client: &KeyClient) {
-    for popped in pops_of(steps, outcome) {
-        client.popped.lock().push_back(popped);
+fn no_room(error: &io::Error, effect: &str) -> String {
+    format!(
+        "this node cannot reserve disk space for popped jobs ({error}), so {effect}: free some \
+         space in its first data directory, or use another node"
+    )
+}
+
+/// Claims the room for the withdrawal of a request, if it can need one.
+pub(super) async fn claim_for(
+    streams: &Streams,
+    steps: &[Step],
+) -> Result<Option<Claim>, BrokerError> {
+    if !steps.iter().any(Step::takes) {
+        return Ok(None);
     }
+    let commands = || steps.iter().flat_map(Step::commands);
+    let pops = commands().filter(|it| it.spec().pops());
+    let bytes = max_line_bytes(steps.len() + commands().count(), pops);
+    let claimed = streams.keys.withdrawals.room.claim(bytes).await;
+    let refusal = |it| BrokerError::new(Reason::DiskFull, no_room(&it, "the command has not run"));
+    claimed.map(Some).map_err(refusal)
+}
+
+/// Returns the pops of an outcome, with the room to return their jobs. After an error, the caller
+/// must withdraw the request.
+pub(super) async fn take_over(
+    streams: &Streams,
+    steps: &[Step],
+    outcome: &Outcome,
+) -> Result<Vec<Popped>, BrokerError> {
+    let mut pops = Vec::from_iter(pops_of(steps, outcome));
+    let pushes = pushes_for(&pops);
+    if !pushes.is_empty() {
+        let bytes = max_line_bytes(pushes.len(), pushes.iter());
+        let claimed = streams.keys.withdrawals.room.claim(bytes).await;
+        let claim = Arc::new(claimed.map_err(|it| {
+            BrokerError::indefinite(Reason::DiskFull, no_room(&it, "it gives them back"))
+        })?);
+        for popped in &mut pops {
+            popped.claim = Some(Arc::clone(&claim));
+        }
+    }
+    Ok(pops)
 }
 
 fn pops_of<'a>(steps: &'a [Step], outcome: &'a Outcome) -> impl Iterator<Item = Popped> + 'a {
@@ -88,22 +127,23 @@ fn pops_of<'a>(steps: &'a [Step], outcome: &'a Outcome) -> impl Iterator<Item = 
             reply: reply.clone(),
             removal,
             expiries,
+            claim: None,
         })
     })
 }
 
 /// Withdraws a request whose outcome is unknown.
-pub(super) fn start(streams: &Arc<Streams>, request: &Request) {
+pub(super) fn start(streams: &Arc<Streams>, request: &Request, claim: Claim) {
     let pops = Request {
         steps: request.steps.iter().map(only_pops).collect(),
         ..*request
     };
-    begin(streams, pops);
+    begin(streams, pops, vec![Arc::new(claim)]);
 }
 
 /// The request has either pops, or the pushes that undo some.
-fn begin(streams: &Arc<Streams>, request: Request) {
-    let entry = streams.keys.withdrawals.add(Arc::new(request));
+fn begin(streams: &Arc<Streams>, request: Request, claims: Vec<Arc<Claim>>) {
+    let entry = streams.keys.withdrawals.add(Arc::new(request), claims);
     let own = Arc::clone(streams);
     spawn(streams, Box::pin(async move { finish(&own, entry).await }));
 }

@@ -12,7 +12,7 @@
 //! | `retired` | The `DELCONSUMER` after a claim drops no entry that the consumer has got in between |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
 //! | `unshared` | A stream and a value never get one key, even if the leader of the keyspace lacks metadata |
-//! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type |
+//! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type. A full disk does not hold up its stop |
 
 mod account;
 mod commands;
@@ -95,7 +95,8 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     in_time("the reading of the keys", keys.finish(client)).await?;
     stops::check(client).await?;
     drains::check(client).await?;
-    rivals::check(client).await
+    rivals::check(client).await?;
+    stops::check_full_disk(client).await
 }
 
 impl Work {

@@ -1,12 +1,18 @@
 //! Stops a node that cannot learn what its client has popped, or cannot send it.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
+use quipu_broker::api::redis::keyspace::Reply;
+use quipu_metadata::MetadataImage;
+use quipu_model::{NodeId, PartitionId};
 use quipu_storage::io::Disk as _;
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    brokers::{client::Client, fronts::insist},
+    brokers::{
+        client::Client,
+        fronts::{in_time, insist},
+    },
     cluster::CrashKind,
     invariants::{Check, violated},
     trace::note,
@@ -15,10 +21,14 @@ use crate::{
 
 /// The time in which a node starts and withdraws its pops.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
-/// Only a stop that waits for disk space takes longer.
+/// Only a stop that waited for disk space would take longer.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer than the timeout of a session of the keyspace.
 const LONG_ABSENCE: Duration = Duration::from_secs(610);
+
+/// Their pushes exceed the room of 4 MiB that a node reserves at first.
+const LARGE_JOBS: usize = 70;
+const LARGE_JOB_BYTES: usize = 48 << 10;
 
 /// The ways to take two jobs. Only the first two can be undone.
 const POPS: [&str; 4] = [
@@ -60,12 +70,7 @@ pub(super) async fn check(client: &mut Client) -> Check {
         // Without any capacity, the reserve of the store does not help.
         disk.set_capacity(*client.rng.pick(&[0, u64::MAX - free]));
     }
-    let mut stopping = pin!(cluster.stop(node));
-    if timeout(STOP_TIMEOUT, &mut stopping).await.is_err() {
-        note!(cluster.trace, "node {node} gets space for its stop");
-        cluster.free_disk_space(node);
-        stopping.await;
-    }
+    stop(client, node).await?;
     cluster.free_disk_space(node);
     cluster.network.heal();
     read(client, "stop").await;
@@ -104,6 +109,76 @@ pub(super) async fn check(client: &mut Client) -> Check {
             format!("the list has {jobs:?} after the stop of node {node}"),
         ),
     }
+}
+
+async fn stop(client: &Client, node: NodeId) -> Check {
+    match timeout(STOP_TIMEOUT, client.cluster.stop(node)).await {
+        Ok(_) => Ok(()),
+        Err(_) => violated(
+            "returned",
+            format!("the stop of node {node} waits for space"),
+        ),
+    }
+}
+
+/// A node without any free space gives back the jobs that exceed its room, and stores the others.
+pub(super) async fn check_full_disk(client: &mut Client) -> Check {
+    let cluster = client.cluster.clone();
+    let large = format!("RPUSH full {}", "x".repeat(LARGE_JOB_BYTES));
+    insist(client, "DEL full", |it| {
+        execute(it, vec!["DEL full".into()])
+    })
+    .await;
+    for _ in 0..LARGE_JOBS {
+        insist(client, "RPUSH full", |it| execute(it, vec![large.clone()])).await;
+    }
+    let jobs = count(client).await;
+    let leader = client.until("progress", async |it: &mut Client| {
+        it.leader(MetadataImage::KEYS_TOPIC, PartitionId::new(0))
+            .await
+    });
+    let leader = leader.await?;
+    let node = *cluster
+        .nodes
+        .iter()
+        .find(|it| **it != leader)
+        .unwrap_or(&leader);
+    let Some((disk, broker)) = cluster.faulty_disk(node).zip(cluster.broker(node)) else {
+        return violated("progress", format!("node {node} is down"));
+    };
+    let mut unsent = Vec::new();
+    let ending = loop {
+        let popping = async { pop_unsent(client.session(node)?, vec!["LPOP full".into()]).await };
+        match popping.await {
+            Ok(Some(popped)) => unsent.push(popped),
+            ending => break ending.map(drop),
+        }
+        disk.set_capacity(0);
+    };
+    note!(
+        cluster.trace,
+        "node {node} has {} unsent jobs: {ending:?}",
+        unsent.len()
+    );
+    for other in cluster.nodes.iter().filter(|it| **it != node) {
+        cluster.network.block(*other, node);
+    }
+    broker.parts.api().give_back_to_redis(unsent);
+    stop(client, node).await?;
+    cluster.free_disk_space(node);
+    cluster.network.heal();
+    cluster.start(node).await;
+    let returning = async {
+        while count(client).await != jobs {
+            sleep(Duration::from_secs(1)).await;
+        }
+    };
+    in_time("the return of the jobs of a full disk", returning).await
+}
+
+async fn count(client: &mut Client) -> Reply {
+    let count = |it| execute(it, vec!["LLEN full".into()]);
+    insist(client, "LLEN full", count).await.1
 }
 
 async fn read(client: &mut Client, key: &'static str) -> Vec<usize> {
