@@ -63,6 +63,8 @@ def install(*packages):
     with installing:
         if execute("dpkg", "--status", *packages)[0] != 0:
             apt = [*(["sudo"] if os.geteuid() else []), "apt-get", "-qq", "-y"]
+            # Another suite can be installing its packages.
+            apt += ["-o", "DPkg::Lock::Timeout=300"]
             succeed(*apt, "update", timeout=None)
             succeed(*apt, "--no-install-recommends", "install", *packages, timeout=None)
 
