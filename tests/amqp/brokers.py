@@ -41,7 +41,15 @@ class Broker:
     def settled_leader(self, queue):
         """Waits for the preferred leader. Another node can lead a new queue for some seconds."""
         leader = eventually(lambda: self.cluster.preferred_leader(queue), "the topic is unknown", START_TIMEOUT)
-        eventually(lambda: self.cluster.leaders(queue) == {0: leader}, "another node leads", START_TIMEOUT)
+
+        def leads():
+            if self.cluster.leaders(queue) == {0: leader}:
+                return True
+            # A node that the tests restart again and again would wait for minutes to lead.
+            self.cluster.quipu("cluster", "transfer-leader", queue, "--partition", "0", "--to", str(leader))
+            return False
+
+        eventually(leads, "another node leads", START_TIMEOUT)
         return leader
 
     def is_empty(self, queue):
