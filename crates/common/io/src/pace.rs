@@ -115,11 +115,16 @@ impl State {
         let usual = *self.usual.get_or_insert(mean);
         let worked_since = |time| self.last_work.is_some_and(|it| it >= time);
         let has_work = worked_since(period.start);
-        // What remains at the slowest pace is taken for a new load of the producers.
-        if !has_work || self.slowdown >= MAX_SLOWDOWN {
-            let weight = if has_work { WEIGHT / 10.0 } else { WEIGHT };
-            self.usual = Some(usual.mul_f64(1.0 - weight) + mean.mul_f64(weight));
-        }
+        // Work never speeds up flushes, so quicker ones show that the producers' load has fallen.
+        let weight = if !has_work || mean.mul_f64(TOLERANCE) < usual {
+            WEIGHT
+        } else if self.slowdown >= MAX_SLOWDOWN {
+            // What remains at the slowest pace is taken for a new load of the producers.
+            WEIGHT / 10.0
+        } else {
+            0.0
+        };
+        self.usual = Some(usual.mul_f64(1.0 - weight) + mean.mul_f64(weight));
         let mut bearable = usual.mul_f64(TOLERANCE);
         if self.last_catch_up >= Some(period.start) {
             bearable += CATCH_UP_TOLERANCE;
@@ -174,6 +179,15 @@ mod tests {
             let slowdown = run.flush(5, 2.0, Some(added_ms));
             assert!(range.contains(&slowdown), "{added_ms} ms: {slowdown}");
         }
+    }
+
+    #[test]
+    fn work_that_began_after_a_peak_of_the_producers_still_yields() {
+        let mut run = Run::default();
+        run.flush(2, 20.0, None);
+        run.flush(5, 2.0, Some(0.0));
+        let slowdown = run.flush(2, 2.0, Some(10.0));
+        assert!(slowdown > 3.0, "{slowdown}");
     }
 
     #[test]
