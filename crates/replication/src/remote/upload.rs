@@ -46,13 +46,15 @@ impl Partition {
     /// The next call continues one that fails or is cancelled.
     ///
     /// # Errors
-    /// Returns an error if this replica does not lead, or if the log or the bucket fails.
+    /// Returns an error if this replica does not lead, if the log or the bucket fails, or if
+    /// uploads are switched off meanwhile.
     pub fn upload(&self) -> BoxFuture<'_, Result<Arc<RemoteLog>, RemoteError>> {
         Box::pin(async move {
             let draft = &mut self.inner().uploads().turn.lock().await.upload;
             self.leading()?;
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
+            let was_on = self.log().is_uploaded();
             loop {
                 let list = self.log().remote();
                 // A coordinator deletes records once later ones replace them. The list must then
@@ -63,6 +65,10 @@ impl Partition {
                 if list.end() >= goal.1 && self.replaceable_damage().is_none() {
                     draft.clear();
                     return Ok(list);
+                }
+                // A backlog can take hours, and an operator expects the setting to apply sooner.
+                if was_on && !self.log().is_uploaded() {
+                    return Err(postponed("uploads were switched off").into());
                 }
                 let (_awake, leading) = self.wake_in(leading).await?;
                 match self

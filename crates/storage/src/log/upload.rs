@@ -38,6 +38,11 @@ impl PartitionLog {
         self.inner.lock().core.pending_bytes(stable)
     }
 
+    /// Returns whether the settings of the topic and of the bucket allow uploads.
+    pub fn is_uploaded(&self) -> bool {
+        self.inner.lock().core.config.remote.is_uploaded
+    }
+
     /// Returns whether records should be uploaded before the next restore point.
     pub fn is_upload_due(&self, stable: Offset) -> bool {
         let core = &self.inner.lock().core;

@@ -387,6 +387,26 @@ async fn an_upload_of_several_objects_continues_after_each_failure_and_sweep() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_upload_of_a_backlog_ends_when_uploads_are_switched_off() {
+    let (cluster, bucket) = start().await;
+    *bucket.object_bytes.lock() = Some(2000);
+    cluster.fill(0, 400).await;
+    let (_, leader) = cluster.leader().await;
+    let closed = bucket.gate.lock().await;
+    let switching = async {
+        bucket.write_started.notified().await;
+        leader.set_config(TopicConfig::default());
+        drop(closed);
+    };
+    let (uploaded, ()) = tokio::join!(leader.upload(), switching);
+    assert!(uploaded.is_err());
+    assert_eq!(bucket.written.lock().len(), 1);
+    attach(&cluster, &bucket);
+    assert_eq!(leader.upload().await.unwrap().end().get(), 400);
+    cluster.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_request_of_a_cancelled_upload_goes_on_and_is_used_by_the_next() {
     let (cluster, bucket) = start().await;
     cluster.fill(0, 100).await;
