@@ -27,6 +27,7 @@ mod requests;
 mod scripted;
 mod secrets;
 mod store;
+mod uploader;
 
 pub use audit::find_lacking_partitions;
 pub use aws_identity::AwsIdentity;

@@ -19,6 +19,7 @@ use crate::{
     network::Network,
     requests::{build_azure, build_google, build_s3},
     store::Store,
+    uploader::Uploader,
 };
 
 /// [`Store`] sets the time limit of each request, which depends on its size.
@@ -56,7 +57,8 @@ impl BucketOpener for ObjectStores {
         let path = url.strip_prefix("file://").unwrap_or(&url);
         let directory = path.starts_with('/').then(|| path.into());
         Ok(Arc::new(Store {
-            store,
+            store: store.into(),
+            uploader: Some(Uploader::default()),
             prefix,
             url,
             directory,

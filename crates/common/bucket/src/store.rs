@@ -3,7 +3,10 @@
 use std::{
     ops::Range,
     path::PathBuf,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -18,6 +21,7 @@ use tokio::sync::Mutex;
 use crate::{
     errors::{classify, is_conflict, is_not_implemented},
     link::Link,
+    uploader::Uploader,
 };
 
 /// The longest silence of the store. A reader gets an error before the usual time limit of its own
@@ -27,6 +31,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 /// A download limits each of its steps instead.
 const NO_TIMEOUT: Duration = Duration::MAX;
+/// Claims and restore points are mostly smaller, and do not wait for the processor.
+const MIN_BACKGROUND_BYTES: usize = 1 << 20;
 const MAX_CREATE_ATTEMPTS: usize = 4;
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(200);
 
@@ -41,7 +47,9 @@ enum Creation {
 }
 
 pub(crate) struct Store {
-    pub(crate) store: Box<dyn ObjectStore>,
+    pub(crate) store: Arc<dyn ObjectStore>,
+    /// `None` in tests with a virtual clock, which other threads would not follow.
+    pub(crate) uploader: Option<Uploader>,
     pub(crate) prefix: Path,
     pub(crate) url: String,
     /// The root of a store in the file system.
@@ -69,7 +77,8 @@ impl Store {
     #[cfg(test)]
     pub(crate) fn over(store: impl ObjectStore) -> Self {
         Self {
-            store: Box::new(store),
+            store: Arc::new(store),
+            uploader: None,
             prefix: Path::default(),
             url: "memory".to_owned(),
             directory: None,
@@ -118,6 +127,19 @@ impl Store {
             }
             range = Some(rest);
         }
+    }
+
+    async fn upload(&self, path: &str, payload: PutPayload) -> object_store::Result<()> {
+        let is_large = payload.content_length() >= MIN_BACKGROUND_BYTES;
+        let (store, key) = (Arc::clone(&self.store), self.key(path)?);
+        let upload = async move { store.put(&key, payload).await.map(drop) };
+        let Some(uploader) = self.uploader.as_ref().filter(|_| is_large) else {
+            return upload.await;
+        };
+        uploader.run(upload).await.map_err(|error| Error::Generic {
+            store: "bucket",
+            source: error.into(),
+        })?
     }
 
     async fn create_once(&self, path: &str, bytes: Bytes) -> object_store::Result<Creation> {
@@ -196,9 +218,7 @@ impl Bucket for Store {
                 );
                 return Err(BucketError::new(BucketErrorKind::Unavailable, message));
             };
-            let writing = self.run(("write", path), transfer.limit, async move {
-                self.store.put(&self.key(path)?, payload).await.map(drop)
-            });
+            let writing = self.run(("write", path), transfer.limit, self.upload(path, payload));
             let written = writing.await;
             transfer.finish(written.is_ok());
             written
