@@ -117,6 +117,8 @@ rules_name_metrics() {
   for name in $(grep expr: deploy/prometheus-rules.yaml | grep -o 'quipu_[a-z_]*' | sort -u); do
     # This cluster has no lists. tests/redis checks their samples.
     if [[ $name == quipu_redis_list_* ]]; then name="# TYPE $name"; fi
+    # All of its groups are measured. The end-to-end test of monitoring checks this sample.
+    if [[ $name == quipu_queue_unmeasured_partitions ]]; then name="# TYPE $name"; fi
     # It has no mirror either. The end-to-end test of mirrors checks these names.
     if [[ $name == quipu_mirror_* ]]; then continue; fi
     grep -qE "^$name[ {]" "$scratch/metrics" || { echo "no metric is named $name"; return 1; }
