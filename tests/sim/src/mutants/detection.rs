@@ -150,7 +150,8 @@ impl Mutant {
             Self::DropsUploads | Self::ConfirmsWritesEarly => &["named"],
             Self::DeletesOtherObject => &["named", "window"],
             Self::IgnoresDeletions => &["garbage"],
-            Self::ReturnsOtherObject => &["readable", "restored"],
+            // A move also keeps its old replicas until the bucket shows their records.
+            Self::ReturnsOtherObject => &["readable", "restored", "assignment"],
             Self::CopiesOtherObject => &["restored"],
             Self::AltersLists => &["lists"],
             Self::LosesEvictedAborts => &["atomic"],
