@@ -31,7 +31,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const LONG_TIMEOUT: Duration = Duration::from_secs(300);
 /// A download limits each of its steps instead.
 const NO_TIMEOUT: Duration = Duration::MAX;
-/// Claims and restore points are mostly smaller, and do not wait for the processor.
+/// Claims and restore points are mostly smaller, and keep the priority of their caller.
 const MIN_BACKGROUND_BYTES: usize = 1 << 20;
 const MAX_CREATE_ATTEMPTS: usize = 4;
 const CONFLICT_BACKOFF: Duration = Duration::from_millis(200);

@@ -3,6 +3,9 @@
 //! The checksum, the encryption and the copy of an object take a core for up to a few hundred
 //! milliseconds, and the library does not divide that work. The kernel therefore has to give the
 //! processor to producers first.
+//!
+//! A connection stays on the runtime that opened it, and all requests share the connections. An
+//! upload can therefore be encrypted by the caller's threads, and a read be received by these.
 
 use std::{io, thread};
 
