@@ -51,14 +51,17 @@ impl BucketOpener for ObjectStores {
             retry_timeout: Duration::from_secs(5),
             backoff: BackoffConfig::default(),
         };
-        let (store, prefix) = open_store(url, retry)
-            .map_err(|cause| refused(format!("cannot use the bucket {url:?}: {cause}")))?;
+        let open = || {
+            open_store(url, retry.clone())
+                .map_err(|cause| refused(format!("cannot use the bucket {url:?}: {cause}")))
+        };
+        let ((store, prefix), (for_uploads, _)) = (open()?, open()?);
         let url = url.trim_end_matches('/').to_owned();
         let path = url.strip_prefix("file://").unwrap_or(&url);
         let directory = path.starts_with('/').then(|| path.into());
         Ok(Arc::new(Store {
             store: store.into(),
-            uploader: Some(Uploader::default()),
+            uploader: Some(Uploader::new(for_uploads.into())),
             prefix,
             url,
             directory,

@@ -131,15 +131,11 @@ impl Store {
 
     async fn upload(&self, path: &str, payload: PutPayload) -> object_store::Result<()> {
         let is_large = payload.content_length() >= MIN_BACKGROUND_BYTES;
-        let (store, key) = (Arc::clone(&self.store), self.key(path)?);
-        let upload = async move { store.put(&key, payload).await.map(drop) };
-        let Some(uploader) = self.uploader.as_ref().filter(|_| is_large) else {
-            return upload.await;
-        };
-        uploader.run(upload).await.map_err(|error| Error::Generic {
-            store: "bucket",
-            source: error.into(),
-        })?
+        let key = self.key(path)?;
+        match self.uploader.as_ref().filter(|_| is_large) {
+            Some(uploader) => uploader.put(key, payload).await,
+            None => self.store.put(&key, payload).await.map(drop),
+        }
     }
 
     async fn create_once(&self, path: &str, bytes: Bytes) -> object_store::Result<Creation> {
@@ -393,6 +389,23 @@ mod tests {
                 assert_eq!(network.header(2, "if-none-match"), "*");
             }
         }
+    }
+
+    #[tokio::test]
+    async fn large_uploads_share_no_client_with_other_requests() {
+        let shared = Scripted::new([answer(200, &[], ""), answer(200, &[], "records")]);
+        let own = Scripted::new([answer(200, &[], "")]);
+        let client = |network: &Scripted| build_google(google(), network.clone()).unwrap();
+        let store = Store {
+            uploader: Some(Uploader::new(Arc::new(client(&own)))),
+            ..Store::over(client(&shared))
+        };
+        for bytes in [MIN_BACKGROUND_BYTES - 1, MIN_BACKGROUND_BYTES] {
+            store.put("a", vec![vec![0; bytes].into()]).await.unwrap();
+        }
+        store.get("a", None).await.unwrap();
+        assert_eq!(shared.methods(), ["PUT", "GET"]);
+        assert_eq!(own.methods(), ["PUT"]);
     }
 
     #[tokio::test]

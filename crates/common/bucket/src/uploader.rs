@@ -3,12 +3,10 @@
 //! The checksum, the encryption and the copy of an object take a core for up to a few hundred
 //! milliseconds, and the library does not divide that work. The kernel therefore has to give the
 //! processor to producers first.
-//!
-//! A connection stays on the runtime that opened it, and all requests share the connections. An
-//! upload can therefore be encrypted by the caller's threads, and a read be received by these.
 
-use std::{io, thread};
+use std::{io, sync::Arc, thread};
 
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutPayload, path::Path};
 use rustix::process::{getpriority_process, setpriority_process};
 use tokio::{
     runtime::{Builder, Runtime},
@@ -22,19 +20,37 @@ const MAX_WORKERS: usize = 4;
 const NICE_INCREMENT: i32 = 10;
 
 /// The threads start with the first upload, and end with this value.
-#[derive(Debug, Default)]
-pub(crate) struct Uploader(OnceCell<Runtime>);
+pub(crate) struct Uploader {
+    /// A connection stays on the runtime that opened it. With a shared client, the caller's threads
+    /// would encrypt some uploads, and these threads would receive some reads.
+    store: Arc<dyn ObjectStore>,
+    runtime: OnceCell<Runtime>,
+}
 
 impl Uploader {
-    /// Runs `upload` until it ends, or until the returned future is dropped.
-    ///
-    /// # Errors
+    pub(crate) fn new(store: Arc<dyn ObjectStore>) -> Self {
+        Self {
+            store,
+            runtime: OnceCell::new(),
+        }
+    }
+
+    /// Writes an object. Dropping the returned future ends the upload.
+    pub(crate) async fn put(&self, key: Path, payload: PutPayload) -> object_store::Result<()> {
+        let store = Arc::clone(&self.store);
+        let upload = async move { store.put(&key, payload).await.map(drop) };
+        self.run(upload).await.map_err(|error| Error::Generic {
+            store: "bucket",
+            source: error.into(),
+        })?
+    }
+
     /// Returns an error if no thread can be started, or if `upload` panics.
-    pub(crate) async fn run<T: Send + 'static>(
+    async fn run<T: Send + 'static>(
         &self,
         upload: impl Future<Output = T> + Send + 'static,
     ) -> io::Result<T> {
-        let runtime = self.0.get_or_try_init(|| async { start() }).await?;
+        let runtime = self.runtime.get_or_try_init(|| async { start() }).await?;
         Ok(AbortOnDropHandle::new(runtime.spawn(upload)).await?)
     }
 }
@@ -42,7 +58,7 @@ impl Uploader {
 impl Drop for Uploader {
     fn drop(&mut self) {
         // Dropping a runtime would block the task that drops the bucket.
-        if let Some(runtime) = self.0.take() {
+        if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }
@@ -71,9 +87,14 @@ fn start() -> io::Result<Runtime> {
 mod tests {
     use std::future::pending;
 
+    use object_store::memory::InMemory;
     use tokio::sync::oneshot;
 
     use super::*;
+
+    fn uploader() -> Uploader {
+        Uploader::new(Arc::new(InMemory::new()))
+    }
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
@@ -81,14 +102,14 @@ mod tests {
         let nice = || getpriority_process(None).unwrap();
         let before = nice();
         let upload = async move { (nice(), tokio::task::spawn_blocking(nice).await.unwrap()) };
-        let during = Uploader::default().run(upload).await.unwrap();
+        let during = uploader().run(upload).await.unwrap();
         let expected = (before + NICE_INCREMENT).min(19);
         assert_eq!((during, nice()), ((expected, expected), before));
     }
 
     #[tokio::test]
     async fn an_upload_ends_when_its_caller_stops_waiting() {
-        let uploader = Uploader::default();
+        let uploader = uploader();
         let ((start, started), (held, released)) = (oneshot::channel(), oneshot::channel::<()>());
         let upload = async move {
             let _held = held;
