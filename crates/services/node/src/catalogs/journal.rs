@@ -38,10 +38,18 @@ impl<C: Clone> Journal<C> {
     pub fn push(&mut self, change: C, bytes: usize) {
         self.version.changes += 1;
         self.bytes += bytes;
-        self.recent.push_back((change, bytes));
-        while self.recent.len() > MAX_CHANGES || self.bytes > MAX_BYTES {
-            self.bytes -= self.recent.pop_front().map_or(0, |it| it.1);
+        // One change more would double the ring, which then touches all of its memory in turn.
+        if self.recent.len() == MAX_CHANGES {
+            self.forget_oldest();
         }
+        self.recent.push_back((change, bytes));
+        while self.bytes > MAX_BYTES {
+            self.forget_oldest();
+        }
+    }
+
+    fn forget_oldest(&mut self) {
+        self.bytes -= self.recent.pop_front().map_or(0, |it| it.1);
     }
 
     pub(super) fn version(&self) -> TopologyVersion {
@@ -70,6 +78,18 @@ mod tests {
         });
         assert_eq!(queue.user_key, buffer[..32]);
         assert!(buffer.is_unique());
+    }
+
+    #[test]
+    fn a_full_journal_has_no_spare_room() {
+        let mut journal = Journal::new(1);
+        let versions = Vec::from_iter((0..=MAX_CHANGES).map(|change| {
+            journal.push(change, 1);
+            journal.version()
+        }));
+        let newest = Vec::from_iter(1..=MAX_CHANGES);
+        assert_eq!(journal.since(versions[0]), Some(newest));
+        assert_eq!(journal.recent.capacity(), MAX_CHANGES);
     }
 
     #[test]
