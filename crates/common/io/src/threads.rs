@@ -71,6 +71,21 @@ impl Workers for Threads {
             join_handle: Mutex::new(Some(thread)),
         }))
     }
+
+    /// A thread cannot raise its priority again, so the work gets its own.
+    fn run_at_low_priority(&self, work: &mut (dyn FnMut() + Send)) {
+        let has_started = thread::scope(|scope| {
+            let builder = thread::Builder::new().name("quipu-yielding".to_owned());
+            let run = || {
+                super::NATIVE_KERNEL.lower_thread_priority();
+                work();
+            };
+            builder.spawn_scoped(scope, run).is_ok()
+        });
+        if !has_started {
+            work();
+        }
+    }
 }
 
 fn run(mut worker: Box<dyn Worker>, signal: &Signal) {
@@ -106,5 +121,20 @@ impl WorkerHandle for ThreadHandle {
         if thread.is_some_and(|thread| thread.join().is_err()) {
             tracing::error!("a thread of the store panicked");
         }
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use rustix::process::getpriority_process;
+
+    use super::*;
+
+    #[test]
+    fn work_of_low_priority_runs_once_and_leaves_the_caller_as_it_was() {
+        let nice = || getpriority_process(None).unwrap();
+        let (before, mut during) = (nice(), Vec::new());
+        Threads.run_at_low_priority(&mut || during.push(nice()));
+        assert_eq!((during, nice()), (vec![(before + 10).min(19)], before));
     }
 }

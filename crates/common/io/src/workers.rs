@@ -58,4 +58,8 @@ pub trait Workers: fmt::Debug + Send + Sync {
     fn run_inline(&self, work: &mut dyn FnMut()) {
         work();
     }
+    /// Runs `work` once, and lets other threads have the processor first. Blocks.
+    fn run_at_low_priority(&self, work: &mut (dyn FnMut() + Send)) {
+        work();
+    }
 }

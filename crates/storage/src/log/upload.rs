@@ -20,6 +20,8 @@ const MAX_TAILS: usize = 128;
 /// oldest of them. Each byte is thus uploaded again only a few times.
 const MERGE_FACTOR: usize = 32;
 const BLOCK_BYTES: usize = 2 << 20;
+/// The checksums of fewer bytes take less than a millisecond, which is not worth a thread.
+const MIN_YIELDING_BYTES: u64 = 1 << 20;
 
 /// The beginning of an upload.
 #[derive(Clone, Copy, Debug)]
@@ -130,7 +132,25 @@ impl PartitionLog {
         random: u32,
         aborts_open: bool,
     ) -> Result<Option<BuiltObject>, ReadError> {
-        let mut builder = ObjectBuilder::new(from, BLOCK_BYTES / 2);
+        let (mut builder, mut filled) = (ObjectBuilder::new(from, BLOCK_BYTES / 2), Ok(()));
+        let mut fill = || filled = self.fill_object(&mut builder, stable, max_bytes, aborts_open);
+        match self.pending_upload_bytes(stable) < MIN_YIELDING_BYTES {
+            true => fill(),
+            false => self.context.workers.run_at_low_priority(&mut fill),
+        }
+        filled?;
+        let now = self.context.clock.now();
+        let aged_from = self.inner.lock().core.aged_from(builder.next(), now);
+        Ok(builder.finish(epoch, random, aged_from))
+    }
+
+    fn fill_object(
+        &self,
+        builder: &mut ObjectBuilder,
+        stable: Offset,
+        max_bytes: usize,
+        aborts_open: bool,
+    ) -> Result<(), ReadError> {
         while builder.next() < stable && (builder.data_bytes() as usize) < max_bytes {
             let next = builder.next();
             let wanted = BLOCK_BYTES.min(max_bytes - builder.data_bytes() as usize);
@@ -140,9 +160,7 @@ impl PartitionLog {
             }
             builder.push(read.bytes, &aborted);
         }
-        let now = self.context.clock.now();
-        let aged_from = self.inner.lock().core.aged_from(builder.next(), now);
-        Ok(builder.finish(epoch, random, aged_from))
+        Ok(())
     }
 }
 
