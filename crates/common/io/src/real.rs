@@ -490,6 +490,8 @@ impl DiskFile for RealFile {
     }
 
     fn evict_from_cache(&self, position: Position, len: u64) {
+        // The kernel keeps the pages that a map has.
+        self.descriptor.map.lock().count_read(0);
         if let Ok(file) = self.descriptor.file() {
             self.kernel.evict_from_cache(&file, position.get(), len);
         }

@@ -229,6 +229,11 @@ impl Partition {
             .spawn("upload", sending.clone().map(drop).boxed());
         draft.push(piece.clone(), sending.clone());
         sending.await?;
+        let releasing = self.blocking(move |log| {
+            log.release_uploaded(object.base..object.next);
+            Ok(())
+        });
+        releasing.await?;
         Ok(piece)
     }
 }

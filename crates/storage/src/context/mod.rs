@@ -104,6 +104,13 @@ impl Context {
         }
     }
 
+    /// Queues an uploaded range for its release from the page cache, unless it is a recent one.
+    pub(crate) fn release_uploaded(&self, file: &Arc<dyn DiskFile>, uploaded: &Range<u64>) {
+        if let Some((position, len)) = completed_units(uploaded, CACHED_RANGE_BYTES) {
+            self.enqueue(Task::Uploaded((Arc::downgrade(file), position, len)));
+        }
+    }
+
     /// Counts a piece of a replica's catch-up on this disk.
     pub(crate) fn note_catch_up(&self) {
         self.disk.note_catch_up();

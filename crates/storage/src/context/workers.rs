@@ -20,6 +20,7 @@ pub(crate) enum Task {
     CheckpointIfDue,
     SharedCheckpoint(Completion),
     Cached(WrittenRange),
+    Uploaded(WrittenRange),
     EmptyDir(RemovedDir),
     MarkDamaged(PartitionKey),
     Stop,

@@ -162,6 +162,24 @@ impl PartitionLog {
         }
         Ok(())
     }
+
+    /// Lets the old records of an object that was sent leave the page cache again. Blocks.
+    pub fn release_uploaded(&self, offsets: Range<Offset>) {
+        let segments: Vec<_> = {
+            let core = &self.inner.lock().core;
+            let later = core.segments().rev();
+            let later = later.take_while(|it| it.next_offset() > offsets.start);
+            later.filter(|it| it.base < offsets.end).cloned().collect()
+        };
+        for segment in segments {
+            self.prepare_index(&segment);
+            let position = |offset| segment.search_from(|it| it.offset <= offset);
+            if let (Ok(start), Ok(end)) = (position(offsets.start), position(offsets.end)) {
+                let uploaded = start.position.get()..end.position.get();
+                self.context.release_uploaded(&segment.file, &uploaded);
+            }
+        }
+    }
 }
 
 impl LogCore {

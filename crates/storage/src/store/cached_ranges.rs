@@ -34,15 +34,31 @@ impl CachedRanges {
         self.bytes += range.2;
         self.ranges.push_back(range);
         for _ in 0..MAX_EVICTED_RANGES {
-            let Some((file, position, len)) = self.ranges.pop_front_if(|_| self.bytes > max_bytes)
-            else {
+            let Some(oldest) = self.ranges.pop_front_if(|_| self.bytes > max_bytes) else {
                 return;
             };
-            if let Some(file) = file.upgrade() {
-                file.evict_from_cache(position, len);
-            }
-            self.bytes -= len;
+            self.bytes -= oldest.2;
+            evict(oldest);
         }
+    }
+
+    /// Evicts the part of a range that is older than the bound. A read has brought it back.
+    pub(super) fn evict_unless_recent(&self, range: WrittenRange) {
+        if let Some(old) = self.old_part(range) {
+            evict(old);
+        }
+    }
+
+    fn old_part(&self, (file, position, len): WrittenRange) -> Option<WrittenRange> {
+        let first_recent = self.ranges.iter().find(|it| it.0.ptr_eq(&file));
+        let len = first_recent.map_or(len, |it| len.min(it.1.get().saturating_sub(position.get())));
+        (len > 0).then_some((file, position, len))
+    }
+}
+
+fn evict((file, position, len): WrittenRange) {
+    if let Some(file) = file.upgrade() {
+        file.evict_from_cache(position, len);
     }
 }
 
@@ -54,6 +70,27 @@ mod tests {
 
     use super::*;
     use crate::io::{Disk, FaultyDisk, OpenMode};
+
+    #[test]
+    fn an_upload_evicts_only_what_is_older_than_the_bound() {
+        let disk = FaultyDisk::new(1);
+        let [live, idle] = ["live", "idle"].map(|it| disk.open(it.as_ref(), OpenMode::CreateNew));
+        let (live, idle) = (live.unwrap(), idle.unwrap());
+        let range = |file, from: u64, to: u64| -> WrittenRange {
+            let position = Position::new(from << 20);
+            (Arc::downgrade(file), position, (to - from) << 20)
+        };
+        let (config, mut cached) = (StoreConfig::default(), CachedRanges::default());
+        for from in (0..1024).step_by(8) {
+            cached.add(range(&live, from, from + 8), &config, Duration::ZERO);
+        }
+        let evicted_mib = |range| cached.old_part(range).map(|it| it.2 >> 20);
+        assert_eq!(evicted_mib(range(&live, 0, 128)), Some(128));
+        assert_eq!(evicted_mib(range(&live, 480, 608)), Some(32));
+        assert_eq!(evicted_mib(range(&live, 512, 640)), None);
+        assert_eq!(evicted_mib(range(&live, 640, 768)), None);
+        assert_eq!(evicted_mib(range(&idle, 640, 768)), Some(128));
+    }
 
     #[test]
     fn cache_grows_with_the_memory_only_while_a_reader_is_behind() {

@@ -68,6 +68,7 @@ impl Worker for Housekeeper {
                     }
                     self.cached.add(range, &context.config, now);
                 }
+                Ok(Task::Uploaded(range)) => self.cached.evict_unless_recent(range),
                 Ok(Task::EmptyDir(removed)) => removed.empty(&*self.context.disk),
                 Ok(Task::MarkDamaged(key)) => {
                     let log = self.partitions.read().get(&key).cloned();

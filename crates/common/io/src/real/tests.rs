@@ -64,6 +64,11 @@ fn reads_release_the_map_and_slices_stay_valid() {
         drop(kept);
         read(1);
         assert_eq!(count_maps(), 0);
+
+        drop([read(RELEASE_AFTER_BYTES), read(RELEASE_AFTER_BYTES)]);
+        assert_eq!(count_maps(), 1);
+        file.evict_from_cache(Position::new(0), RELEASE_AFTER_BYTES as u64);
+        assert_eq!(count_maps(), 0, "a map would keep the evicted pages");
     });
 }
 
