@@ -17,6 +17,7 @@ from clusters import program
 from search import Step
 
 DELETE_SECONDS = 30
+RIGHTS = "Allow the user Create, Write, Delete and DescribeConfigs on the topics capacity-*."
 
 
 class Failure(Exception):
@@ -70,20 +71,25 @@ class Client:
             except subprocess.TimeoutExpired:
                 raise Failure(f"cannot {purpose}: no answer in {timeout} s") from None
         if process.returncode:
-            raise Failure(f"cannot {purpose}: {without_time(errors)}")
+            raise Failure(f"cannot {purpose}: {cause_in(errors)}")
         return json.loads(output or "null")
 
     def brokers(self) -> list[dict[str, Any]]:
-        purpose = f"connect to {self.options.brokers} (check the addresses, --tls and --user)"
+        hint = "check that these are Kafka ports, and --tls, --ca and --user"
+        purpose = f"connect to {self.options.brokers} ({hint})"
         return sorted(self.call(purpose, "brokers", timeout=20), key=lambda it: it["id"])
 
     def create(self) -> None:
         # A deletion must not overtake the creation.
         self.call("create the topic", "create", *self.options.config, patience=5)
 
-    def delete(self) -> None:
+    def check_rights(self) -> None:
+        """A user who may only create topics is refused here, before there is one to leave."""
+        self.delete("run the benchmark")
+
+    def delete(self, purpose: str = "") -> None:
         try:
-            self.call(f"delete the topic {self.topic}", "delete", timeout=DELETE_SECONDS)
+            self.call(purpose or f"delete the topic {self.topic}", "delete", timeout=DELETE_SECONDS)
         except Failure as error:
             if "UNKNOWN_TOPIC_OR_PARTITION" not in str(error):
                 raise
@@ -100,7 +106,7 @@ class Client:
                     used = machine.process_seconds(process.pid)
                     meters.append((time.monotonic(), used, machine.busy_seconds()))
             if process.wait():
-                cause = without_time(process.stderr.read())
+                cause = cause_in(process.stderr.read())
                 raise Failure(f"cannot produce {rate:,} records/s: {cause}")
         step: Step = {"rate": rate} | json.loads(output)
         elapsed, own, busy = (after - before for before, after in zip(*meters, strict=True))
@@ -112,5 +118,6 @@ class Client:
         }
 
 
-def without_time(log: str) -> str:
-    return re.sub(r"^[\d/]+ [\d:]+ ", "", log.strip()) or "the client was killed"
+def cause_in(log: str) -> str:
+    cause = re.sub(r"^[\d/]+ [\d:]+ ", "", log.strip()) or "the client was killed"
+    return f"{cause} {RIGHTS}" if "TOPIC_AUTHORIZATION_FAILED" in cause else cause

@@ -11,6 +11,7 @@ from search import Step
 
 Result = dict[str, Any]
 WIDTH, LEFT, RIGHT, TOP, BOTTOM, LINE, COLUMNS = 1000, 70, 950, 50, 400, 18, 120
+UNKNOWN_SYNCS = "unknown whether it syncs, because its settings are not readable"
 COLORS = ["#1b7f79", "#c8553d", "#4b5fa8", "#8a6d1b"]
 
 
@@ -35,7 +36,7 @@ def facts(result: Result) -> dict[str, str]:
         "Brokers": f"{len(cluster['brokers'])}{' in ' * bool(racks)}{', '.join(racks)}; "
         f"{cluster['hardware']}",
         "Topic": f"{load['partitions']} partitions × {load['replicas']}; "
-        + (f"{syncs} (flush.messages={flush})" if flush else "unknown whether it syncs")
+        + (f"{syncs} (flush.messages={flush})" if flush else UNKNOWN_SYNCS)
         + "".join(f"; {it}" for it in load["config"]),
         "Client": f"{client['hardware']}; link {client['interface']}, {speed}",
         "Load": f"{load['producers']} producers, batches of {load['batch']} × {load['size']:,} B, "

@@ -117,7 +117,7 @@ class Loopback(unittest.TestCase):
     def test_refusals_of_the_cluster(self) -> None:
         self.start(1)
         self.assert_error(self.bench(), "the brokers are only 1")
-        self.assert_error(self.bench("--replicas=1", "--config=no.such=1"), "cannot create")
+        self.assert_error(self.bench("--replicas=1", "--config=no.such=1"), "no.such")
         small = ["--replicas=1", "--config=max.message.bytes=1024", "--size=2000"]
         self.assert_error(self.bench(*small), "MESSAGE_TOO_LARGE")
         self.assertNotIn("capacity-", self.topic("list"))
@@ -159,3 +159,7 @@ class Loopback(unittest.TestCase):
             self.assert_measured(done)
             files = [it.read_text() for it in cluster.folder.glob("result.*")]
             self.assertNotIn(password, "".join([done.stdout, done.stderr, *files]))
+        cluster.run(QUIPU, "user", "create", "ada", f"--new-password-file={file}", *admin)
+        cluster.run(QUIPU, "acl", "allow", "ada", "--create", "--topic=capacity-*", *admin)
+        self.assert_error(self.bench("--user=ada", password=password), "Allow the user")
+        self.assertNotIn("capacity-", cluster.run(QUIPU, "topic", "list", *admin))

@@ -6,6 +6,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"log"
@@ -41,7 +42,9 @@ func must[T any](value T, err error) T {
 
 func eventually[T any](attempt func() (T, error)) T {
 	for end := time.Now().Add(timeout); ; time.Sleep(100 * time.Millisecond) {
-		if value, err := attempt(); err == nil || time.Now().After(end) {
+		value, err := attempt()
+		var refusal *kadm.AuthError
+		if err == nil || errors.As(err, &refusal) || time.Now().After(end) {
 			return must(value, err)
 		}
 	}
@@ -51,9 +54,12 @@ func eventually[T any](attempt func() (T, error)) T {
 // with `onlyPreferred` also while a leadership is likely to move.
 func placement(admin *kadm.Client, onlyPreferred bool) (map[int32][]int32, error) {
 	metadata, err := admin.Metadata(ctx, *topic)
+	if err != nil {
+		return nil, fmt.Errorf("cannot describe topic %s: %w", *topic, err)
+	}
 	found := metadata.Topics[*topic].Partitions
-	if err != nil || len(found) != *partitions {
-		return nil, fmt.Errorf("topic %s has %d partitions: %v", *topic, len(found), err)
+	if len(found) != *partitions {
+		return nil, fmt.Errorf("topic %s has %d partitions", *topic, len(found))
 	}
 	led := map[int32][]int32{}
 	for _, it := range found.Sorted() {
@@ -123,7 +129,10 @@ func main() {
 			name, value, _ := strings.Cut(setting, "=")
 			settings[name] = &value
 		}
-		must(admin.CreateTopic(ctx, int32(*partitions), int16(*replicas), settings, *topic))
+		created, err := admin.CreateTopic(ctx, int32(*partitions), int16(*replicas), settings, *topic)
+		if err != nil {
+			log.Fatal(err, " ", created.ErrMessage)
+		}
 		eventually(settled)
 		count(admin)
 	case "produce":
