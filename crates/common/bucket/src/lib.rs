@@ -26,6 +26,7 @@ mod requests;
 #[cfg(test)]
 mod scripted;
 mod secrets;
+mod staged;
 mod store;
 mod uploader;
 

@@ -21,6 +21,7 @@ use tokio::sync::Mutex;
 use crate::{
     errors::{classify, is_conflict, is_not_implemented},
     link::Link,
+    staged,
     uploader::Uploader,
 };
 
@@ -303,6 +304,10 @@ impl Bucket for Store {
                 .await?;
             let name = |path: &Path| path.filename().map(str::to_owned);
             Ok(Listing {
+                unfinished: match &self.directory {
+                    Some(root) => staged::list(&root.join(directory)).await?,
+                    None => Vec::new(),
+                },
                 objects: listed
                     .objects
                     .iter()
@@ -315,7 +320,13 @@ impl Bucket for Store {
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
         self.run(("delete", path), READ_TIMEOUT, async move {
-            match self.store.delete(&self.key(path)?).await {
+            let key = self.key(path)?;
+            if let Some(root) = &self.directory
+                && key.filename().and_then(staged::object_of).is_some()
+            {
+                return staged::delete(root, key.as_ref()).await;
+            }
+            match self.store.delete(&key).await {
                 Err(Error::NotFound { .. }) => Ok(()),
                 result => result,
             }

@@ -60,6 +60,26 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
 pub struct Listing {
     pub objects: Vec<String>,
     pub directories: Vec<String>,
+    pub unfinished: Vec<Unfinished>,
+}
+
+/// The bytes of a write that runs or was interrupted. They cannot be read, only deleted.
+#[derive(Clone, Debug)]
+pub struct Unfinished {
+    /// The name that the complete object would have.
+    pub object: String,
+    pub name: String,
+}
+
+impl Listing {
+    /// Returns all that takes space: the name of its object, and the name that deletes it.
+    pub fn stored(&self) -> impl Iterator<Item = (&str, &str)> {
+        let unfinished = self.unfinished.iter().map(|it| (&*it.object, &*it.name));
+        self.objects
+            .iter()
+            .map(|it| (&**it, &**it))
+            .chain(unfinished)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

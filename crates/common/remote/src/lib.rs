@@ -15,7 +15,9 @@ mod list;
 mod object;
 mod parts;
 
-pub use bucket::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES};
+pub use bucket::{
+    Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES, Unfinished,
+};
 pub use builder::{BuiltObject, ObjectBuilder};
 
 pub use codec::InvalidFormat;

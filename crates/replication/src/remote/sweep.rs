@@ -54,16 +54,16 @@ impl Partition {
             let spared = [drafts.upload.spare(), drafts.replacement.spare()].concat();
             for directory in list.origins().chain([&*place.directory]) {
                 let is_own = directory == place.directory;
-                let stored = place.bucket.list(directory).await?.objects;
+                let listing = place.bucket.list(directory).await?;
                 let mut named: HashSet<_> = self.log().remote().named().map(Object::name).collect();
                 named.extend(spared.iter().cloned());
                 // Only an entry of an object's own epoch can name it, and this replica has applied
                 // all entries up to its epoch. Even a deposed leader thus deletes only garbage.
                 let is_decided = |epoch| !is_own || epoch <= leading.leader_epoch();
-                let garbage = stored.iter().filter(|name| {
-                    !named.contains(*name) && Object::epoch_in(name).is_some_and(is_decided)
+                let garbage = listing.stored().filter(|(object, _)| {
+                    !named.contains(*object) && Object::epoch_in(object).is_some_and(is_decided)
                 });
-                let paths: Vec<_> = garbage.map(|name| format!("{directory}/{name}")).collect();
+                let paths: Vec<_> = garbage.map(|it| format!("{directory}/{}", it.1)).collect();
                 for together in paths.chunks(DELETED_TOGETHER) {
                     try_join_all(together.iter().map(|path| place.bucket.delete(path))).await?;
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{TryStreamExt, stream};
 use quipu_bucket::{PointName, partition_lists};
 use quipu_metadata::MetadataImage;
 use quipu_model::TimestampMs;
@@ -56,10 +56,12 @@ impl Tiering {
 }
 
 async fn delete_objects(bucket: &dyn Bucket, directory: &str) -> Result<(), BucketError> {
-    let mut names = bucket.list(directory).await?.objects;
-    names.retain(|it| Object::epoch_in(it).is_some());
-    let paths = stream::iter(names).map(|name| Ok(format!("{directory}/{name}")));
-    paths
+    let listing = bucket.list(directory).await?;
+    let own = listing
+        .stored()
+        .filter(|it| Object::epoch_in(it.0).is_some());
+    let paths: Vec<_> = own.map(|it| Ok(format!("{directory}/{}", it.1))).collect();
+    stream::iter(paths)
         .try_for_each_concurrent(MAX_CONCURRENT_DELETES, |path| async move {
             bucket.delete(&path).await
         })

@@ -1,6 +1,7 @@
 //! Uploads, eviction and sweeps.
 
 mod lists;
+mod unfinished;
 
 use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
@@ -71,11 +72,16 @@ impl Bucket for MemoryBucket {
 
     fn list<'a>(&'a self, directory: &'a str) -> BucketFuture<'a, Listing> {
         let name = |path: &String| Some(path.strip_prefix(directory)?[1..].to_owned());
-        let objects = self.objects.lock().keys().filter_map(name).collect();
-        Box::pin(ready(Ok(Listing {
-            objects,
-            ..Listing::default()
-        })))
+        let mut listing = Listing::default();
+        for name in self.objects.lock().keys().filter_map(name) {
+            match name.strip_suffix("#1").map(str::to_owned) {
+                Some(object) => listing
+                    .unfinished
+                    .push(quipu_remote::Unfinished { object, name }),
+                None => listing.objects.push(name),
+            }
+        }
+        Box::pin(ready(Ok(listing)))
     }
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()> {
