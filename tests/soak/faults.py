@@ -8,6 +8,7 @@ import time
 SURVIVOR = "1"
 KINDS = ["kill", "pause", "restart"]
 MAX_INTERVAL = 240
+FAST_INTERVAL = 80
 STOP_TIMEOUT = 90
 START_TIMEOUT = 180
 
@@ -22,10 +23,10 @@ def wait_for(condition, seconds):
 
 
 class Faults:
-    def __init__(self, stage, journal, seed, seconds):
+    def __init__(self, stage, journal, seed, seconds, is_fast):
         self.stage, self.journal, self.random = stage, journal, random.Random(seed)
         # A short run gets each kind of fault too.
-        self.interval = min(MAX_INTERVAL, seconds / 6)
+        self.interval = min(FAST_INTERVAL if is_fast else MAX_INTERVAL, seconds / 6)
         self.kinds = []
         self.schedule()
 

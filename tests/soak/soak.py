@@ -78,13 +78,15 @@ def run(binary, python, directory, options):
             "binary": binary,
             "seed": options.seed,
             "loads": options.loads,
+            "is_fast": options.fast,
             "ports": stage.ports,
         }
         (directory / "plan.json").write_text(json.dumps(plan))
         workers = stack.enter_context(
             contextlib.closing(Workers(python, directory, options.loads))
         )
-        ended, faults = threading.Event(), Faults(stage, journal, options.seed, seconds)
+        ended = threading.Event()
+        faults = Faults(stage, journal, options.seed, seconds, options.fast)
         threading.Thread(target=samples.run, args=[stage, ended], daemon=True).start()
         journal.note("start")
         end = time.monotonic() + seconds

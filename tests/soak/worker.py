@@ -42,6 +42,9 @@ class Worker(Journal):
 
     def ticks(self, interval):
         """Paces a writer until the run ends. The jitter keeps the loads out of step."""
+        if self.plan["is_fast"]:
+            # The loads that create and delete topics have the long intervals.
+            interval /= 8 if interval > 10 else 3
         while not self.is_ending():
             yield
             time.sleep(interval * random.uniform(0.5, 1.5))
