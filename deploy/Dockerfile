@@ -17,7 +17,7 @@
 FROM scratch
 ARG QUIPU_BUILD_COMMIT=""
 LABEL org.opencontainers.image.title="Quipu" \
-      org.opencontainers.image.version="0.6.0" \
+      org.opencontainers.image.version="0.7.0" \
       org.opencontainers.image.revision="$QUIPU_BUILD_COMMIT"
 COPY quipu quipu-export /
 COPY licenses /usr/share/doc/quipu
