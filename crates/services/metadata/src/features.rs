@@ -11,7 +11,7 @@ pub const UPGRADE_ADVICE: &str =
     "upgrade all nodes first, and start them without QUIPU_HOLD_FEATURE_LEVEL";
 
 /// The level of this version. Increase it for each new kind of record.
-pub const FEATURE_LEVEL: u32 = 12;
+pub const FEATURE_LEVEL: u32 = 13;
 
 /// The level of the setting `producer.id.expiration.ms`.
 pub(crate) const PRODUCER_EXPIRY_LEVEL: u32 = 12;
