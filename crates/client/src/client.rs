@@ -191,7 +191,7 @@ impl Client {
 
     /// Creates a [`Consumer`] without partitions. Call [`Consumer::assign`] before reading.
     pub fn consumer(&self, config: ConsumerConfig) -> Consumer {
-        Consumer::new(Arc::clone(&self.cluster), config.apply_deprecated_fields())
+        Consumer::new(Arc::clone(&self.cluster), config)
     }
 
     /// Creates a [`GroupConsumer`], which joins its consumer group in the background.
@@ -200,7 +200,7 @@ impl Client {
     /// Returns an error if the configuration is invalid. If the group cannot be joined, the
     /// consumer returns the error instead of a record.
     pub fn group_consumer(&self, config: GroupConfig) -> Result<GroupConsumer> {
-        GroupConsumer::start(Arc::clone(&self.cluster), config.apply_deprecated_fields())
+        GroupConsumer::start(Arc::clone(&self.cluster), config)
     }
 
     /// Returns the later events of the connections of this client and all that it creates.

@@ -45,21 +45,16 @@ pub struct ClientConfig {
     pub tls: Option<TlsConfig>,
     /// The password or the tokens of the client. They require [`tls`](Self::tls). Default: `None`.
     pub credentials: Option<Credentials>,
-    /// Applies while `keep_alive_interval` has its default.
-    #[deprecated(note = "use `keep_alive_interval`")]
-    pub keep_alive: Duration,
 }
 
 impl ClientConfig {
     /// The port that [`ClientConfig::new`] adds to an address without one.
     pub const DEFAULT_PORT: u16 = 9093;
-    pub(crate) const DEFAULT_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Returns the default settings for the given broker addresses, separated by commas.
     ///
     /// Each address is a host name, an IPv4 address or an IPv6 address in brackets, with an
     /// optional port. Without a port, it gets [`ClientConfig::DEFAULT_PORT`].
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
     pub fn new(brokers: &str) -> Self {
         let brokers = brokers.split(',').map(str::trim);
         Self {
@@ -69,11 +64,10 @@ impl ClientConfig {
                 .collect(),
             connect_timeout: Duration::from_secs(1),
             request_timeout: Duration::from_secs(30),
-            keep_alive_interval: Self::DEFAULT_KEEP_ALIVE_INTERVAL,
+            keep_alive_interval: Duration::from_secs(1),
             client_id: String::new(),
             tls: None,
             credentials: None,
-            keep_alive: Self::DEFAULT_KEEP_ALIVE_INTERVAL,
         }
     }
 }

@@ -57,7 +57,7 @@ pub(crate) enum Patience {
 
 pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
     let connect_timeout = bounded(config.connect_timeout);
-    let keep_alive_interval = bounded(config.effective_keep_alive_interval());
+    let keep_alive_interval = bounded(config.keep_alive_interval);
     let tls = config.tls.clone();
     let request_timeout = bounded(config.request_timeout);
     Arc::new(move |address, link| {

@@ -29,7 +29,7 @@ const STRUCTURED: &str = "application/cloudevents";
 /// # let _ = record;
 /// # Ok::<(), quipu_client::EnvelopeError>(())
 /// ```
-#[derive(Clone, Debug, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// The id of the message, unique for its source (`ce_id`).
     pub id: String,
@@ -50,13 +50,6 @@ pub struct Envelope {
     pub trace: Option<TraceContext>,
     /// All other attributes, by name without the prefix `ce_`.
     pub extensions: BTreeMap<String, String>,
-    /// Starts with the value of `data_version`, and applies while that field is unchanged.
-    #[deprecated(note = "use `data_version`")]
-    pub version: Option<String>,
-    /// Shows whether the program has changed `data_version`. A private field would rule out
-    /// `..Envelope::new(…)`.
-    #[doc(hidden)]
-    pub initial_data_version: Option<String>,
 }
 
 /// Why headers are not a valid envelope, or why an envelope cannot be converted to headers.
@@ -110,7 +103,6 @@ pub fn borrow_headers(headers: &[RecordHeader]) -> Vec<(&str, Option<&[u8]>)> {
 
 impl Envelope {
     /// Creates an envelope with a random id.
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
     pub fn new(event_type: impl Into<String>, source: impl Into<String>) -> Self {
         Self {
             id: format!("{:032x}", rand::random::<u128>()),
@@ -122,8 +114,6 @@ impl Envelope {
             content_type: None,
             trace: None,
             extensions: BTreeMap::new(),
-            version: None,
-            initial_data_version: None,
         }
     }
 
@@ -147,7 +137,7 @@ impl Envelope {
         }
         let trace = self.trace.as_ref();
         let optional = [
-            ("ce_dataversion", self.effective_data_version()),
+            ("ce_dataversion", self.data_version.as_deref()),
             ("ce_correlationid", self.correlation_id.as_deref()),
             (CONTENT_TYPE, self.content_type.as_deref()),
             ("ce_traceparent", trace.map(|trace| trace.parent.as_str())),
@@ -175,7 +165,6 @@ impl Envelope {
     ///
     /// # Errors
     /// Returns an error if a required header is missing, or if one has the wrong format.
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
     pub fn from_headers(headers: &[RecordHeader]) -> Result<Self, EnvelopeError> {
         let mut found = parse_attributes(headers)?;
         let mut take = |name: &'static str| found.remove(name);
@@ -183,12 +172,11 @@ impl Envelope {
         require("ce_specversion", take("ce_specversion"))?;
         let (parent, state) = (take("ce_traceparent"), take("ce_tracestate"));
         let time = take("ce_time");
-        let data_version = take("ce_dataversion");
         let mut envelope = Self {
             id: require("ce_id", take("ce_id"))?,
             event_type: require("ce_type", take("ce_type"))?,
             source: require("ce_source", take("ce_source"))?,
-            data_version: data_version.clone(),
+            data_version: take("ce_dataversion"),
             time: time.and_then(|text| TimestampMs::parse_rfc3339(&text)),
             correlation_id: take("ce_correlationid"),
             content_type: take(CONTENT_TYPE),
@@ -196,8 +184,6 @@ impl Envelope {
                 .map(|parent| TraceContext { parent, state })
                 .or_else(|| TraceContext::from_headers(headers)),
             extensions: BTreeMap::new(),
-            version: data_version.clone(),
-            initial_data_version: data_version,
         };
         let extensions = found.into_iter().filter_map(|(name, value)| {
             let name = name.strip_prefix("ce_")?;

@@ -81,6 +81,21 @@
 //!
 //! [`Consumer::next_batch`] returns whole batches. It is faster than reading single records.
 //!
+//! # Configurations
+//!
+//! Any release may add fields to a configuration. End a literal with `..Default::default()`, or
+//! with the constructor if the type has no default:
+//!
+//! ```
+//! use quipu_client::{GroupConfig, StartOffset};
+//!
+//! let config = GroupConfig {
+//!     start: StartOffset::Latest,
+//!     ..GroupConfig::new("billing", "orders")
+//! };
+//! # assert_eq!(config.topics, ["orders"]);
+//! ```
+//!
 //! # Features
 //!
 //! None of them is on by default.
@@ -138,7 +153,6 @@ mod credentials;
 pub mod dead_letters;
 mod decode_error;
 pub mod dedup;
-mod deprecated;
 mod dial;
 mod duration;
 mod entry_points;
@@ -185,11 +199,6 @@ pub use dead_letters::{
 };
 pub use decode_error::DecodeError;
 pub use dedup::DedupHandler;
-#[allow(deprecated, reason = "programs for release 0.1 use these names")]
-pub use deprecated::{
-    BreakerConfig, DeadLetters, DelayRelay, Delayed, Delivery, End, Letters, NumberedProducer,
-    OffsetAt, Once, Order, OutOfRange, Reason, RecordChunk, Redriven, Start, Trail,
-};
 pub use envelope::{Envelope, EnvelopeError, borrow_headers};
 pub use error::{Error, ErrorKind, ErrorReason, Outcome, Result};
 pub use groups::{

@@ -8,8 +8,6 @@
 
 mod bit_flips;
 mod broker;
-#[path = "../../compatibility/client/mod.rs"]
-mod client_items;
 mod cluster;
 mod cluster_status;
 mod cluster_view;
@@ -24,7 +22,6 @@ mod limits;
 mod manifests;
 mod monitoring;
 mod offsets_in_database;
-mod old_client;
 mod operations;
 mod patient;
 mod patterns;

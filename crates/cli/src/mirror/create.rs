@@ -119,8 +119,8 @@ pub(super) async fn run(args: &CreateArgs) -> Result<()> {
         start: args.from,
     };
     let plan = match args.dry_run {
-        true => operations.plan_mirror_with(spec, options).await?,
-        false => operations.create_mirror_with(spec, options).await?,
+        true => operations.plan_mirror(spec, options).await?,
+        false => operations.create_mirror(spec, options).await?,
     };
     match args.json {
         true => writeln!(stdout(), "{}", plan_json(args, &plan))?,

@@ -148,41 +148,22 @@ pub struct ConsumerConfig {
     /// A longer delay reduces the load on a cluster that recovers from an outage. A shorter one
     /// resumes reading sooner.
     pub retry_backoff_max: Duration,
-    /// Applies while `fetch_max_bytes` has its default.
-    #[deprecated(note = "use `fetch_max_bytes`")]
-    pub fetch_bytes: u32,
-    /// Applies while `offset_reset` has its default.
-    #[deprecated(note = "use `offset_reset`")]
-    pub out_of_range: OffsetReset,
-    /// Shows whether the program has changed `offset_reset`, whose default differs in a group. A
-    /// private field would rule out `..ConsumerConfig::default()`.
-    #[doc(hidden)]
-    pub initial_offset_reset: OffsetReset,
 }
 
 impl Default for ConsumerConfig {
     fn default() -> Self {
-        Self::with_offset_reset(OffsetReset::Fail)
+        Self {
+            fetch_max_bytes: 1 << 20,
+            prefetch: 2,
+            offset_reset: OffsetReset::Fail,
+            isolation: Isolation::ReadCommitted,
+            retry_backoff: Duration::from_millis(20),
+            retry_backoff_max: Duration::from_secs(1),
+        }
     }
 }
 
 impl ConsumerConfig {
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
-    pub(crate) fn with_offset_reset(offset_reset: OffsetReset) -> Self {
-        let fetch_max_bytes = 1 << 20;
-        Self {
-            fetch_max_bytes,
-            prefetch: 2,
-            offset_reset,
-            isolation: Isolation::ReadCommitted,
-            retry_backoff: Duration::from_millis(20),
-            retry_backoff_max: Duration::from_secs(1),
-            fetch_bytes: fetch_max_bytes,
-            out_of_range: offset_reset,
-            initial_offset_reset: offset_reset,
-        }
-    }
-
     pub(crate) fn check(&self) -> Result<()> {
         let largest = TopicConfig::MAX_MESSAGE_BYTES_LIMIT;
         if !(1..=largest).contains(&self.fetch_max_bytes) {

@@ -53,12 +53,6 @@ pub struct DeadLetter {
     pub value_omitted: bool,
     /// Whether the dead letter was already redriven or discarded.
     pub redriven: bool,
-    /// A copy of `failure`.
-    #[deprecated(note = "use `failure`")]
-    pub trail: Option<FailureMetadata>,
-    /// A copy of `value_omitted`.
-    #[deprecated(note = "use `value_omitted`")]
-    pub value_left: bool,
 }
 
 /// Selects dead letters. All conditions must match. The default selects those that were not
@@ -382,7 +376,6 @@ impl DeadLetterReader<'_> {
     }
 }
 
-#[allow(deprecated, reason = "it initializes the deprecated fields")]
 fn letter(partition: u32, record: StoredRecord, redriven: bool) -> DeadLetter {
     let mut headers = record.headers;
     let value_omitted = headers::value(&headers, headers::VALUE_OMITTED).is_some();
@@ -392,12 +385,10 @@ fn letter(partition: u32, record: StoredRecord, redriven: bool) -> DeadLetter {
         partition,
         offset: record.offset,
         timestamp: record.timestamp,
-        trail: failure.clone(),
         failure,
         key: record.key,
         value: record.value,
         headers,
-        value_left: value_omitted,
         value_omitted,
         redriven,
     }

@@ -41,7 +41,6 @@ impl Assignor {
 /// [`on_partitions_assigned`](Self::on_partitions_assigned) and
 /// [`on_partitions_lost`](Self::on_partitions_lost) delay heartbeats while they run, so they must
 /// not block. A panic in any method ends the member with an error.
-#[allow(deprecated, reason = "the defaults call the deprecated methods")]
 pub trait RebalanceListener: Send + Sync + 'static {
     /// Chooses where a newly assigned partition starts, for example at an offset that a database
     /// stores. With `None`, it starts at the committed offset, or else at [`GroupConfig::start`].
@@ -59,7 +58,7 @@ pub trait RebalanceListener: Send + Sync + 'static {
 
     /// Called before the first records of these partitions are returned.
     fn on_partitions_assigned(&self, partitions: &[TopicPartition]) {
-        self.assigned(partitions);
+        let _ = partitions;
     }
 
     /// Called after the last records of these partitions are returned. The partitions move to other
@@ -69,31 +68,13 @@ pub trait RebalanceListener: Send + Sync + 'static {
     /// next one. With a [`RecordTracker`](crate::RecordTracker), the member first waits for the
     /// unfinished ones. The automatic commit follows this call.
     fn on_partitions_revoked<'a>(&'a self, partitions: &'a [TopicPartition]) -> BoxFuture<'a, ()> {
-        self.revoked(partitions)
+        let _ = partitions;
+        Box::pin(std::future::ready(()))
     }
 
     /// Called when these partitions were removed without notice, for example after a session
     /// timeout. Other members may already own them, and process the uncommitted records again.
     fn on_partitions_lost(&self, partitions: &[TopicPartition]) {
-        self.lost(partitions);
-    }
-
-    /// Called unless the listener implements `on_partitions_assigned`.
-    #[deprecated(note = "use `on_partitions_assigned`")]
-    fn assigned(&self, partitions: &[TopicPartition]) {
-        let _ = partitions;
-    }
-
-    /// Called unless the listener implements `on_partitions_revoked`.
-    #[deprecated(note = "use `on_partitions_revoked`")]
-    fn revoked<'a>(&'a self, partitions: &'a [TopicPartition]) -> BoxFuture<'a, ()> {
-        let _ = partitions;
-        Box::pin(std::future::ready(()))
-    }
-
-    /// Called unless the listener implements `on_partitions_lost`.
-    #[deprecated(note = "use `on_partitions_lost`")]
-    fn lost(&self, partitions: &[TopicPartition]) {
         let _ = partitions;
     }
 }
@@ -157,23 +138,17 @@ pub struct GroupConfig {
     pub consumer: ConsumerConfig,
     /// Receives notifications about assigned and removed partitions. Default: none.
     pub listener: Option<Arc<dyn RebalanceListener>>,
-    /// Applies while `auto_commit_interval` has its default.
-    #[deprecated(note = "use `auto_commit_interval`")]
-    pub auto_commit: Option<Duration>,
 }
 
 impl GroupConfig {
-    pub(crate) const DEFAULT_AUTO_COMMIT_INTERVAL: Option<Duration> = Some(Duration::from_secs(1));
-
     /// Returns the default settings for a group and a topic.
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
         Self {
             group: group.into(),
             topics: vec![topic.into()],
             pattern: None,
             start: StartOffset::Earliest,
-            auto_commit_interval: Self::DEFAULT_AUTO_COMMIT_INTERVAL,
+            auto_commit_interval: Some(Duration::from_secs(1)),
             instance_id: None,
             client_id: String::new(),
             rack: String::new(),
@@ -181,9 +156,11 @@ impl GroupConfig {
             session_timeout: Duration::from_secs(15),
             rebalance_timeout: Duration::from_secs(300),
             max_poll_interval: Duration::from_secs(300),
-            consumer: ConsumerConfig::with_offset_reset(OffsetReset::Earliest),
+            consumer: ConsumerConfig {
+                offset_reset: OffsetReset::Earliest,
+                ..ConsumerConfig::default()
+            },
             listener: None,
-            auto_commit: Self::DEFAULT_AUTO_COMMIT_INTERVAL,
         }
     }
 

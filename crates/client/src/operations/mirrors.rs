@@ -23,15 +23,7 @@ impl Operations {
     ///
     /// # Errors
     /// Returns an error if the spec is invalid, or if the source is unreachable or refuses it.
-    pub async fn plan_mirror(&self, spec: MirrorSpec) -> Result<MirrorPlan> {
-        self.plan_mirror_with(spec, MirrorOptions::default()).await
-    }
-
-    /// Like [`Self::plan_mirror`], with a later start or another kind of login.
-    ///
-    /// # Errors
-    /// Like [`Self::plan_mirror`].
-    pub async fn plan_mirror_with(
+    pub async fn plan_mirror(
         &self,
         spec: MirrorSpec,
         options: MirrorOptions,
@@ -50,16 +42,7 @@ impl Operations {
     ///
     /// # Errors
     /// Like [`Self::plan_mirror`], and if the name is taken or a topic cannot be copied.
-    pub async fn create_mirror(&self, spec: MirrorSpec) -> Result<MirrorPlan> {
-        self.create_mirror_with(spec, MirrorOptions::default())
-            .await
-    }
-
-    /// Like [`Self::create_mirror`], with a later start or another kind of login.
-    ///
-    /// # Errors
-    /// Like [`Self::create_mirror`].
-    pub async fn create_mirror_with(
+    pub async fn create_mirror(
         &self,
         spec: MirrorSpec,
         options: MirrorOptions,

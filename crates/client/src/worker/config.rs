@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use super::CircuitBreakerConfig;
-use crate::{ProducerConfig, ReceiverConfig, Result, error::Error};
+use crate::{ReceiverConfig, Result, error::Error};
 
 /// Which records the workers process one after another. All others are processed in parallel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,15 +69,6 @@ pub struct WorkerConfig {
     ///
     /// Records that are still unfinished then are processed again by another worker.
     pub drain_timeout: Duration,
-    /// Has no effect.
-    #[deprecated(note = "it has no effect: the worker settles each record when it is finished")]
-    pub commit_interval: Duration,
-    /// Has no effect.
-    #[deprecated(note = "it has no effect: `prefetch` limits the records that a worker holds")]
-    pub window: usize,
-    /// Has no effect.
-    #[deprecated(note = "it has no effect: the broker retries records and writes dead letters")]
-    pub producer: ProducerConfig,
 }
 
 impl WorkerConfig {
@@ -87,7 +78,6 @@ impl WorkerConfig {
     pub const MAX_RETRIES: usize = 16;
 
     /// Returns the default settings for a group and a topic.
-    #[allow(deprecated, reason = "it initializes the deprecated fields")]
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
         Self {
             group: group.into(),
@@ -103,9 +93,6 @@ impl WorkerConfig {
             prefetch: None,
             buffer_bytes: 64 << 20,
             drain_timeout: Duration::from_secs(30),
-            commit_interval: Duration::from_millis(500),
-            window: 2000,
-            producer: ProducerConfig::default(),
         }
     }
 

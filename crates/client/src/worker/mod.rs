@@ -165,7 +165,7 @@ impl Worker {
     }
 
     /// Runs a task, which must end when its argument completes.
-    pub(crate) fn spawn<F>(task: impl FnOnce(oneshot::Receiver<()>) -> F) -> Self
+    fn spawn<F>(task: impl FnOnce(oneshot::Receiver<()>) -> F) -> Self
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
