@@ -15,7 +15,7 @@ mod listener;
 mod mirrors;
 mod monitor;
 mod operations;
-pub(crate) mod plain;
+mod plain;
 mod port;
 mod queue_rights;
 mod queues;
@@ -54,10 +54,7 @@ pub use self::{
     mirrors::MirrorCalls,
     monitor::MonitorCalls,
     operations::{Activity, LostReplicas, MoveProgress, OperationCalls, Quorum, QuorumMember},
-    plain::{
-        AppendedRecord, ConsumerToken, PartitionRead, PlainCalls, PollingMember, ProducerToken,
-        ReadBatches, ReadFrom,
-    },
+    plain::PlainCalls,
     port::{Front, NO_SLOT, Opened, Port},
     queues::QueueCalls,
     records::{ChargedProduce, RecordCalls},
@@ -109,6 +106,10 @@ pub use quipu_node::{
     OffsetQuery, PartitionDescription, PartitionReader, Payload, PlannedMove, PollLimits, Prepared,
     Produce, ReadStop, RebalancePlan, StandaloneCoordinator, StandaloneRuntime, Ticket,
     TransactionalProducer, Work,
+};
+pub use quipu_plain::{
+    AppendedRecord, ConsumerToken, PartitionRead, PollingMember, ProducerToken, ReadBatches,
+    ReadFrom,
 };
 pub use quipu_proto::v1::{AlterClusterConfigRequest, ConnectionQuota, RequestQuota};
 pub use quipu_queues::{

@@ -24,6 +24,7 @@ use quipu_node::{
     PartitionTable, PeerConnections, Quotas, RunningReplica, SchemaGate, Transactions,
     TransactionsService, Volumes, Writer, stop_partitions,
 };
+use quipu_plain::{Plain, RecordsService};
 use quipu_proto::peer::v1::{
     controller_server::ControllerServer, exchanges_server::ExchangesServer,
     health_server::HealthServer, lag_server::LagServer, mirrors_server::MirrorsServer,
@@ -46,7 +47,7 @@ use tonic::service::Routes;
 
 use crate::{
     access::Access,
-    api::{BrokerApi, Services, amqp::AmqpMetrics, plain::RecordsService, redis::RedisMetrics},
+    api::{BrokerApi, Services, amqp::AmqpMetrics, redis::RedisMetrics},
     cluster::{ControllerService, NodeHost, Search, set_peers},
     config::BrokerConfig,
     failure::NodeFailure,
@@ -201,7 +202,7 @@ impl Parts {
             ..
         } = &*self.services;
         PeerServices {
-            records: RecordsServer::new(RecordsService(self.services.clone()))
+            records: RecordsServer::new(RecordsService(self.services.plain.clone()))
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             controller: ControllerServer::new(ControllerService {
                 node: Arc::clone(node),
@@ -400,6 +401,14 @@ fn services(
         cluster_ca,
         registry,
     ));
+    let plain = Opaque::new(Plain {
+        node: node(),
+        appender: Arc::clone(&appender),
+        admission: Arc::clone(&queues) as _,
+        writer: Arc::clone(&writer),
+        fetcher: Arc::clone(&fetcher),
+        groups: Arc::clone(&groups),
+    });
     let exchanges = Exchanges::new(&queues, config.memory_bytes);
     let streams = Streams::new(
         Arc::clone(&appender),
@@ -418,6 +427,7 @@ fn services(
     };
     Services {
         node: node(),
+        plain,
         mirrors: Mirrors::new(for_mirrors, registry),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
         exchanges: Arc::clone(&exchanges),

@@ -20,7 +20,7 @@ pub(crate) fn is_transient(error: &anyhow::Error) -> bool {
         let bucket = cause.downcast_ref::<BucketError>();
         cause.is::<Transient>()
             || bucket.is_some_and(|error| error.kind == BucketErrorKind::Unavailable)
-            || cause.is::<quipu_registry::Unavailable>()
+            || cause.is::<quipu_resolver::Unavailable>()
             || client.is_some_and(|error| {
                 error.is_retryable()
                     || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Unreachable)

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use quipu_client::StoredRecord;
 use quipu_columnar::{Decoder, Decoders, Notation, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
-use quipu_registry::{Forbidden, ValueDecoder};
+use quipu_resolver::{Forbidden, ValueDecoder};
 use serde::{Deserialize, Serialize};
 
 use crate::{report::say_once, source::Source};

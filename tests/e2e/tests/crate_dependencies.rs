@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 44] = [
     ("quipu-features", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
@@ -47,16 +47,23 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
     ),
     ("quipu-client", &["quipu-proto", "quipu-model"]),
     ("quipu-decode", &["quipu-schema", "quipu-model"]),
+    ("quipu-registry", &["quipu-proto"]),
     (
-        "quipu-registry",
-        &["quipu-proto", "quipu-schema", "quipu-decode", "quipu-model"],
+        "quipu-resolver",
+        &[
+            "quipu-registry",
+            "quipu-proto",
+            "quipu-schema",
+            "quipu-decode",
+            "quipu-model",
+        ],
     ),
     (
         "quipu-console",
         &[
             "quipu-decode",
             "quipu-client",
-            "quipu-registry",
+            "quipu-resolver",
             "quipu-model",
         ],
     ),
@@ -65,7 +72,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
         &[
             "quipu-client",
             "quipu-decode",
-            "quipu-registry",
+            "quipu-resolver",
             "quipu-model",
         ],
     ),
@@ -78,7 +85,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
             "quipu-bucket",
             "quipu-remote",
             "quipu-columnar",
-            "quipu-registry",
+            "quipu-resolver",
             "quipu-options",
             "quipu-client",
             "quipu-model",
@@ -117,6 +124,18 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
             "quipu-storage",
             "quipu-coordinator",
             "quipu-transport",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    (
+        "quipu-plain",
+        &[
+            "quipu-node",
+            "quipu-metadata",
+            "quipu-replication",
+            "quipu-storage",
+            "quipu-coordinator",
             "quipu-proto",
             "quipu-model",
         ],
@@ -239,6 +258,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
             "quipu-health",
             "quipu-backup",
             "quipu-mirror",
+            "quipu-plain",
             "quipu-registry",
             "quipu-schemas",
             "quipu-runtime",
@@ -297,6 +317,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 42] = [
             "quipu-console",
             "quipu-decode",
             "quipu-registry",
+            "quipu-resolver",
             "quipu-options",
             "quipu-metadata",
             "quipu-storage",
@@ -369,6 +390,28 @@ fn lower_crates_avoid_forbidden_dependencies() {
         for library in banned {
             assert!(!reachable.contains(library), "{name} depends on {library}");
         }
+    }
+}
+
+#[test]
+fn only_programs_and_tools_use_tools() {
+    let graph = Graph::read();
+    let is_tool = |it: &&Member| it.lies_in("crates/tools");
+    let tools: BTreeSet<_> = graph
+        .members
+        .iter()
+        .filter(is_tool)
+        .map(Member::name)
+        .collect();
+    assert!(tools.contains("quipu-decode"));
+    for member in graph.members.iter().filter(|it| it.lies_in("crates")) {
+        let name = member.name();
+        if tools.contains(name) || ["quipu", "quipu-export"].contains(&name) {
+            continue;
+        }
+        let reachable = graph.reachable(name);
+        let used: Vec<_> = reachable.intersection(&tools).collect();
+        assert!(used.is_empty(), "{name} depends on the tools {used:?}");
     }
 }
 

@@ -19,6 +19,11 @@ impl Member {
         self.manifest["package"]["name"].as_str().unwrap()
     }
 
+    /// Returns whether the package is below a directory of the repository.
+    pub(crate) fn lies_in(&self, directory: &str) -> bool {
+        self.directory.starts_with(repository().join(directory))
+    }
+
     /// Returns the names in a table such as `dependencies`, for all platforms.
     pub(crate) fn dependencies(&self, kind: &str) -> Vec<&str> {
         let platforms = self.manifest.get("target").and_then(Value::as_table);

@@ -1,33 +1,17 @@
-//! Requests with plain records, which any node accepts and takes to the leaders.
-//!
-//! No node keeps anything for a client between two requests. The client holds a token, so it can
-//! repeat a request on any node.
+//! The rights and quotas of requests with plain records.
 
-mod append;
-mod consumer;
-mod member;
-mod peer;
-mod producer;
-mod read;
-mod service;
+use std::sync::Arc;
 
-use std::{sync::Arc, time::Duration};
-
-use quipu_metadata::{BrokerError, RECORDS_LEVEL, Reason, Topic, UPGRADE_ADVICE};
-use quipu_model::{PartitionId, TopicId};
-use quipu_node::Node;
-
-pub(crate) use self::service::RecordsService;
-pub use self::{
-    consumer::ConsumerToken,
-    member::PollingMember,
-    producer::{AppendedRecord, ProducerToken},
-    read::{PartitionRead, ReadBatches, ReadFrom},
+use futures::future::BoxFuture;
+use quipu_coordinator::group::GroupId;
+use quipu_metadata::{BrokerError, Topic};
+use quipu_model::{PartitionId, TopicId, acl::Operation, batch::Record};
+use quipu_node::Records;
+use quipu_plain::{
+    AppendedRecord, Client, ConsumerToken, PartitionRead, Plain, ProducerToken, ReadBatches, Reads,
 };
-use super::session::Session;
 
-/// How long a request waits for a missing leader.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+use super::session::{Resource, Session};
 
 /// The requests of a session with plain records.
 #[derive(Clone, Copy, Debug)]
@@ -42,52 +26,103 @@ impl Session {
     }
 }
 
-/// Finds a topic that has this id and this partition, if they are given.
-async fn find_topic(
-    node: &Node,
-    name: &str,
-    id: Option<TopicId>,
-    partition: Option<PartitionId>,
-) -> Result<Arc<Topic>, BrokerError> {
-    node.check_ready()?;
-    if !node.metadata.image().supports(RECORDS_LEVEL) {
-        return Err(BrokerError::new(
-            Reason::UpgradeRequired,
-            format!("a node runs a version without the service Records: {UPGRADE_ADVICE}"),
-        ));
+impl<'a> PlainCalls<'a> {
+    /// Authorizes [`Plain::open_producer`].
+    pub fn open_producer(
+        self,
+        topic: &'a str,
+    ) -> BoxFuture<'a, Result<ProducerToken, BrokerError>> {
+        Box::pin(async move {
+            let plain = self.authorize(Operation::Write, topic)?;
+            plain.open_producer(topic).await
+        })
     }
-    let find = || {
-        let entry = node.topic(name)?;
-        entry.check_id(id)?;
-        let topic = Arc::clone(&entry.topic);
-        let count = topic.assignments.len();
-        if let Some(partition) = partition.filter(|it| it.get() as usize >= count) {
-            let message =
-                format!("topic {name} has {count} partitions, numbered from 0, not {partition}");
-            return Err(BrokerError::new(Reason::UnknownPartition, message));
-        }
-        Ok(topic)
-    };
-    match find() {
-        // The previous request of the client may have gone to a node with newer metadata.
-        Err(error)
-            if matches!(
-                error.reason,
-                Reason::UnknownTopic | Reason::UnknownPartition
-            ) =>
-        {
-            node.controller()?.catch_up().await?;
-            find()
-        }
-        found => found,
-    }
-}
 
-/// Ends a wait when the node stops, because the node stops only after its last request.
-async fn until_stop<T>(
-    node: &Node,
-    wait: impl Future<Output = Result<T, BrokerError>>,
-) -> Result<T, BrokerError> {
-    let result = node.stop.run_until_cancelled(wait).await;
-    result.unwrap_or_else(|| Err(BrokerError::shutting_down()))
+    /// Authorizes [`Plain::append`], and charges the records to the client's quota.
+    pub fn append(
+        self,
+        token: &'a ProducerToken,
+        records: Vec<Record>,
+    ) -> BoxFuture<'a, Result<(ProducerToken, Vec<AppendedRecord>), BrokerError>> {
+        Box::pin(async move {
+            // An earlier attempt can have had the right.
+            let plain = self.authorize(Operation::Write, token.topic.as_str());
+            let plain = plain.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
+            let (count, bytes) = (records.len(), records.size());
+            self.session.records().charge_produce(bytes);
+            let on_accepted = || self.session.traffic().produced(count as u64, bytes as u64);
+            plain.append(token, records, &on_accepted).await
+        })
+    }
+
+    /// Authorizes [`Plain::read`], also after its wait. The server charges the result to the
+    /// client's quota.
+    pub fn read(
+        self,
+        (name, id): (&'a str, Option<TopicId>),
+        partition: PartitionId,
+        request: PartitionRead,
+    ) -> BoxFuture<'a, Result<(Arc<Topic>, ReadBatches), BrokerError>> {
+        Box::pin(async move {
+            let plain = self.authorize(Operation::Read, name)?;
+            let read = plain.read(name, id, partition, request).await?;
+            self.session.check(Operation::Read, Resource::Topic(name))?;
+            Ok(read)
+        })
+    }
+
+    /// Authorizes [`Plain::open_consumer`].
+    pub fn open_consumer(
+        self,
+        group: GroupId,
+        topic: &'a str,
+        skips_deleted: bool,
+    ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
+        Box::pin(async move {
+            let plain = self.authorize_member(&group, topic)?;
+            plain.open_consumer(group, topic, skips_deleted).await
+        })
+    }
+
+    /// Authorizes [`Plain::poll`], also after its wait. The server charges the records that it
+    /// delivers to the client's quota.
+    pub fn poll(
+        self,
+        token: ConsumerToken,
+        max_bytes: usize,
+    ) -> BoxFuture<'a, Result<(ConsumerToken, Reads), BrokerError>> {
+        Box::pin(async move {
+            let (group, topic) = (&token.member.group, token.member.topic.as_str());
+            let plain = self.authorize_member(group, topic)?;
+            let polled = plain.poll(&token, self.client(), max_bytes).await?;
+            self.authorize_member(group, topic)?;
+            Ok(polled)
+        })
+    }
+
+    /// Authorizes [`Plain::close_consumer`].
+    pub fn close_consumer(self, token: ConsumerToken) -> BoxFuture<'a, Result<(), BrokerError>> {
+        Box::pin(async move {
+            let plain = self.authorize_member(&token.member.group, token.member.topic.as_str())?;
+            plain.close_consumer(token, self.client()).await
+        })
+    }
+
+    fn authorize(self, operation: Operation, topic: &str) -> Result<&'a Plain, BrokerError> {
+        let services = self.session.authorize(operation, Resource::Topic(topic))?;
+        Ok(&services.plain)
+    }
+
+    fn authorize_member(self, group: &GroupId, topic: &str) -> Result<&'a Plain, BrokerError> {
+        self.session
+            .check(Operation::Read, Resource::Group(group))?;
+        self.authorize(Operation::Read, topic)
+    }
+
+    fn client(self) -> Client {
+        Client {
+            id: self.session.client_id().to_string(),
+            host: self.session.caller().address().to_string(),
+        }
+    }
 }

@@ -12,7 +12,9 @@ use quipu_health::{
 use quipu_metadata::{BrokerError, Reason};
 use quipu_mirror::Mirrors;
 use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
+use quipu_plain::Plain;
 use quipu_queues::Queues;
+use quipu_replication::Opaque;
 use quipu_schemas::{SchemaMetrics, Schemas};
 use quipu_streams::Streams;
 use quipu_transport::Acceptor;
@@ -28,6 +30,7 @@ pub(crate) struct Services {
     pub(crate) fetcher: Arc<Fetcher>,
     pub(crate) groups: Arc<Groups>,
     pub(crate) transactions: Arc<Transactions>,
+    pub(crate) plain: Opaque<Plain>,
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) amqp_metrics: AmqpMetrics,

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use quipu_client::{Client, ConsumerBatch, Offset};
 use quipu_decode::SchemaId;
 use quipu_options::{Decode, DecodeArgs, cluster_registry};
-use quipu_registry::ValueDecoder;
+use quipu_resolver::ValueDecoder;
 
 use crate::{format::Format, table::escape};
 

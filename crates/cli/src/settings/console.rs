@@ -8,7 +8,7 @@ use quipu_client::{ClientConfig, TlsConfig};
 use quipu_console::{ConsoleConfig, Mode};
 use quipu_decode::ProtobufMessage;
 use quipu_options::files;
-use quipu_registry::{Registry, Schemas};
+use quipu_resolver::{Registry, Schemas};
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args, Deserialize)]

@@ -10,7 +10,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use anyhow::Result;
 use quipu_client::{Admin, Client, Offset, StartOffset, StoredRecord};
 use quipu_options::{ExportArgs, cluster_registry};
-use quipu_registry::Registry;
+use quipu_resolver::Registry;
 
 use self::{
     blocks::BlockReader,

@@ -8,7 +8,7 @@ use quipu_proto::{
     internal::v1::{SchemaEntry, StoredSchema, schema_entry::Kind},
     v1::{SchemaReference, SchemaVersion},
 };
-use quipu_registry::{Lookup, SchemaKey, SchemaSource};
+use quipu_resolver::{Lookup, SchemaKey, SchemaSource};
 use tokio::sync::OnceCell;
 use uuid::Uuid;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use quipu_client::ClientConfig;
-use quipu_registry::Schemas;
+use quipu_resolver::Schemas;
 
 use crate::error::{Error, Result};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quipu_client::{Client, SchemaRegistry};
-use quipu_registry::{Forbidden, Lookup, Registry, SchemaKey, SchemaSource};
+use quipu_resolver::{Forbidden, Lookup, Registry, SchemaKey, SchemaSource};
 
 /// Sends no request before a record names a schema.
 pub fn cluster_registry(client: &Client) -> Arc<Registry> {

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::{Args, ValueEnum};
 use quipu_decode::{AvroSchema, Decoder, ProtobufMessage};
-use quipu_registry::{Registry, ValueDecoder};
+use quipu_resolver::{Registry, ValueDecoder};
 
 use crate::files;
 

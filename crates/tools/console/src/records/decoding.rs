@@ -11,7 +11,7 @@ use std::{
 use quipu_client::{SchemaRegistry, SchemaVersion, StoredRecord};
 use quipu_decode::DecodeError;
 use quipu_model::headers;
-use quipu_registry::{Lookup, Registry, SchemaKey, SchemaSource, ValueDecoder};
+use quipu_resolver::{Lookup, Registry, SchemaKey, SchemaSource, ValueDecoder};
 use tokio::sync::OnceCell;
 
 use crate::visit::Visit;

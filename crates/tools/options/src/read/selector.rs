@@ -8,7 +8,7 @@ use std::{
 use anyhow::Result;
 use quipu_client::{Client, ConsumerBatch};
 use quipu_decode::Filter;
-use quipu_registry::ValueDecoder;
+use quipu_resolver::ValueDecoder;
 use tokio::time::Instant;
 
 use crate::{

@@ -19,8 +19,7 @@ use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, Topic
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::peer::v1::{self as wire, records_call::Operation};
 
-use super::peer;
-use crate::api::Services;
+use crate::{Plain, peer};
 
 /// A member of a consumer group, as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +35,7 @@ pub struct PollingMember {
 }
 
 impl PollingMember {
-    pub(super) fn key(&self, partition: PartitionId) -> PartitionKey {
+    pub(crate) fn key(&self, partition: PartitionId) -> PartitionKey {
         let topic = self.topic_id;
         PartitionKey { topic, partition }
     }
@@ -47,28 +46,33 @@ impl PollingMember {
 }
 
 /// A step for the coordinator. The reply is the member with the committed offsets.
-pub(super) struct SyncMember<'a>(pub(super) &'a Services, pub(super) Step);
+pub(crate) struct SyncMember<'a>(pub(crate) &'a Plain, pub(crate) Step);
 
 #[derive(Clone, Debug)]
-pub(super) struct Step {
-    pub(super) member: PollingMember,
-    pub(super) leaves: bool,
-    pub(super) client_id: String,
-    pub(super) client_host: String,
+pub(crate) struct Step {
+    pub(crate) member: PollingMember,
+    pub(crate) leaves: bool,
+    pub(crate) client: Client,
+}
+
+/// The client of a member, as the description of its group shows it.
+#[derive(Clone, Debug)]
+pub struct Client {
+    pub id: String,
+    pub host: String,
 }
 
 impl<'a> SyncMember<'a> {
-    pub(super) fn decode(
-        services: &'a Services,
-        sync: wire::SyncMember,
-    ) -> Result<Self, BrokerError> {
+    pub(crate) fn decode(plain: &'a Plain, sync: wire::SyncMember) -> Result<Self, BrokerError> {
         let step = Step {
             member: sync.member.unwrap_or_default().try_into()?,
             leaves: sync.leaves,
-            client_id: sync.client_id,
-            client_host: sync.client_host,
+            client: Client {
+                id: sync.client_id,
+                host: sync.client_host,
+            },
         };
-        Ok(Self(services, step))
+        Ok(Self(plain, step))
     }
 }
 
@@ -91,8 +95,8 @@ impl LeaderCall for SyncMember<'_> {
         let sync = wire::SyncMember {
             member: Some((&self.1.member).into()),
             leaves: self.1.leaves,
-            client_id: self.1.client_id.clone(),
-            client_host: self.1.client_host.clone(),
+            client_id: self.1.client.id.clone(),
+            client_host: self.1.client.host.clone(),
         };
         let reply = peer::send(key, Operation::Sync(sync), channel).await?;
         Ok(reply.and_then(|it| it.member.unwrap_or_default().try_into()))
@@ -186,8 +190,8 @@ impl Step {
             member: member.id.clone(),
             epoch,
             instance: None,
-            client: self.client_id.as_str().into(),
-            client_host: self.client_host.as_str().into(),
+            client: self.client.id.as_str().into(),
+            client_host: self.client.host.as_str().into(),
             // Only a pattern needs the subscriber, and this heartbeat removes any pattern.
             subscriber: None,
             pattern: Some("".into()),

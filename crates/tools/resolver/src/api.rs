@@ -6,15 +6,13 @@ use anyhow::{Context, Result};
 use futures::future::BoxFuture;
 use quipu_decode::{Encoder, RegisteredSchema, SchemaId};
 use quipu_proto::v1::SchemaVersion;
+use quipu_registry::RestClient;
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
 
-use crate::{
-    origin::{Origin, SchemaKey, SchemaSource, unusable},
-    rest::RestClient,
-};
+use crate::origin::{Origin, SchemaKey, SchemaSource, unusable};
 
 /// Corrupt records can name any number of ids, so a cache of this size is cleared.
 pub(crate) const MAX_CACHED_SCHEMAS: usize = 10_000;

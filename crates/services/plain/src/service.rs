@@ -9,15 +9,17 @@ use quipu_proto::peer::v1::{
 use quipu_replication::Opaque;
 use tonic::{Request, Response, Status};
 
-use super::{append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop};
-use crate::api::Services;
+use crate::{
+    Plain, append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop,
+};
 
 /// Performs the operations that other nodes send.
-pub(crate) struct RecordsService(pub(crate) Opaque<Services>);
+#[derive(Debug)]
+pub struct RecordsService(pub Opaque<Plain>);
 
 impl RecordsService {
     async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
-        let services = &*self.0;
+        let plain = &*self.0;
         let key = PartitionKey {
             topic: topic_id(&call.topic_id)?,
             partition: PartitionId::new(call.partition),
@@ -25,19 +27,19 @@ impl RecordsService {
         let mut reply = RecordsReply::default();
         match call.operation {
             Some(Operation::Append(batch)) => {
-                let stored = append_here(services, key, batch, Payload::Encoded).await?;
+                let stored = append_here(plain, key, batch, Payload::Encoded).await?;
                 (reply.offset, reply.duplicate) = (stored.base.get(), stored.is_duplicate);
             }
             Some(Operation::Read(read)) => {
-                let read = Read::decode(services, &read).ok_or_else(unknown_operation_error)?;
-                let read = until_stop(&services.node, read.perform(key)).await??;
+                let read = Read::decode(plain, &read).ok_or_else(unknown_operation_error)?;
+                let read = until_stop(&plain.node, read.perform(key)).await??;
                 reply.offset = read.offsets.start.get();
                 reply.next_offset = read.offsets.end.get();
                 reply.end_offset = read.end.get();
                 reply.batches = read.batches;
             }
             Some(Operation::Sync(sync)) => {
-                let member = SyncMember::decode(services, sync)?.perform(key).await?;
+                let member = SyncMember::decode(plain, sync)?.perform(key).await?;
                 reply.member = Some((&member).into());
             }
             None => return Err(unknown_operation_error()),

@@ -8,16 +8,12 @@ use quipu_decode::{
     AvroSchema, Encoder, JsonSchema, ProtobufFile, ProtobufSchema, RegisteredSchema, SchemaId,
 };
 use quipu_proto::v1::SchemaVersion;
+use quipu_registry::{Forbidden, Form, RestClient};
 use quipu_schema::{Format, Referenced, Schema};
 use tokio::task::spawn_blocking;
 use uuid::Uuid;
 
-use crate::rest::{Entry, Forbidden, RestClient, WITH_DELETED};
-
 const MAX_REFERENCES: usize = 1000;
-/// Asks for the Base64 of a compiled Protobuf file instead of its source. Some registries refuse
-/// this for other types of schemas.
-const COMPILED: &str = "format=serialized";
 
 const MISSING_REFERENCES: &str = "whose references are missing or too many";
 const NOT_COMPILED: &str = "which the registry returns only as source: use --protobuf-schema";
@@ -75,7 +71,7 @@ impl Origin {
         &self,
         key: &SchemaKey,
     ) -> Result<Option<(SchemaId, RegisteredSchema)>> {
-        let Some(mut root) = self.get(key, &[]).await? else {
+        let Some(mut root) = self.get(key, Form::Source).await? else {
             return Ok(None);
         };
         if let SchemaKey::Id(id) = key {
@@ -97,7 +93,7 @@ impl Origin {
         message: Option<&str>,
     ) -> Result<Encoder> {
         let id = SchemaId::new(root.id);
-        let references = self.references(&root, &[WITH_DELETED]).await?;
+        let references = self.references(&root, Form::Source).await?;
         let references = references.context("a schema that it refers to is missing")?;
         Ok(match (root.format.as_str(), message) {
             ("PROTOBUF", _) => Encoder::protobuf(id, &compile(&root, &references)?, message)?,
@@ -108,7 +104,7 @@ impl Origin {
     }
 
     async fn avro(&self, root: SchemaVersion) -> Result<RegisteredSchema> {
-        let Some(references) = self.references(&root, &[WITH_DELETED]).await? else {
+        let Some(references) = self.references(&root, Form::Source).await? else {
             return Ok(unusable(MISSING_REFERENCES));
         };
         Ok(match AvroSchema::parse(&root.text, &texts(references)) {
@@ -119,7 +115,7 @@ impl Origin {
 
     /// JSON can be read without its references, so a user need not have the right to them.
     async fn json(&self, root: SchemaVersion) -> Result<RegisteredSchema> {
-        let references = match self.references(&root, &[WITH_DELETED]).await {
+        let references = match self.references(&root, Form::Source).await {
             Err(error) if error.is::<Forbidden>() => None,
             references => references?,
         };
@@ -128,7 +124,7 @@ impl Origin {
     }
 
     async fn protobuf(&self, root: SchemaVersion) -> Result<RegisteredSchema> {
-        let Some(references) = self.references(&root, &[WITH_DELETED, COMPILED]).await? else {
+        let Some(references) = self.references(&root, Form::Compiled).await? else {
             return Ok(unusable(MISSING_REFERENCES));
         };
         let linked = if let Self::Cluster(_) = self {
@@ -158,12 +154,12 @@ impl Origin {
         if let Some(file) = ProtobufFile::from_base64(&version.text) {
             return Ok(Some(file));
         }
-        let again = self.get(&SchemaKey::Id(version.id), &[COMPILED]).await?;
+        let again = self.get(&SchemaKey::Id(version.id), Form::Compiled).await?;
         Ok(again.and_then(|it| ProtobufFile::from_base64(&it.text)))
     }
 
     /// Returns `None` if one is missing, or if there are too many.
-    async fn references(&self, root: &SchemaVersion, query: &[&str]) -> Result<Option<References>> {
+    async fn references(&self, root: &SchemaVersion, form: Form) -> Result<Option<References>> {
         let mut seen = HashSet::new();
         let mut ordered = Vec::new();
         let mut path = vec![(None, root.references.clone())];
@@ -177,7 +173,7 @@ impl Origin {
             if !seen.insert(key.clone()) {
                 continue;
             }
-            let found = self.get(&key, query).await?;
+            let found = self.get(&key, form).await?;
             let Some(mut found) = found.filter(|_| seen.len() <= MAX_REFERENCES) else {
                 return Ok(None);
             };
@@ -187,30 +183,19 @@ impl Origin {
         Ok(Some(ordered))
     }
 
-    async fn get(&self, key: &SchemaKey, query: &[&str]) -> Result<Option<SchemaVersion>> {
-        let entry: Option<Entry> = match (self, key) {
+    async fn get(&self, key: &SchemaKey, form: Form) -> Result<Option<SchemaVersion>> {
+        match (self, key) {
             // Registries take signed ids, and refuse the path of a larger one.
-            (_, SchemaKey::Id(id)) if i32::try_from(*id).is_err() => None,
+            (_, SchemaKey::Id(id)) if i32::try_from(*id).is_err() => Ok(None),
             // Each small number in eight big-endian bytes seems to name this id.
-            (Self::Cluster(_), SchemaKey::Id(0)) => None,
-            (Self::Cluster(source), _) => return source.get(key).await,
-            (Self::Rest(_), SchemaKey::Guid(_)) => None,
-            (Self::Rest(client), SchemaKey::Id(id)) => {
-                client
-                    .get(&["schemas", "ids", &id.to_string()], query)
-                    .await?
-            }
+            (Self::Cluster(_), SchemaKey::Id(0)) => Ok(None),
+            (Self::Cluster(source), _) => source.get(key).await,
+            (Self::Rest(_), SchemaKey::Guid(_)) => Ok(None),
+            (Self::Rest(client), SchemaKey::Id(id)) => client.by_id(*id, form).await,
             (Self::Rest(client), SchemaKey::Version(subject, number)) => {
-                let number = match number {
-                    0 => "latest".to_owned(),
-                    number => number.to_string(),
-                };
-                client
-                    .get(&["subjects", subject, "versions", &number], query)
-                    .await?
+                client.by_version(subject, *number, form).await
             }
-        };
-        Ok(entry.map(Into::into))
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use quipu_proto::peer::v1::{
     RecordsCall, RecordsReply, records_call::Operation, records_client::RecordsClient,
 };
 
-pub(super) async fn send(
+pub(crate) async fn send(
     key: PartitionKey,
     operation: Operation,
     channel: PeerChannel,
@@ -23,7 +23,7 @@ pub(super) async fn send(
     Ok(reply.error.take().map_or(Ok(reply), |it| Err(it.into())))
 }
 
-pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, BrokerError> {
+pub(crate) fn topic_id(bytes: &[u8]) -> Result<TopicId, BrokerError> {
     let bytes = bytes.try_into().map_err(|_| {
         let message = format!("a topic id has {} bytes instead of 16", bytes.len());
         BrokerError::new(Reason::InvalidRequest, message)

@@ -10,7 +10,6 @@ use quipu_metadata::{BrokerError, Reason, Topic, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TimestampType,
     TopicId, TopicName,
-    acl::Operation,
     batch::{BatchBuilder, BatchHeader, Compression, Record},
     headers::MESSAGE_ID,
     partition_for_key,
@@ -18,12 +17,11 @@ use quipu_model::{
 use quipu_node::{MemoryBudget, MemoryPermit, Records, Sequenced};
 use tokio::time::Instant;
 
-use super::{
-    LEADER_TIMEOUT, PlainCalls,
+use crate::{
+    LEADER_TIMEOUT, Plain,
     append::{Append, LOOK_UP, STORE, Stored, indefinite, is_refusal},
     find_topic,
 };
-use crate::api::session::Resource;
 
 /// A partition remembers a producer for seven days. No attempt is older than its token, so a
 /// partition still knows the earlier attempts of a token of this age.
@@ -109,57 +107,46 @@ impl ProducerToken {
     }
 }
 
-impl<'a> PlainCalls<'a> {
+impl Plain {
     /// Returns the first token of a producer.
     ///
     /// # Errors
     /// Returns an error if the topic does not exist, or takes no records of clients.
-    pub fn open_producer(
-        self,
+    pub fn open_producer<'a>(
+        &'a self,
         topic: &'a str,
     ) -> BoxFuture<'a, Result<ProducerToken, BrokerError>> {
         Box::pin(async move {
-            let services = self
-                .session
-                .authorize(Operation::Write, Resource::Topic(topic))?;
-            let topic = find_topic(&services.node, topic, None, None).await?;
+            let topic = find_topic(&self.node, topic, None, None).await?;
             if topic.name.is_internal() {
                 return Err(internal_topic_error(&topic.name));
             }
-            Ok(ProducerToken::issue(&topic, None, services.node.now()))
+            Ok(ProducerToken::issue(&topic, None, self.node.now()))
         })
     }
 
-    /// Appends records, and charges them to the client's quota. Returns the token for the next
-    /// call, and the place of each record. A repetition stores only the missing records.
+    /// Appends records. Returns the token for the next call, and the place of each record. A
+    /// repetition stores only the missing records. It calls `on_accepted` when the records have
+    /// passed the checks of this node.
     ///
     /// # Errors
     /// Returns an error unless all records are stored. Its outcome is indefinite if some may be,
     /// also from an earlier attempt.
-    pub fn append(
-        self,
+    pub fn append<'a>(
+        &'a self,
         token: &'a ProducerToken,
         records: Vec<Record>,
+        on_accepted: &'a (dyn Fn() + Sync),
     ) -> BoxFuture<'a, Result<(ProducerToken, Vec<AppendedRecord>), BrokerError>> {
         Box::pin(async move {
             let name = token.topic.as_str();
-            let services = self
-                .session
-                .authorize(Operation::Write, Resource::Topic(name))
-                .map_err(indefinite)?;
-            let (node, bytes) = (&services.node, records.size());
-            self.session.records().charge_produce(bytes);
-            let _memory = reserve(&services.appender.produce_memory, bytes).map_err(indefinite)?;
+            let (node, bytes) = (&self.node, records.size());
+            let _memory = reserve(&self.appender.produce_memory, bytes).map_err(indefinite)?;
             let last = PartitionId::new(token.partitions.get() - 1);
             let topic = find_topic(node, name, Some(token.topic_id), Some(last)).await;
             let topic = topic.map_err(indefinite)?;
             token.check(node.now())?;
-            let known = match services
-                .appender
-                .schemas
-                .check_records(&topic, &records)
-                .await
-            {
+            let known = match self.appender.schemas.check_records(&topic, &records).await {
                 Err(error) if error.reason.is_retryable() => return Err(indefinite(error)),
                 known => known,
             };
@@ -181,8 +168,7 @@ impl<'a> PlainCalls<'a> {
             // An earlier attempt can have passed the checks, so the leaders still get the batches.
             let refusal = checked.and_then(check_sizes).err();
             if refusal.is_none() {
-                let traffic = self.session.traffic();
-                traffic.produced(places.len() as u64, bytes as u64);
+                on_accepted();
             }
 
             let producer = Sequenced {
@@ -193,8 +179,8 @@ impl<'a> PlainCalls<'a> {
             let deadline = Instant::now() + LEADER_TIMEOUT;
             let mut appends = Vec::new();
             for (partition, batch) in &batches {
-                let (to, writer) = ((topic.key(*partition), producer), &services.queues.writer);
-                appends.push(writer.append(to, batch, |it| Append(services, it), deadline));
+                let (to, writer) = ((topic.key(*partition), producer), &self.writer);
+                appends.push(writer.append(to, batch, |it| Append(self, it), deadline));
             }
             let stored = all_stored(join_all(appends).await, refusal)?;
             let stored: BTreeMap<_, _> = batches.into_keys().zip(stored).collect();

@@ -3,6 +3,7 @@
 use std::{fmt, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
+use futures::future::BoxFuture;
 use quipu_proto::v1::{SchemaReference, SchemaVersion};
 use reqwest::{StatusCode, Url};
 use serde::{
@@ -18,6 +19,25 @@ const NOT_FOUND_CODES: [u32; 4] = [40401, 40402, 40403, 40408];
 
 /// Old records still need a version that was deleted softly.
 pub(crate) const WITH_DELETED: &str = "deleted=true";
+
+/// The form in which a registry returns a schema.
+#[derive(Clone, Copy, Debug)]
+pub enum Form {
+    /// The text that was registered.
+    Source,
+    /// The Base64 of a compiled Protobuf file. Some registries refuse this for other types of
+    /// schemas, and some ignore it.
+    Compiled,
+}
+
+impl Form {
+    fn query(self) -> &'static [&'static str] {
+        match self {
+            Self::Source => &[],
+            Self::Compiled => &["format=serialized"],
+        }
+    }
+}
 
 /// The error of a request that can succeed later.
 #[derive(Debug, thiserror::Error)]
@@ -115,6 +135,40 @@ impl RestClient {
             })?,
         };
         Ok(Self { http, url, option })
+    }
+
+    /// Returns the schema with an id, if the registry has it. The result may lack the id.
+    ///
+    /// # Errors
+    /// Returns an error if the registry does not respond, or refuses the request.
+    pub fn by_id(&self, id: u32, form: Form) -> BoxFuture<'_, Result<Option<SchemaVersion>>> {
+        Box::pin(async move {
+            let path = ["schemas", "ids", &id.to_string()];
+            let entry: Option<Entry> = self.get(&path, form.query()).await?;
+            Ok(entry.map(Into::into))
+        })
+    }
+
+    /// Returns a version of a subject, also a deleted one. The number 0 selects the latest.
+    ///
+    /// # Errors
+    /// Returns an error if the registry does not respond, or refuses the request.
+    pub fn by_version<'a>(
+        &'a self,
+        subject: &'a str,
+        number: u32,
+        form: Form,
+    ) -> BoxFuture<'a, Result<Option<SchemaVersion>>> {
+        Box::pin(async move {
+            let number = match number {
+                0 => "latest".to_owned(),
+                number => number.to_string(),
+            };
+            let path = ["subjects", subject, "versions", &number];
+            let query = [&[WITH_DELETED], form.query()].concat();
+            let entry: Option<Entry> = self.get(&path, &query).await?;
+            Ok(entry.map(Into::into))
+        })
     }
 
     /// Returns `None` if the registry says that it has no such thing.

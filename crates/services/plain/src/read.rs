@@ -5,15 +5,12 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason, Topic};
-use quipu_model::{
-    Isolation, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, acl::Operation,
-};
+use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TimestampMs, TopicId};
 use quipu_node::{Fetch, LeaderCall, OffsetQuery, PeerChannel, PeerReply, Reader};
 use quipu_proto::peer::v1::{ReadPartition, read_partition::Start, records_call};
 use tokio::time::Instant;
 
-use super::{LEADER_TIMEOUT, PlainCalls, find_topic, peer, until_stop};
-use crate::api::{Services, session::Resource};
+use crate::{LEADER_TIMEOUT, Plain, find_topic, peer, until_stop};
 
 const MAX_WAIT: Duration = Duration::from_secs(10);
 
@@ -52,24 +49,24 @@ pub struct ReadBatches {
 }
 
 /// A read for a leader.
-pub(super) struct Read<'a> {
-    services: &'a Services,
+pub(crate) struct Read<'a> {
+    plain: &'a Plain,
     request: PartitionRead,
     /// The end of the wait, for all attempts.
     until: Instant,
 }
 
 impl<'a> Read<'a> {
-    pub(super) fn new(services: &'a Services, request: PartitionRead) -> Self {
+    pub(crate) fn new(plain: &'a Plain, request: PartitionRead) -> Self {
         Self {
-            services,
+            plain,
             request,
             until: Instant::now() + request.max_wait.min(MAX_WAIT),
         }
     }
 
     /// Returns `None` if a later version has sent an unknown start.
-    pub(super) fn decode(services: &'a Services, read: &ReadPartition) -> Option<Self> {
+    pub(crate) fn decode(plain: &'a Plain, read: &ReadPartition) -> Option<Self> {
         let request = PartitionRead {
             from: match read.start? {
                 Start::Offset(offset) => ReadFrom::Offset(Offset::new(offset)),
@@ -84,7 +81,7 @@ impl<'a> Read<'a> {
             max_bytes: read.max_bytes as usize,
             max_wait: Duration::from_millis(read.max_wait_ms.into()),
         };
-        Some(Self::new(services, request))
+        Some(Self::new(plain, request))
     }
 
     fn encode(&self) -> ReadPartition {
@@ -106,7 +103,7 @@ impl<'a> Read<'a> {
     }
 
     async fn read_here(&self, key: PartitionKey) -> Result<ReadBatches, BrokerError> {
-        let Services { node, fetcher, .. } = self.services;
+        let Plain { node, fetcher, .. } = self.plain;
         let (isolation, found) = (self.request.isolation, node.find_by_id(key)?);
         let (topic, replica) = (found.topic.topic.name.as_str(), &found.running.partition);
         let list = |query| node.list_offset(topic, key.partition, query, isolation);
@@ -163,7 +160,7 @@ impl LeaderCall for Read<'_> {
 
     async fn perform(&self, key: PartitionKey) -> Result<Self::Reply, BrokerError> {
         let read = self.read_here(key).await;
-        settled(read.map_err(|error| self.services.node.with_partition_name(key, error)))
+        settled(read.map_err(|error| self.plain.node.with_partition_name(key, error)))
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<Self::Reply> {
@@ -176,27 +173,24 @@ impl LeaderCall for Read<'_> {
     }
 }
 
-impl<'a> PlainCalls<'a> {
-    /// Reads a partition of a topic, which must have the id if one is given. The server charges the
-    /// result to the client's quota.
+impl Plain {
+    /// Reads a partition of a topic, which must have the id if one is given.
     ///
     /// # Errors
     /// Returns an error if the partition does not exist or has no leader, or if the offset is out
     /// of range.
-    pub fn read(
-        self,
-        (name, id): (&'a str, Option<TopicId>),
+    pub fn read<'a>(
+        &'a self,
+        name: &'a str,
+        id: Option<TopicId>,
         partition: PartitionId,
         request: PartitionRead,
     ) -> BoxFuture<'a, Result<(Arc<Topic>, ReadBatches), BrokerError>> {
         Box::pin(async move {
-            let services = self
-                .session
-                .authorize(Operation::Read, Resource::Topic(name))?;
-            let node = &services.node;
+            let node = &self.node;
             let topic = find_topic(node, name, id, Some(partition)).await?;
             let on_leader = |request| {
-                let read = Read::new(services, request);
+                let read = Read::new(self, request);
                 let deadline = read.until + LEADER_TIMEOUT;
                 until_stop(node, node.on_leader(topic.key(partition), read, deadline))
             };
@@ -213,7 +207,6 @@ impl<'a> PlainCalls<'a> {
                 };
                 read.end = read.end.max(on_leader(latest).await??.offsets.start);
             }
-            self.session.check(Operation::Read, Resource::Topic(name))?;
             Ok((topic, read))
         })
     }

@@ -12,23 +12,22 @@ use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
 use quipu_proto::peer::v1::records_call::Operation;
 use quipu_storage::ReadError;
 
-use super::peer;
-use crate::api::Services;
+use crate::{Plain, peer};
 
 /// The first sequence of a batch that the leader stores, unless it has it.
-pub(super) const STORE: Sequence = Sequence::new(0);
+pub(crate) const STORE: Sequence = Sequence::new(0);
 /// The first sequence of a batch that the leader only looks up. No stored batch starts there.
-pub(super) const LOOK_UP: Sequence = Sequence::new(1);
+pub(crate) const LOOK_UP: Sequence = Sequence::new(1);
 
 /// Appends a batch that has its own producer epoch, and starts at [`STORE`] or [`LOOK_UP`]. This
 /// node has reserved memory for it.
-pub(super) struct Append<'a>(pub(super) &'a Services, pub(super) RecordBatch);
+pub(crate) struct Append<'a>(pub(crate) &'a Plain, pub(crate) RecordBatch);
 
 /// The place of a batch.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stored {
-    pub(super) base: Offset,
-    pub(super) is_duplicate: bool,
+pub(crate) struct Stored {
+    pub(crate) base: Offset,
+    pub(crate) is_duplicate: bool,
 }
 
 impl LeaderCall for Append<'_> {
@@ -49,7 +48,7 @@ impl LeaderCall for Append<'_> {
 
 /// Returns whether a leader has refused a batch, and has checked that it lacks it. Any other error
 /// says nothing about an earlier attempt.
-pub(super) fn is_refusal(error: &BrokerError) -> bool {
+pub(crate) fn is_refusal(error: &BrokerError) -> bool {
     error.outcome == Outcome::Definite
         && matches!(
             error.reason,
@@ -64,13 +63,13 @@ pub(super) fn is_refusal(error: &BrokerError) -> bool {
 
 /// Appends a batch to a partition that this node leads. The partition recognizes a repetition only
 /// by its numbers, so this function compares the records.
-pub(super) async fn append_here(
-    services: &Services,
+pub(crate) async fn append_here(
+    plain: &Plain,
     key: PartitionKey,
     batch: Bytes,
     payload: fn(Bytes) -> Payload,
 ) -> Result<Stored, BrokerError> {
-    let (appender, queues) = (&services.appender, &*services.queues);
+    let (appender, admission) = (&plain.appender, &*plain.admission);
     let header = BatchHeader::parse(&batch)?;
     let appended = match header.base_sequence == LOOK_UP {
         true => {
@@ -79,7 +78,7 @@ pub(super) async fn append_here(
         }
         false => {
             appender
-                .append_to(key, payload(batch.clone()), queues)
+                .append_to(key, payload(batch.clone()), admission)
                 .await
         }
     };
@@ -92,7 +91,7 @@ pub(super) async fn append_here(
         }
         Ok(appended) => appended.base_offset.unwrap_or_default(),
         // A leader checks its limits before it looks for an earlier attempt.
-        Err(error) if is_refusal(&error) => look_up(services, key, &header).await?.ok_or(error)?,
+        Err(error) if is_refusal(&error) => look_up(plain, key, &header).await?.ok_or(error)?,
         Err(error) => {
             return Err(match error.reason {
                 // The epoch has a shorter or a longer batch.
@@ -103,7 +102,7 @@ pub(super) async fn append_here(
             });
         }
     };
-    let is_same = is_stored_at(services, key, base, batch).await;
+    let is_same = is_stored_at(plain, key, base, batch).await;
     match is_same.map_err(indefinite)? {
         true => Ok(Stored {
             base,
@@ -113,7 +112,7 @@ pub(super) async fn append_here(
     }
 }
 
-pub(super) fn indefinite(error: BrokerError) -> BrokerError {
+pub(crate) fn indefinite(error: BrokerError) -> BrokerError {
     BrokerError {
         outcome: Outcome::Indefinite,
         ..error
@@ -122,14 +121,14 @@ pub(super) fn indefinite(error: BrokerError) -> BrokerError {
 
 /// Returns the offset of the committed batch that has the epoch and the length of this one.
 async fn look_up(
-    services: &Services,
+    plain: &Plain,
     key: PartitionKey,
     header: &BatchHeader,
 ) -> Result<Option<Offset>, BrokerError> {
-    let found = services.node.find_by_id(key)?;
+    let found = plain.node.find_by_id(key)?;
     let partition = &found.running.partition;
     // A deposed leader can lack the batch.
-    let end = services.node.confirmed_end(partition).await?;
+    let end = plain.node.confirmed_end(partition).await?;
     let mut producers = partition.producers().into_iter();
     let Some((_, known)) = producers.find(|it| it.0 == header.producer_id) else {
         return Ok(None);
@@ -168,12 +167,12 @@ fn used_token_error(key: PartitionKey) -> BrokerError {
 /// Compares a batch with the records from `base` on that retention and compaction have left.
 /// Timestamps do not count, because each attempt can have its own.
 async fn is_stored_at(
-    services: &Services,
+    plain: &Plain,
     key: PartitionKey,
     base: Offset,
     batch: Bytes,
 ) -> Result<bool, BrokerError> {
-    let partition = services.node.find_by_id(key)?.running.partition;
+    let partition = plain.node.find_by_id(key)?.running.partition;
     if *partition.high_watermark().borrow() <= base {
         return Err(not_yet_error(key));
     }

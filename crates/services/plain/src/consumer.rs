@@ -10,17 +10,16 @@ use futures::{
 };
 use quipu_coordinator::group::{GroupId, MemberId};
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, PartitionId, acl::Operation};
+use quipu_model::{Isolation, Offset, PartitionId};
 use quipu_node::{Coordinated, is_transient};
 use tokio::time::{Instant, sleep};
 
-use super::{
-    LEADER_TIMEOUT, PlainCalls, find_topic,
-    member::{PollingMember, Step, SyncMember},
+use crate::{
+    LEADER_TIMEOUT, Plain, find_topic,
+    member::{Client, PollingMember, Step, SyncMember},
     read::{PartitionRead, Read, ReadBatches, ReadFrom},
     until_stop,
 };
-use crate::api::{Services, session::Resource};
 
 /// How long a poll waits for records. A rebalance advances only between two polls.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -37,7 +36,8 @@ pub struct ConsumerToken {
     pub skips_deleted: bool,
 }
 
-type Reads = Vec<(PartitionId, ReadBatches)>;
+/// The reads of a poll, in the order of their delivery.
+pub type Reads = Vec<(PartitionId, ReadBatches)>;
 
 impl ConsumerToken {
     /// Notes that the client receives the records of a partition before `next`.
@@ -48,7 +48,7 @@ impl ConsumerToken {
 
     fn read<'a>(
         &self,
-        services: &'a Services,
+        plain: &'a Plain,
         partition: PartitionId,
         max_bytes: usize,
         max_wait: Duration,
@@ -64,11 +64,11 @@ impl ConsumerToken {
             max_bytes: max_bytes.div_ceil(sharing),
             max_wait,
         };
-        Read::new(services, request)
+        Read::new(plain, request)
     }
 
     /// Reads the partitions in turn, up to `max_bytes`. It passes over those without a leader.
-    async fn sweep(&self, services: &Services, max_bytes: usize) -> Result<Reads, BrokerError> {
+    async fn sweep(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
         let owned = &self.member.owned;
         let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
         let in_turn: Vec<_> = in_turn.map(|(partition, _)| *partition).collect();
@@ -76,9 +76,9 @@ impl ConsumerToken {
         for partitions in in_turn.chunks(MAX_CONCURRENT_READS) {
             let mut attempts = Vec::new();
             for partition in partitions {
-                let read = self.read(services, *partition, max_bytes, Duration::ZERO);
+                let read = self.read(plain, *partition, max_bytes, Duration::ZERO);
                 let key = self.member.key(*partition);
-                attempts.push(services.node.try_on_leader(key, read));
+                attempts.push(plain.node.try_on_leader(key, read));
             }
             let results = join_all(attempts).await;
             for (partition, result) in partitions.iter().zip(results) {
@@ -98,7 +98,7 @@ impl ConsumerToken {
 
     /// Returns the first partition that gets records. Fails if none does and one was not reached,
     /// so that the client tries another node.
-    async fn wait(&self, services: &Services, max_bytes: usize) -> Result<Reads, BrokerError> {
+    async fn wait(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
         if self.member.owned.is_empty() {
             sleep(POLL_TIMEOUT).await;
         }
@@ -106,9 +106,9 @@ impl ConsumerToken {
         let deadline = Instant::now() + POLL_TIMEOUT;
         let mut waits = FuturesUnordered::new();
         for &partition in self.member.owned.keys() {
-            let read = self.read(services, partition, max_bytes, POLL_TIMEOUT);
+            let read = self.read(plain, partition, max_bytes, POLL_TIMEOUT);
             let key = self.member.key(partition);
-            let reading = services.node.on_leader(key, read, deadline);
+            let reading = plain.node.on_leader(key, read, deadline);
             waits.push(async move { (partition, reading.await) });
         }
         let mut reads = Vec::new();
@@ -132,21 +132,20 @@ impl ConsumerToken {
     }
 }
 
-impl<'a> PlainCalls<'a> {
+impl Plain {
     /// Returns the first token of a consumer. It does not join yet, so a lost response leaves no
     /// member behind.
     ///
     /// # Errors
     /// Returns an error if the topic does not exist.
-    pub fn open_consumer(
-        self,
+    pub fn open_consumer<'a>(
+        &'a self,
         group: GroupId,
         topic: &'a str,
         skips_deleted: bool,
     ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
         Box::pin(async move {
-            let services = self.authorize_member(&group, topic)?;
-            let topic = find_topic(&services.node, topic, None, None).await?;
+            let topic = find_topic(&self.node, topic, None, None).await?;
             let member = PollingMember {
                 group,
                 id: MemberId::generate("poll"),
@@ -165,35 +164,34 @@ impl<'a> PlainCalls<'a> {
 
     /// Commits the offsets in a token, keeps the member in its group, and reads about `max_bytes`.
     /// The server calls [`ConsumerToken::advance`] for the records that it delivers, in the order
-    /// of the result, and charges them to the client's quota.
+    /// of the result.
     ///
     /// # Errors
     /// Returns an error if the consumer has lost its partitions, if the topic was deleted, or if an
     /// offset is out of range.
-    pub fn poll(
-        self,
-        token: ConsumerToken,
+    pub fn poll<'a>(
+        &'a self,
+        token: &'a ConsumerToken,
+        client: Client,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<(ConsumerToken, Reads), BrokerError>> {
         Box::pin(async move {
             let before = &token.member;
-            let (group, topic) = (&before.group, before.topic.as_str());
-            let services = self.authorize_member(group, topic)?;
-            let (node, last) = (&services.node, before.owned.keys().next_back().copied());
+            let topic = before.topic.as_str();
+            let (node, last) = (&self.node, before.owned.keys().next_back().copied());
             find_topic(node, topic, Some(before.topic_id), last).await?;
             let next = ConsumerToken {
-                member: self.sync(services, before.clone(), false).await?,
-                ..token
+                member: self.sync(before.clone(), client, false).await?,
+                ..*token
             };
             // Other members may wait for the next step of this one.
             if next.member.epoch != before.epoch {
                 return Ok((next, Vec::new()));
             }
-            let mut reads = until_stop(node, next.sweep(services, max_bytes)).await?;
+            let mut reads = until_stop(node, next.sweep(self, max_bytes)).await?;
             if reads.iter().all(|(_, read)| read.offsets.is_empty()) {
-                reads.extend(until_stop(node, next.wait(services, max_bytes)).await?);
+                reads.extend(until_stop(node, next.wait(self, max_bytes)).await?);
             }
-            self.authorize_member(group, topic)?;
             Ok((next, reads))
         })
     }
@@ -202,42 +200,37 @@ impl<'a> PlainCalls<'a> {
     ///
     /// # Errors
     /// Returns an error if the offsets were not committed.
-    pub fn close_consumer(self, token: ConsumerToken) -> BoxFuture<'a, Result<(), BrokerError>> {
+    pub fn close_consumer(
+        &self,
+        token: ConsumerToken,
+        client: Client,
+    ) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
             let mut member = token.member;
             let topic = member.topic.as_str();
-            let services = self.authorize_member(&member.group, topic)?;
             let last = member.owned.keys().next_back().copied();
-            match find_topic(&services.node, topic, Some(member.topic_id), last).await {
+            match find_topic(&self.node, topic, Some(member.topic_id), last).await {
                 Err(error) if error.reason == Reason::UnknownTopic => member.owned.clear(),
                 found => drop(found?),
             }
-            self.sync(services, member, true).await.map(drop)
+            self.sync(member, client, true).await.map(drop)
         })
     }
 
-    fn authorize_member(self, group: &GroupId, topic: &str) -> Result<&'a Services, BrokerError> {
-        let session = self.session;
-        session.check(Operation::Read, Resource::Group(group))?;
-        Ok(session.authorize(Operation::Read, Resource::Topic(topic))?)
-    }
-
     async fn sync(
-        self,
-        services: &Services,
+        &self,
         member: PollingMember,
+        client: Client,
         leaves: bool,
     ) -> Result<PollingMember, BrokerError> {
-        let (node, group) = (&services.node, Coordinated::Group(&member.group));
+        let (node, group) = (&self.node, Coordinated::Group(&member.group));
         let key = node.coordinator_partition(group).await?;
         let step = Step {
             member,
             leaves,
-            client_id: self.session.client_id().to_string(),
-            client_host: self.session.caller().address().to_string(),
+            client,
         };
         let deadline = Instant::now() + LEADER_TIMEOUT;
-        node.on_leader(key, SyncMember(services, step), deadline)
-            .await
+        node.on_leader(key, SyncMember(self, step), deadline).await
     }
 }
