@@ -3,8 +3,8 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
-use quipu_console::record_csv;
 use quipu_model::{TimestampMs, batch::Record};
+use quipu_notation::record_csv;
 
 use crate::json;
 

@@ -50,8 +50,8 @@ use std::{process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};
-use quipu_console::record_json as json;
 use quipu_model::units;
+use quipu_notation::record_json as json;
 use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files};
 
 /// Reuses the memory of large buffers. The system's allocator returns freed buffers to the kernel,

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, stdout};
 
-use quipu_console::Owners;
+use quipu_notation::Owners;
 
 /// The column is blank, and therefore invisible, unless an owner adds to the name of its topic.
 pub(crate) struct OwnerColumn<'a>(Option<&'a Owners>);

@@ -11,7 +11,7 @@ use quipu_client::monitor::{
     GroupDetails, GroupReport, GroupStatistics, NodeUsage, Report, Statistics, StatisticsQuery,
     Throughput, TopicStatistics,
 };
-use quipu_console::Owners;
+use quipu_notation::Owners;
 
 use crate::{
     connect::ConnectArgs,

@@ -17,8 +17,8 @@ use clap::{Args, Subcommand};
 use quipu_client::{
     Client, ErrorReason, NewTopic, PartitionDescription, PartitionExtent, Topic, TopicDescription,
 };
-use quipu_console::Owners;
 use quipu_model::{IgnoredSetting, TopicNotes, units::parse_duration};
+use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use crate::{

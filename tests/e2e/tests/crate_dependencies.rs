@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 44] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 45] = [
     ("quipu-features", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
@@ -58,9 +58,11 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 44] = [
             "quipu-model",
         ],
     ),
+    ("quipu-notation", &["quipu-client", "quipu-model"]),
     (
         "quipu-console",
         &[
+            "quipu-notation",
             "quipu-decode",
             "quipu-client",
             "quipu-resolver",
@@ -315,6 +317,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 44] = [
             "quipu-auth",
             "quipu-client",
             "quipu-console",
+            "quipu-notation",
             "quipu-decode",
             "quipu-registry",
             "quipu-resolver",

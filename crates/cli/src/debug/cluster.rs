@@ -98,7 +98,7 @@ async fn settings(client: &Client) -> Result<Value> {
 
 async fn mirrors(client: &Client) -> Result<Value> {
     let all = client.operations().mirrors().await?;
-    Ok(all.iter().map(quipu_console::mirrors::to_json).collect())
+    Ok(all.iter().map(quipu_notation::mirrors::to_json).collect())
 }
 
 async fn bucket(client: &Client) -> Result<Value> {

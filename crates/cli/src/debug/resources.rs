@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::Result;
 use futures::{StreamExt, future::LocalBoxFuture, stream};
 use quipu_client::{Client, PartitionExtent, Queue, QueueName, Topic};
-use quipu_console::Owners;
+use quipu_notation::Owners;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 

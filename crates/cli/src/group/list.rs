@@ -10,7 +10,7 @@ use quipu_client::{
     Client, Error, ErrorReason, GroupListing,
     monitor::{GroupDetails, GroupKind, GroupStatistics, StatisticsQuery},
 };
-use quipu_console::Owners;
+use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use super::{kind, listing_json};

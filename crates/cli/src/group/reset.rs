@@ -94,7 +94,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
     if let Some(StartOffset::Timestamp(time)) = args.to {
         eprintln!(
             "The time is {}.",
-            quipu_console::time_of_reset(time).map_err(anyhow::Error::msg)?
+            quipu_notation::time_of_reset(time).map_err(anyhow::Error::msg)?
         );
     }
     let requested = match &args.from_file {

@@ -8,7 +8,7 @@ use quipu_client::operations::mirrors::{
     MirrorAccess, MirrorAction, MirrorChange, MirrorState, MirrorStatus, MirroredTopicStatus,
     ReconfigureMirrorRequest,
 };
-use quipu_console::mirrors;
+use quipu_notation::mirrors;
 
 use super::source::{SourceArgs, parse_rate};
 use crate::{confirm::ConfirmArgs, connect::ConnectArgs};

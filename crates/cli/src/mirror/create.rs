@@ -11,7 +11,7 @@ use clap::Args;
 use quipu_client::operations::mirrors::{
     MirrorOptions, MirrorPlan, MirrorSpec, MirrorStart, MirrorState, MirrorStatus, PlannedTopic,
 };
-use quipu_console::mirrors;
+use quipu_notation::mirrors;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 

@@ -7,7 +7,7 @@ use quipu_client::operations::{
     Operations,
     mirrors::{PromotionReview, ReviewPromotionRequest},
 };
-use quipu_console::mirrors;
+use quipu_notation::mirrors;
 
 use super::change::Selection;
 use crate::table;

@@ -5,7 +5,7 @@ use std::io::{Write, stdout};
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use quipu_client::operations::mirrors::{MirrorState, MirrorStatus};
-use quipu_console::mirrors::{self, Lag};
+use quipu_notation::mirrors::{self, Lag};
 use serde_json::Value;
 
 use crate::{connect::ConnectArgs, table, units, values};

@@ -7,7 +7,7 @@ use quipu_client::operations::{
     Operations,
     mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus, PromotionReview},
 };
-use quipu_console::mirrors::{self, Lag};
+use quipu_notation::mirrors::{self, Lag};
 
 use super::{
     change::Selection,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::operations::mirrors::MirrorStatus;
-use quipu_console::mirrors;
+use quipu_notation::mirrors;
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, Readers};

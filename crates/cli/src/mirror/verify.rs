@@ -14,7 +14,7 @@ use quipu_client::operations::{
     Operations,
     mirrors::{MirroredPartitionStatus, VerifyMirrorRequest, VerifyMirrorResponse},
 };
-use quipu_console::mirrors::Lag;
+use quipu_notation::mirrors::Lag;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 

@@ -7,7 +7,7 @@ use clap::Args;
 use quipu_client::{
     Client, Offset, PendingRange, PendingState, Queue, QueueDescription, TimestampMs,
 };
-use quipu_console::Owners;
+use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use super::Target;

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result};
 use clap::Args;
 use quipu_client::Client;
-use quipu_console::Owners;
+use quipu_notation::Owners;
 
 use super::{Shared, list, print_warnings};
 use crate::{

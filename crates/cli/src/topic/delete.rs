@@ -5,7 +5,7 @@ use std::io::{Write, stdout};
 use anyhow::{Context, Result};
 use clap::Args;
 use quipu_client::Client;
-use quipu_console::{
+use quipu_notation::{
     Owners,
     deletion::{Before, Deletion},
 };

@@ -9,8 +9,8 @@ use std::{
 use anyhow::{Context, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::{Admin, Client, OffsetSpec, Queue, TimestampMs, Topic};
-use quipu_console::Owners;
 use quipu_model::TopicNotes;
+use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use crate::table;

@@ -4,15 +4,17 @@ use std::collections::HashMap;
 
 use quipu_client::{NewTopic, Queue, QueueName, Schema, TimestampMs};
 use quipu_model::{batch::Record, shell_word as word, units::parse_setting_value};
+use quipu_notation::{
+    deletion::{Before, Deletion},
+    record_json::ParsedRecord,
+};
 
 use crate::{
     dead_letters::{self, LetterId},
-    deletion::{Before, Deletion},
     error::{Error, Result},
     offsets,
     params::Params,
     record_form::NewRecord,
-    record_json::ParsedRecord,
     records,
     visit::Visit,
 };

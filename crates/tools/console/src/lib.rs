@@ -12,18 +12,13 @@ mod change;
 mod config;
 mod connections;
 mod dead_letters;
-pub mod deletion;
 mod error;
 mod guard;
 mod listing;
-pub mod mirrors;
 mod offsets;
-mod owners;
 mod pages;
 mod params;
-pub mod record_csv;
 mod record_form;
-pub mod record_json;
 mod records;
 mod subscriptions;
 mod topic_path;
@@ -34,8 +29,6 @@ use std::sync::Arc;
 
 use axum::{Router, middleware};
 pub use config::{ConsoleConfig, Mode};
-pub use offsets::time_of_reset;
-pub use owners::Owners;
 
 use self::visit::Console;
 

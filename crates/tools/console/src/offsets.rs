@@ -1,11 +1,9 @@
 //! Changes the committed offsets of a group.
 
-use std::{
-    collections::HashMap,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::collections::HashMap;
 
-use quipu_client::{GroupOffset, StartOffset, TimestampMs};
+use quipu_client::{GroupOffset, StartOffset};
+use quipu_notation::time_of_reset;
 use serde::Serialize;
 
 use crate::{
@@ -21,22 +19,6 @@ pub(crate) struct OffsetChange {
     /// `None` if the group has not committed an offset.
     pub(crate) from: Option<u64>,
     pub(crate) to: u64,
-}
-
-/// Returns the time to which a group is reset as text.
-///
-/// # Errors
-/// Returns a message if the time is in the future, because the group would skip all unread records.
-/// A day allows for the time zone of a plain date.
-pub fn time_of_reset(time: TimestampMs) -> std::result::Result<String, String> {
-    let text = time.to_rfc3339().unwrap_or_else(|| time.get().to_string());
-    let latest = UNIX_EPOCH.elapsed().unwrap_or_default() + Duration::from_secs(86_400);
-    if time.since(TimestampMs::new(0)) > latest {
-        return Err(format!(
-            "the time {text} is in the future: write it as @2026-11-24T10:00:00Z, or the end as latest"
-        ));
-    }
-    Ok(text)
 }
 
 /// Looks up a position in one partition of a topic, or in all.
@@ -94,17 +76,4 @@ pub(crate) async fn commit(
     let offsets = offsets.map(|(partition, offset)| GroupOffset::new(topic, *partition, *offset));
     let offsets: Vec<_> = offsets.collect();
     Ok(visit.admin().alter_group_offsets(group, &offsets).await?)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{TimestampMs, time_of_reset};
-
-    #[test]
-    fn date_without_separators_is_not_taken_for_the_end() {
-        let error = time_of_reset(TimestampMs::new(20_261_222_100_000)).unwrap_err();
-        assert!(error.contains("2612-"), "{error}");
-        let past = time_of_reset(TimestampMs::new(1_700_000_000_000)).unwrap();
-        assert!(past.starts_with("2023-11-14"), "{past}");
-    }
 }

@@ -3,12 +3,12 @@
 use base64::{Engine, prelude::BASE64_STANDARD};
 use quipu_client::StoredRecord;
 use quipu_model::shell_word as word;
+use quipu_notation::record_json::ParsedRecord;
 use serde_json::{Value, json};
 
 use crate::{
     error::{Error, Result},
     params::Params,
-    record_json::ParsedRecord,
     records::{self, Encoded, Part, SchemaChoice},
     visit::Visit,
 };

@@ -6,13 +6,13 @@ use quipu_client::{
     ErrorReason, Queue, Topic, TransactionState,
     monitor::{GroupKind, GroupReport, NodeUsage, Report, Statistics},
 };
+use quipu_notation::Owners;
 use serde::{Serialize, Serializer};
 use tokio::try_join;
 
 use crate::{
     error::Result,
     listing::{Listing, Row, SortKey},
-    owners::Owners,
     visit::Visit,
 };
 

@@ -9,13 +9,13 @@ use quipu_client::{
     monitor::{Report, Statistics, StatisticsQuery},
 };
 use quipu_model::acl::Principal;
+use quipu_notation::Owners;
 use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
 
 use crate::{
     config::{ConsoleConfig, Mode},
     connections::{Connection, Connections},
     error::{Error, Result},
-    owners::Owners,
     params::Params,
 };
 

@@ -5,13 +5,14 @@ use quipu_client::{
     monitor::{GroupKind, HistoryQuery, HistoryRange, Series},
     operations::mirrors::ReviewPromotionRequest,
 };
+use quipu_notation::mirrors;
 use serde_json::{Map, Value, json};
 
 use super::reply;
 use crate::{
     bucket::BucketView,
     error::{Error, Result},
-    mirrors, views,
+    views,
     visit::Visit,
 };
 

@@ -10,12 +10,12 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use http::{HeaderMap, StatusCode, header};
 use quipu_client::{Offset, RecordMetadata};
+use quipu_notation::record_json::ParsedRecord;
 use serde_json::{Value, json};
 
 use super::reply;
 use crate::{
     error::{Error, Result},
-    record_json::ParsedRecord,
     records::{self, Encoded, Fit, Part, SchemaChoice},
     topic_path::TopicPath,
     visit::Visit,
@@ -114,7 +114,7 @@ pub(super) async fn produce(
         // The other parameters must not suggest an encoding that does not happen.
         visit.params.accept_only(&["encode"])?;
     }
-    let mut parsed = ParsedRecord::parse_all(&super::body_text(&body)?)?;
+    let mut parsed = ParsedRecord::parse_all(&super::body_text(&body)?).map_err(Error::invalid)?;
     if parsed.is_empty() {
         return Err(Error::invalid(
             r#"the body is empty: send records such as {"value":"a"}"#,

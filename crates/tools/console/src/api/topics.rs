@@ -6,13 +6,13 @@ use axum::response::Response;
 use bytes::Bytes;
 use quipu_client::{NewTopic, Topic};
 use quipu_model::{IgnoredSetting, units::parse_setting_value};
+use quipu_notation::Owners;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{parse_body, reply};
 use crate::{
     error::{Error, Result},
-    owners::Owners,
     topic_path::TopicPath,
     views,
     visit::Visit,

@@ -5,6 +5,7 @@ use maud::{Markup, html};
 use quipu_client::operations::mirrors::{
     MirrorStatus, MirroredTopicStatus, ReviewPromotionRequest,
 };
+use quipu_notation::mirrors::{self, Lag};
 
 use super::{
     format,
@@ -12,11 +13,7 @@ use super::{
     links,
     table::{self, number, text},
 };
-use crate::{
-    mirrors::{self, Lag},
-    params::Params,
-    visit::Visit,
-};
+use crate::{params::Params, visit::Visit};
 
 const MAX_FINDINGS: usize = 20;
 

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 use quipu_client::{Assignment, EndOffset, Offset, StartOffset};
+use quipu_notation::{record_csv, record_json};
 use tokio::time::Instant;
 
 use super::{
@@ -14,7 +15,6 @@ use super::{
 };
 use crate::{
     error::{Error, Result},
-    record_csv, record_json,
     visit::Visit,
 };
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use quipu_client::SchemaVersion;
 use quipu_decode::Encoder;
+use quipu_notation::record_json::ParsedRecord;
 use serde_json::json;
 
 use super::decoding::{Part, Written, registry};
 use crate::{
     error::{Error, Result},
     params::Params,
-    record_json::ParsedRecord,
     visit::Visit,
 };
 

@@ -2,11 +2,10 @@
 
 use bytes::Bytes;
 use quipu_client::{RecordHeader, StoredRecord};
+use quipu_notation::record_json::json_record;
 use serde_json::{Value, json};
 
 use super::decoding::Fit;
-use crate::record_json::json_record;
-
 const PREVIEW_BYTES: usize = 1 << 10;
 const MAX_PREVIEW_HEADERS: usize = 16;
 

@@ -6,13 +6,13 @@ use quipu_client::{
     Assignment, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, StartOffset, StoredRecord,
 };
 use quipu_model::units::parse_duration;
+use quipu_notation::record_json::json_record;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::cursor::Cursor;
 use crate::{
     error::{Error, Result},
-    record_json::json_record,
     visit::Visit,
 };
 

@@ -1,10 +1,10 @@
 //! Writes records.
 
 use quipu_client::{Record, RecordMetadata};
+use quipu_notation::record_json::ParsedRecord;
 
 use crate::{
     error::{Error, Result},
-    record_json::ParsedRecord,
     visit::Visit,
 };
 

@@ -11,11 +11,9 @@ use quipu_model::{
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use serde_json::value::RawValue;
 
-use crate::error::Error;
-
 /// A record as it is printed. Bytes that are not UTF-8 are in the `_base64` fields.
-#[derive(Serialize)]
-pub(crate) struct JsonRecord<'a> {
+#[derive(Debug, Serialize)]
+pub struct JsonRecord<'a> {
     topic: &'a str,
     partition: u32,
     offset: u64,
@@ -29,7 +27,7 @@ pub(crate) struct JsonRecord<'a> {
     headers: Vec<JsonHeader<'a>>,
 }
 
-#[derive(Serialize)]
+#[derive(Debug, Serialize)]
 struct JsonHeader<'a> {
     key: &'a str,
     value: Option<&'a str>,
@@ -46,11 +44,8 @@ pub fn write(out: &mut impl Write, topic: &str, partition: u32, record: &Record)
     out.write_all(b"\n")
 }
 
-pub(crate) fn json_record<'a>(
-    topic: &'a str,
-    partition: u32,
-    record: &'a Record,
-) -> JsonRecord<'a> {
+/// Returns a record in the form that [`write()`] prints.
+pub fn json_record<'a>(topic: &'a str, partition: u32, record: &'a Record) -> JsonRecord<'a> {
     let (key, key_base64) = text_or_base64(record.key.as_deref());
     let (value, value_base64) = text_or_base64(record.value.as_deref());
     JsonRecord {
@@ -168,6 +163,15 @@ pub enum InvalidRecord {
     Base64(&'static str, base64::DecodeError),
 }
 
+/// The reason why a text is not a list of records.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidRecords {
+    #[error("the array is invalid: {0}")]
+    Array(serde_json::Error),
+    #[error("record {number} is invalid: {error}")]
+    Record { number: usize, error: InvalidRecord },
+}
+
 /// The parser sees a single record, so its line numbers are not those of the input.
 fn describe(error: &serde_json::Error) -> String {
     let text = match error.line() {
@@ -194,13 +198,13 @@ impl ParsedRecord {
     }
 
     /// Parses an array or a sequence of objects, each of which can span several lines.
-    pub(crate) fn parse_all(text: &[u8]) -> crate::error::Result<Vec<Self>> {
-        let invalid = |number: usize, error: InvalidRecord| {
-            Error::invalid(format_args!("record {number} is invalid: {error}"))
-        };
+    ///
+    /// # Errors
+    /// Returns an error that names the first invalid record.
+    pub fn parse_all(text: &[u8]) -> Result<Vec<Self>, InvalidRecords> {
+        let invalid = |number, error| InvalidRecords::Record { number, error };
         let objects: Vec<&RawValue> = if is_array(text) {
-            serde_json::from_slice(text)
-                .map_err(|error| Error::invalid(format_args!("the array is invalid: {error}")))?
+            serde_json::from_slice(text).map_err(InvalidRecords::Array)?
         } else {
             (1..)
                 .zip(serde_json::Deserializer::from_slice(text).into_iter())

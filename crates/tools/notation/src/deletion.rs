@@ -1,4 +1,5 @@
-//! Deletes the oldest records of a topic. `quipu topic delete-records` uses it too.
+//! The position before which the records of a topic are deleted, and what it means in each
+//! partition.
 
 use std::{collections::BTreeMap, str::FromStr};
 

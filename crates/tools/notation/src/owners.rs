@@ -62,13 +62,13 @@ impl Owners {
     }
 
     /// Returns the name that the user gave the owner.
-    pub(crate) fn name(&self, topic: &str) -> Option<&str> {
+    pub fn name(&self, topic: &str) -> Option<&str> {
         let name = self.get(topic).map(|it| it.name.as_str());
         name.filter(|name| !name.is_empty())
     }
 
     /// Returns `None` if the broker does not report the role.
-    pub(crate) fn role(&self, topic: &str) -> Option<&str> {
+    pub fn role(&self, topic: &str) -> Option<&str> {
         let is_internal = TopicName::new(topic).is_ok_and(|it| it.is_internal());
         let role = self
             .by_topic
