@@ -213,10 +213,12 @@ async fn read(
     stats: Arc<Mutex<MemberStats>>,
     mut leave: oneshot::Receiver<()>,
 ) -> Result<Vec<u32>> {
+    let tracker = consumer.tracker();
     loop {
         tokio::select! {
             chunk = consumer.next_batch() => {
                 let chunk = chunk.context("the consumer ended")??;
+                tracker.finish_batch(&chunk);
                 let now = Instant::now();
                 let mut stats = stats.lock();
                 stats.longest = stats.longest.max(now - stats.last);

@@ -130,7 +130,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     if let Some(group) = &group {
         printer.print_heading()?;
         return signals::finish_on_signal(|stop| {
-            group::run(&args, &client, group, Output::new(printer), decoding, stop)
+            group::run(&args, &client, group, printer, decoding, stop)
         })
         .await;
     }

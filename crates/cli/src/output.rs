@@ -1,5 +1,7 @@
 //! Output of records to standard output.
 
+mod handover;
+
 use std::{
     future::pending,
     io::{self, Stdout, Write, stdout},
@@ -9,6 +11,7 @@ use std::{
 use quipu_client::ConsumerBatch;
 use tokio::{io::Interest, net::unix::pipe::Sender};
 
+pub(crate) use self::handover::{Handover, Line};
 use crate::format::Printer;
 
 /// The size at which buffered records are written.

@@ -94,13 +94,15 @@ fn member(client: &Client, number: usize, ledger: &Arc<Ledger>) -> JoinHandle<()
         .unwrap();
     let ledger = Arc::clone(ledger);
     tokio::spawn(async move {
+        let tracker = consumer.tracker();
         while let Some(record) = consumer.next().await {
             let record = record.unwrap();
-            let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
+            let value = record.text().unwrap();
             let mut processed = ledger.processed.lock().unwrap();
             let (numbers, at) = processed.entry(record.partition).or_default();
             numbers.push(value.parse().unwrap());
             *at = Some(Instant::now());
+            tracker.finish(&record);
         }
     })
 }

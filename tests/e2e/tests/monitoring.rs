@@ -386,7 +386,7 @@ async fn lag_counts_assigned_partitions_without_a_commit() -> Result<()> {
         start: StartOffset::Offset(Offset::new(2)),
         ..GroupConfig::new("billing", "orders")
     })?;
-    // A batch counts as processed only when the member asks for the next one.
+    let _tracker = member.tracker();
     member.next_batch().await.context("no records")??;
     group_with(&client, "billing", |group| group.lag == 3).await?;
     let described = run(&broker, "group describe billing --json", "")?;
@@ -405,6 +405,7 @@ async fn groups_with_one_client_id_have_their_own_lag_without_a_commit() -> Resu
             start: StartOffset::Offset(Offset::new(offset)),
             ..GroupConfig::new(group, "orders")
         })?;
+        let _tracker = member.tracker();
         member.next_batch().await.context("no records")??;
         members.push(member);
         // A leader tells only those starts apart that have a second between them.

@@ -25,6 +25,7 @@ async fn consumer_fails_and_member_starts_again() -> Result<()> {
     let all = Assignment::new("t", 0, StartOffset::Earliest);
     consumer.assign([all]).await?;
     let mut member = client.group_consumer(GroupConfig::new("g", "t"))?;
+    let _tracker = member.tracker();
     assert_eq!(consumer.recv().await.context("ended")??.text()?, "old");
     assert_eq!(member.next().await.context("ended")??.text()?, "old");
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use quipu_client::{Client, GroupConfig, GroupConsumer, StartOffset};
+use quipu_client::{Client, GroupConfig, GroupConsumer, RecordTracker, StartOffset};
 use quipu_model::headers;
 use quipu_storage::io::{Clock, SystemClock};
 use tokio::time::{Instant, timeout};
@@ -19,6 +19,7 @@ pub(super) struct Reader {
     client: Client,
     group: String,
     consumer: GroupConsumer,
+    tracker: RecordTracker,
 }
 
 pub(super) fn encode_due(due: Duration) -> [u8; 16] {
@@ -39,10 +40,11 @@ impl Reader {
         // The end of a partition could be looked up after the first record.
         config.start = StartOffset::Timestamp(SystemClock::default().now());
         let mut consumer = client.group_consumer(config)?;
+        let tracker = consumer.tracker();
         let joining = async {
             while consumer.assignment().len() < partitions {
                 if let Ok(Some(batch)) = timeout(JOIN_POLL_INTERVAL, consumer.next_batch()).await {
-                    batch?;
+                    tracker.finish_batch(&batch?);
                 }
             }
             anyhow::Ok(())
@@ -54,6 +56,7 @@ impl Reader {
             client,
             group,
             consumer,
+            tracker,
         })
     }
 
@@ -73,6 +76,7 @@ impl Reader {
                 }
                 received += 1;
             }
+            self.tracker.finish_batch(&batch);
         }
         Ok(latencies)
     }

@@ -4,24 +4,31 @@ use std::{collections::HashMap, pin::pin, time::Duration};
 
 use anyhow::{Result, ensure};
 use futures::FutureExt;
-use quipu_client::{Client, ClientConfig, GroupConfig, GroupConsumer, GroupDescription, Offset};
+use quipu_client::{
+    Client, ClientConfig, ConsumerBatch, GroupConfig, GroupConsumer, GroupDescription, Offset,
+    RecordTracker, StartOffset,
+};
 use quipu_options::ReadArgs;
 use tokio::time::Instant;
 
 use super::decoding::Decoding;
 use crate::{
-    output::{self, Output},
+    format::Printer,
+    output::{self, Handover, Line},
     signals::Stop,
 };
 
 /// If no record arrives for this time, the command checks whether it has reached the end.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest time for one batch. The group could not rebalance meanwhile, and would at last
+/// remove the member.
+const MAX_BATCH_TIME: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(
     args: &ReadArgs,
     client: &Client,
     group: &str,
-    out: Output,
+    printer: Printer,
     decoding: Decoding,
     stop: Stop,
 ) -> Result<()> {
@@ -31,6 +38,7 @@ pub(super) async fn run(
         true => None,
         false => Some(ends(args, client).await?),
     };
+    let out = Handover::new(printer, stop.clone())?;
     let mut consumer = client.group_consumer(GroupConfig {
         start: args.from,
         consumer: args.consumer_config(),
@@ -130,7 +138,7 @@ async fn read(
     group: &str,
     consumer: &mut GroupConsumer,
     ends: Option<Ends>,
-    (mut out, mut decoding): (Output, Decoding),
+    (mut out, mut decoding): (Handover, Decoding),
     mut stop: Stop,
 ) -> Result<()> {
     let mut partitions: Vec<_> = ends
@@ -143,6 +151,7 @@ async fn read(
     let mut closed = pin!(output::closed());
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut failures = Failures::new(args);
+    let tracker = consumer.tracker();
     while left > 0 && !stop.is_requested() {
         let chunk = match consumer.next_batch().now_or_never() {
             Some(chunk) => chunk,
@@ -170,22 +179,38 @@ async fn read(
         failures.since = None;
         let count =
             usize::try_from(left).map_or(chunk.records.len(), |left| left.min(chunk.records.len()));
-        let Some(first) = chunk.records.first() else {
-            continue;
-        };
-        // Records count as processed only after they are written. If the write fails, the group
-        // reads them again.
-        consumer.mark_processed(&chunk.topic, chunk.partition, first.offset);
+        chunk.records.truncate(count);
         decoding.apply(&mut chunk, count).await?;
-        out.print(&chunk, count)?;
-        out.flush()?;
-        // The position lies after the markers that follow the batch, so they do not count as lag.
-        let unprinted = chunk.records.get(count).map(|record| record.offset);
-        if let Some(next) = unprinted.or_else(|| consumer.position(&chunk.topic, chunk.partition)) {
-            consumer.mark_processed(&chunk.topic, chunk.partition, next);
+        print(&mut out, &mut chunk, &tracker, &stop)?;
+        left -= (count - chunk.records.len()) as u64;
+        if let Some(next) = chunk.records.first().filter(|_| !stop.is_requested()) {
+            let next = StartOffset::Offset(next.offset);
+            consumer.seek(&chunk.topic, chunk.partition, next).await?;
         }
-        left -= count as u64;
     }
+    Ok(())
+}
+
+/// Finishes the records that the reader takes, and leaves the others in the batch.
+fn print(
+    out: &mut Handover,
+    batch: &mut ConsumerBatch,
+    tracker: &RecordTracker,
+    stop: &Stop,
+) -> Result<()> {
+    let mut rest = std::mem::take(&mut batch.records).into_iter();
+    let deadline = Instant::now() + MAX_BATCH_TIME;
+    while rest.len() > 0 && !stop.is_requested() && Instant::now() < deadline {
+        let taken = out.pass(rest.as_slice().iter().map(|record| Line {
+            topic: &batch.topic,
+            partition: batch.partition,
+            record,
+        }))?;
+        batch.records.extend(rest.by_ref().take(taken));
+        tracker.finish_batch(batch);
+        batch.records.clear();
+    }
+    batch.records.extend(rest);
     Ok(())
 }
 

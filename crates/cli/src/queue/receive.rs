@@ -1,22 +1,17 @@
 //! `quipu queue receive` and `claim`.
 
-use std::{
-    io::{self, Write, stdout},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use anyhow::Result;
 use clap::{Args, ValueEnum};
-use futures::{StreamExt, TryStreamExt, stream::FuturesUnordered};
-use quipu_client::{
-    ConsumerRecord, Message, Offset, Receiver, ReceiverConfig, SettleFuture, StoredRecord,
-};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream::FuturesUnordered};
+use quipu_client::{Message, Offset, Receiver, ReceiverConfig, SettleFuture, StoredRecord};
 use tokio::time::sleep;
 
 use super::Target;
 use crate::{
     format::{Format, Printer},
-    output,
+    output::{self, Handover, Line},
     signals::{Stop, finish_on_signal},
     units::parse_timeout,
 };
@@ -101,9 +96,11 @@ pub(super) async fn run(args: ReceiveArgs) -> Result<()> {
     };
     let mut receiver = queue.receiver(config).await?;
     finish_on_signal(|stop| async move {
-        let received = receive(&args, &mut receiver, first_wait, stop).await;
+        let mut held = Held::new(args.format, args.action, stop.clone())?;
+        let received = receive(&args, &mut receiver, &mut held, first_wait, stop).await;
+        let settled = held.release().await;
         receiver.close().await?;
-        received
+        settled.and(received)
     })
     .await
 }
@@ -111,10 +108,10 @@ pub(super) async fn run(args: ReceiveArgs) -> Result<()> {
 async fn receive(
     args: &ReceiveArgs,
     receiver: &mut Receiver,
+    held: &mut Held,
     mut wait: Duration,
     mut stop: Stop,
 ) -> Result<()> {
-    let mut settling = FuturesUnordered::<SettleFuture>::new();
     let mut closed = std::pin::pin!(output::closed());
     let mut left = args.count.unwrap_or(usize::MAX);
     while left > 0 {
@@ -122,16 +119,22 @@ async fn receive(
             biased;
             () = stop.requested() => break,
             () = &mut closed => break,
-            Some(settled) = settling.next() => settled?,
+            Some(settled) = held.settling.next() => settled?,
             message = receiver.recv() => {
-                settling.push(print_and_settle(message?, args.format, args.action).await?);
-                (left, wait) = (left - 1, args.wait);
+                held.add(message?);
+                while held.unprinted.len() < left.min(held.out.step_size())
+                    && let Some(message) = receiver.recv().now_or_never()
+                {
+                    held.add(message?);
+                }
+                (left, wait) = (left - held.unprinted.len(), args.wait);
+                held.print()?;
             }
             // A settlement can release further messages.
-            () = sleep(wait), if !args.follow && settling.is_empty() => break,
+            () = sleep(wait), if !args.follow && held.settling.is_empty() => break,
         }
     }
-    Ok(settling.try_collect().await?)
+    Ok(())
 }
 
 pub(super) async fn claim(args: ClaimArgs) -> Result<()> {
@@ -139,43 +142,83 @@ pub(super) async fn claim(args: ClaimArgs) -> Result<()> {
     let message = queue
         .claim(args.partition, Offset::new(args.offset))
         .await?;
-    let settling = print_and_settle(message, args.format, args.action).await?;
-    Ok(settling.await?)
-}
-
-/// Starts to settle a message after it is printed. Requeues it if it cannot be printed.
-async fn print_and_settle(
-    message: Message,
-    format: Format,
-    action: Action,
-) -> Result<SettleFuture> {
-    if let Err(error) = print(message.record.clone(), format) {
-        message.requeue().await?;
-        return Err(error.into());
-    }
-    Ok(match action {
-        Action::Accept => message.accept(),
-        Action::Retry => message.retry(None, "retried on the command line"),
-        Action::Reject => message.reject("rejected on the command line"),
-        Action::Requeue => message.requeue(),
+    finish_on_signal(|stop| async move {
+        let mut held = Held::new(args.format, args.action, stop)?;
+        held.add(message);
+        let printed = held.print();
+        held.release().await.and(printed)
     })
+    .await
 }
 
-fn print(record: ConsumerRecord, format: Format) -> io::Result<()> {
-    let stored = StoredRecord {
-        offset: record.offset,
-        timestamp: record.timestamp,
-        key: record.key,
-        value: record.value,
-        headers: record.headers,
-    };
-    let mut line = Vec::new();
-    let printer = Printer {
-        topics: false,
-        format,
-        timestamps: false,
-    };
-    printer.write(&mut line, &record.topic, record.partition, &stored)?;
-    stdout().write_all(&line)?;
-    stdout().flush()
+/// The messages that the command has received, until they are settled.
+struct Held {
+    out: Handover,
+    action: Action,
+    unprinted: VecDeque<Unprinted>,
+    settling: FuturesUnordered<SettleFuture>,
+}
+
+struct Unprinted {
+    message: Message,
+    record: StoredRecord,
+}
+
+impl Held {
+    fn new(format: Format, action: Action, stop: Stop) -> Result<Self> {
+        let printer = Printer {
+            topics: false,
+            format,
+            timestamps: false,
+        };
+        Ok(Self {
+            out: Handover::new(printer, stop)?,
+            action,
+            unprinted: VecDeque::new(),
+            settling: FuturesUnordered::new(),
+        })
+    }
+
+    fn add(&mut self, mut message: Message) {
+        let received = &mut message.record;
+        let record = StoredRecord {
+            offset: received.offset,
+            timestamp: received.timestamp,
+            key: received.key.take(),
+            value: received.value.take(),
+            headers: std::mem::take(&mut received.headers),
+        };
+        self.unprinted.push_back(Unprinted { message, record });
+    }
+
+    /// Prints the messages, and starts to settle those that the reader takes.
+    fn print(&mut self) -> Result<()> {
+        while !self.unprinted.is_empty() {
+            let taken = self.out.pass(self.unprinted.iter().map(|it| Line {
+                topic: &it.message.record.topic,
+                partition: it.message.record.partition,
+                record: &it.record,
+            }))?;
+            if taken == 0 {
+                break;
+            }
+            for Unprinted { message, .. } in self.unprinted.drain(..taken) {
+                self.settling.push(match self.action {
+                    Action::Accept => message.accept(),
+                    Action::Retry => message.retry(None, "retried on the command line"),
+                    Action::Reject => message.reject("rejected on the command line"),
+                    Action::Requeue => message.requeue(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Requeues what the reader has not taken, and waits for all settlements.
+    async fn release(mut self) -> Result<()> {
+        let unprinted = self.unprinted.into_iter();
+        self.settling
+            .extend(unprinted.map(|it| it.message.requeue()));
+        Ok(self.settling.try_collect().await?)
+    }
 }

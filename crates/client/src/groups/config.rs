@@ -64,9 +64,8 @@ pub trait RebalanceListener: Send + Sync + 'static {
     /// Called after the last records of these partitions are returned. The partitions move to other
     /// members after the returned future completes.
     ///
-    /// All returned records count as processed, because the application has already asked for the
-    /// next one. With a [`RecordTracker`](crate::RecordTracker), the member first waits for the
-    /// unfinished ones. The automatic commit follows this call.
+    /// With a [`RecordTracker`](crate::RecordTracker), the member first waits for the unfinished
+    /// records. The automatic commit follows this call.
     fn on_partitions_revoked<'a>(&'a self, partitions: &'a [TopicPartition]) -> BoxFuture<'a, ()> {
         let _ = partitions;
         Box::pin(std::future::ready(()))
@@ -96,8 +95,7 @@ pub struct GroupConfig {
     pub start: StartOffset,
     /// How often the offsets of processed records are committed. Default: 1 s.
     ///
-    /// A record counts as processed when the application asks for the next one, unless a
-    /// [`RecordTracker`](crate::RecordTracker) says which records are finished. With a longer
+    /// A [`RecordTracker`](crate::RecordTracker) must say which records are finished. With a longer
     /// interval, more records are processed again after a crash. With `None`, only
     /// [`GroupConsumer::commit`](crate::GroupConsumer::commit) and similar methods commit them.
     pub auto_commit_interval: Option<Duration>,

@@ -19,15 +19,13 @@ use tokio::{
 use super::{
     config::{GroupConfig, TopicPartition},
     membership::{Command, Event, MembershipManager},
-    owned::RecordId,
     positions::{GroupPositions, PositionTracker},
     progress::Progress,
-    tracker::RecordTracker,
+    tracker::{RecordTracker, Records},
 };
 use crate::{
     Consumer, ConsumerBatch, ConsumerRecord, ConsumerStatistics, Result, StartOffset,
     cluster::Cluster,
-    consumer::ReadPosition,
     error::{Error, ErrorReason},
 };
 
@@ -48,10 +46,10 @@ const MAX_HANDLER_COST: u128 = 64;
 /// every [`GroupConfig::auto_commit_interval`], when a partition moves to another member, and by
 /// [`GroupConsumer::close`]. After a crash, records since the last commit are processed again.
 ///
-/// Say which records are processed with [`GroupConsumer::tracker`]. **Without a tracker, a record
-/// counts as processed as soon as the application asks for the next one, commits or closes.** The
-/// adapters of a `Stream` that read ahead, such as `for_each_concurrent`, `buffered` and `chunks`,
-/// then commit unfinished records. So does a `close` after a handler has failed.
+/// Only the application finishes a record: with a [tracker](GroupConsumer::tracker), with the
+/// tokens of [`GroupConsumer::partitions`], or with its own [commit](GroupConsumer::commit) if
+/// automatic commits are off. Neither the next read nor `close` does. With automatic commits, a
+/// read without a tracker fails.
 ///
 /// # Rebalances
 ///
@@ -103,28 +101,9 @@ pub struct GroupConsumer {
     pub(super) events: mpsc::UnboundedReceiver<Event>,
     commands: mpsc::UnboundedSender<Command>,
     membership: Option<JoinHandle<()>>,
-    /// The partition of the last returned record, and the offset after it. It counts as processed
-    /// when the application asks for more.
-    last_returned: Option<ReadPosition>,
     has_tracker: bool,
+    has_asked_for_tracker: bool,
     pub(super) is_finished: bool,
-}
-
-/// What the consumer returns: a record or a batch.
-trait Records {
-    fn ids(&self) -> impl Iterator<Item = RecordId>;
-}
-
-impl Records for ConsumerRecord {
-    fn ids(&self) -> impl Iterator<Item = RecordId> {
-        std::iter::once((self.offset, self.timestamp))
-    }
-}
-
-impl Records for ConsumerBatch {
-    fn ids(&self) -> impl Iterator<Item = RecordId> {
-        self.records.iter().map(|it| (it.offset, it.timestamp))
-    }
 }
 
 impl GroupConsumer {
@@ -155,14 +134,14 @@ impl GroupConsumer {
             events,
             commands,
             membership: Some(tokio::spawn(membership.run())),
-            last_returned: None,
             has_tracker: false,
+            has_asked_for_tracker: false,
             is_finished: false,
         })
     }
 
-    /// Returns the handle that marks records as finished. Each record that the consumer returns
-    /// after the first call counts as processed only after [`RecordTracker::finish`].
+    /// Returns the handle that marks records as finished. Take it before the first read. No commit
+    /// then passes a record before [`RecordTracker::finish`].
     ///
     /// [`GroupConsumer::commit_offset`] and [`GroupConsumer::positions`] ignore the tracker.
     #[must_use = "nothing is committed until the tracker finishes records"]
@@ -212,7 +191,6 @@ impl GroupConsumer {
     /// example because a partition has moved to another member. Also returns an error, once, if the
     /// member has lost a partition with processed records that were not committed.
     pub async fn commit(&mut self) -> Result<()> {
-        self.mark_last_processed();
         self.progress.commit_and_report().await
     }
 
@@ -238,9 +216,9 @@ impl GroupConsumer {
     /// them.
     ///
     /// From then on, only further marks advance this partition, until [`GroupConsumer::seek`],
-    /// [`GroupConsumer::rewind`] or its next assignment. In a partition without a mark, returned
-    /// records count as processed. To prevent that, mark the offset of its first record before you
-    /// ask for the next one.
+    /// [`GroupConsumer::rewind`] or its next assignment. In a partition without a mark,
+    /// [`GroupConsumer::commit`] includes all returned records. To prevent that, mark the offset of
+    /// its first record. Marks do not replace the tracker that automatic commits need.
     pub fn mark_processed(&mut self, topic: &str, partition: u32, next: Offset) {
         self.positions
             .update(&(topic.into(), partition), |it| it.mark(next));
@@ -287,24 +265,18 @@ impl GroupConsumer {
         let assigned = timeout(time, self.await_assignment(topic, partition)).await;
         assigned.unwrap_or_else(|_| Err(self.not_assigned(topic, partition)))?;
         self.consumer.seek(topic, partition, start).await?;
-        let position = self.position(topic, partition);
-        let partition = (topic.into(), partition);
-        let last = self.last_returned.take_if(|last| last.0 == partition);
-        self.mark_last_processed();
-        // In one step, so that no commit passes a record that is to be read again.
-        self.positions.update(&partition, |it| {
-            if let Some((_, next)) = last {
-                it.advance(next);
-            }
-            if let Some(position) = position {
-                it.seek(position);
-            }
-        });
+        if let Some(position) = self.position(topic, partition) {
+            self.positions
+                .update(&(topic.into(), partition), |it| it.seek(position));
+        }
         Ok(())
     }
 
-    /// Returns the next record. Without a [tracker](Self::tracker), all earlier records count as
-    /// processed. Returns `None` after the group could not be joined.
+    /// Returns the next record. Returns `None` after the group could not be joined.
+    ///
+    /// # Errors
+    /// With automatic commits and no [tracker](Self::tracker), the first call returns an error, and
+    /// later ones return `None`.
     ///
     /// # Cancel safety
     /// This method is cancel safe. If it is cancelled, no record is lost.
@@ -312,8 +284,7 @@ impl GroupConsumer {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Returns the records of the next batch. Without a [tracker](Self::tracker), all earlier
-    /// records count as processed. Returns `None` after the group could not be joined.
+    /// Returns the records of the next batch, and is otherwise like [`GroupConsumer::recv`].
     ///
     /// # Cancel safety
     /// This method is cancel safe. If it is cancelled, no record is lost.
@@ -345,11 +316,10 @@ impl GroupConsumer {
     /// Returns an error if the offsets are not available within the request timeout. Call it again
     /// before reading on.
     pub async fn rewind(&mut self) -> Result<()> {
-        self.last_returned = None;
         self.positions.rewind(&mut self.consumer).await
     }
 
-    /// Leaves the group. Before that, commits like [`GroupConsumer::commit`], unless
+    /// Leaves the group. Before that, commits the finished records, unless
     /// [`GroupConfig::auto_commit_interval`] is `None`.
     ///
     /// With an [`instance_id`](GroupConfig::instance_id), the member keeps its partitions for the
@@ -380,8 +350,6 @@ impl GroupConsumer {
                 event = self.events.recv(), if !self.is_finished => event,
                 _ = is_elsewhere => return Err(self.not_assigned(topic, partition)),
             };
-            // The event can end the ownership to which the last record belongs.
-            self.mark_last_processed();
             self.apply_event(event).map_or(Ok(()), Err)?;
         }
         Ok(())
@@ -394,19 +362,21 @@ impl GroupConsumer {
         ))
     }
 
-    pub(super) fn mark_last_processed(&mut self) {
-        if let Some((partition, next)) = self.last_returned.take() {
-            self.positions.update(&partition, |it| it.advance(next));
-        }
+    fn tracker_missing(&self) -> Error {
+        Error::invalid(format_args!(
+            "the consumer of group {:?} commits automatically, but cannot know which records are finished: add `let tracker = consumer.tracker();` before the first read, and `tracker.finish(&record);` after the work on each record, or set `auto_commit_interval` to `None` and call `commit`",
+            self.progress.group()
+        ))
     }
 
     fn on_returned(&mut self, records: &impl Records) {
-        match self.consumer.last_read() {
-            Some((partition, next)) if self.has_tracker => {
-                self.positions
-                    .update(&partition, |it| it.begin(records.ids(), next));
-            }
-            last => self.last_returned = last,
+        if let Some((partition, next)) = self.consumer.last_read() {
+            self.positions
+                .update(&partition, |it| match self.has_tracker {
+                    true => it.begin(records.ids(), next),
+                    // Only a commit of the application can store this.
+                    false => it.advance(next),
+                });
         }
         self.progress.on_record_returned();
     }
@@ -417,7 +387,11 @@ impl GroupConsumer {
         cx: &mut Context<'_>,
         read: impl FnOnce(&mut Consumer, &mut Context<'_>) -> Poll<Option<Result<T>>>,
     ) -> Poll<Option<Result<T>>> {
-        self.mark_last_processed();
+        if !self.has_tracker && self.config.auto_commit_interval.is_some() {
+            // An application that only logs errors must not spin.
+            let is_first = !std::mem::replace(&mut self.has_asked_for_tracker, true);
+            return Poll::Ready(is_first.then(|| Err(self.tracker_missing())));
+        }
         charge_for_handler(self.progress.on_poll(), cx);
         while !self.is_finished
             && let Poll::Ready(event) = self.events.poll_recv(cx)

@@ -34,7 +34,6 @@ impl GroupConsumer {
     ///
     /// `examples/concurrent.rs` is a complete program.
     pub fn partitions(&mut self) -> Partitions<'_> {
-        self.mark_last_processed();
         let mut partitions = Partitions {
             member: self,
             lanes: HashMap::new(),

@@ -197,15 +197,19 @@ impl Progress {
         }
     }
 
-    pub(super) fn finish(&self, partition: &TopicPartition, record: RecordId) {
+    pub(super) fn finish(
+        &self,
+        partition: &TopicPartition,
+        records: impl Iterator<Item = RecordId> + Clone,
+    ) {
         if let Some(state) = self.partitions.lock().get_mut(partition) {
-            state.finish(record);
+            records.clone().for_each(|it| state.finish(it));
             if state.first_unfinished().is_none() {
                 self.drained.notify_waiters();
             }
         }
         if let Some(state) = self.lost.lock().get_mut(partition) {
-            state.finish(record);
+            records.for_each(|it| state.finish(it));
         }
     }
 

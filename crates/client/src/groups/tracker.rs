@@ -1,9 +1,26 @@
 //! The handle with which an application says which records it has finished.
 
-use std::sync::Arc;
+use std::{iter, sync::Arc};
 
 use super::{config::TopicPartition, owned::RecordId, progress::Progress};
-use crate::{ConsumerRecord, Result};
+use crate::{ConsumerBatch, ConsumerRecord, Result};
+
+/// What the consumer returns: a record or a batch.
+pub(super) trait Records {
+    fn ids(&self) -> impl Iterator<Item = RecordId> + Clone;
+}
+
+impl Records for ConsumerRecord {
+    fn ids(&self) -> impl Iterator<Item = RecordId> + Clone {
+        iter::once((self.offset, self.timestamp))
+    }
+}
+
+impl Records for ConsumerBatch {
+    fn ids(&self) -> impl Iterator<Item = RecordId> + Clone {
+        self.records.iter().map(|it| (it.offset, it.timestamp))
+    }
+}
 
 /// Marks the records of a [`GroupConsumer`](crate::GroupConsumer) as finished, in any order and
 /// from any task. [`GroupConsumer::tracker`](crate::GroupConsumer::tracker) returns it, and it is
@@ -26,12 +43,16 @@ impl RecordTracker {
     /// Marks a record as finished. This sends no request. It has no effect if the record is already
     /// finished, or if its partition has moved to another member.
     ///
-    /// The topic, the partition, the offset and the timestamp identify the record. For a batch, use
-    /// [`ConsumerBatch::into_records`](crate::ConsumerBatch::into_records).
+    /// The topic, the partition, the offset and the timestamp identify the record.
     pub fn finish(&self, record: &ConsumerRecord) {
         let partition = (Arc::clone(&record.topic), record.partition);
-        self.progress
-            .finish(&partition, (record.offset, record.timestamp));
+        self.progress.finish(&partition, record.ids());
+    }
+
+    /// Marks the records of a batch as finished, like [`RecordTracker::finish`].
+    pub fn finish_batch(&self, batch: &ConsumerBatch) {
+        let partition = (Arc::clone(&batch.topic), batch.partition);
+        self.progress.finish(&partition, batch.ids());
     }
 
     /// Returns a token that finishes the record later. Unlike the record, it keeps no fetched
@@ -66,6 +87,7 @@ pub struct RecordToken {
 impl RecordToken {
     /// Marks the record as finished. This sends no request.
     pub fn finish(self) {
-        self.progress.finish(&self.partition, self.record);
+        self.progress
+            .finish(&self.partition, iter::once(self.record));
     }
 }

@@ -24,15 +24,20 @@ pub(crate) async fn filled_broker(partitions: u32) -> Arc<Broker> {
     broker
 }
 
+/// Starts a member that has a tracker.
 pub(crate) fn member(broker: &Arc<Broker>, change: impl FnOnce(&mut GroupConfig)) -> GroupConsumer {
     let mut config = GroupConfig::new("g", TOPIC);
     change(&mut config);
-    broker.client().group_consumer(config).unwrap()
+    let mut consumer = broker.client().group_consumer(config).unwrap();
+    drop(consumer.tracker());
+    consumer
 }
 
+/// Receives and finishes records.
 pub(crate) async fn receive(consumer: &mut GroupConsumer, count: usize) {
+    let tracker = consumer.tracker();
     for _ in 0..count {
-        consumer.recv().await.unwrap().unwrap();
+        tracker.finish(&consumer.recv().await.unwrap().unwrap());
     }
 }
 
@@ -161,4 +166,41 @@ async fn record_from_before_a_lost_session_does_not_pass_a_mark() {
     sleep(Duration::from_secs(10)).await;
     consumer.close().await.unwrap();
     assert_eq!(committed(&broker).await.iter().sum::<u64>(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn automatic_commits_without_a_tracker_refuse_the_first_read() {
+    let broker = filled_broker(1).await;
+    for is_batch in [false, true] {
+        let config = GroupConfig::new("g", TOPIC);
+        let mut consumer = broker.client().group_consumer(config).unwrap();
+        let error = match is_batch {
+            true => consumer.next_batch().await.unwrap().unwrap_err(),
+            false => consumer.recv().await.unwrap().unwrap_err(),
+        };
+        let line = "let tracker = consumer.tracker();";
+        assert!(error.to_string().contains(line), "{error}");
+        assert!(consumer.recv().await.is_none());
+        consumer.close().await.unwrap();
+        assert_eq!(committed(&broker).await, [0; 0]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_automatic_commits_only_a_commit_finishes_records() {
+    let broker = filled_broker(1).await;
+    let config = GroupConfig {
+        auto_commit_interval: None,
+        ..GroupConfig::new("g", TOPIC)
+    };
+    let mut consumer = broker.client().group_consumer(config).unwrap();
+    for offset in 0..5 {
+        consumer.recv().await.unwrap().unwrap();
+        if offset == 1 {
+            consumer.commit().await.unwrap();
+        }
+    }
+    idle(&mut consumer).await;
+    consumer.close().await.unwrap();
+    assert_eq!(committed(&broker).await, [2]);
 }

@@ -29,7 +29,8 @@ async fn first_calls(broker: &Arc<Broker>, between: impl Fn()) -> Result<()> {
     let mut member = broker
         .client()
         .group_consumer(GroupConfig::new("g", TOPIC))?;
-    assert!(member.recv().await.unwrap().is_ok());
+    let tracker = member.tracker();
+    tracker.finish(&member.recv().await.unwrap().unwrap());
     member.close().await?;
 
     between();

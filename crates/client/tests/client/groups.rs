@@ -44,7 +44,9 @@ async fn member(broker: &Arc<Broker>) -> (GroupConsumer, ListenerEvents) {
         listener: Some(Arc::new(EventListener(event_sender))),
         ..GroupConfig::new("g", TOPIC)
     };
-    (broker.client().group_consumer(config).unwrap(), events)
+    let mut consumer = broker.client().group_consumer(config).unwrap();
+    drop(consumer.tracker());
+    (consumer, events)
 }
 
 async fn expect_event(events: &mut ListenerEvents, what: &str) {
@@ -54,8 +56,9 @@ async fn expect_event(events: &mut ListenerEvents, what: &str) {
 
 async fn value(consumer: &mut GroupConsumer) -> String {
     let record = timeout(TEST_TIMEOUT, consumer.next()).await.unwrap();
-    let value = record.unwrap().unwrap().value.unwrap();
-    String::from_utf8(value.to_vec()).unwrap()
+    let record = record.unwrap().unwrap();
+    consumer.tracker().finish(&record);
+    record.text().unwrap().to_owned()
 }
 
 #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use quipu_client::{
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
-    commits::{committed, filled_broker, idle, member},
+    commits::{committed, filled_broker, idle, member, receive},
     fake::TOPIC,
 };
 
@@ -131,7 +131,7 @@ impl RebalanceListener for FailsOnce {
 async fn start_of_the_listener_overrides_the_commit_also_after_an_error() {
     let broker = filled_broker(1).await;
     let mut earlier = member(&broker, |_| {});
-    earlier.recv().await.unwrap().unwrap();
+    receive(&mut earlier, 1).await;
     earlier.close().await.unwrap();
     let mut consumer = member(&broker, |it| {
         it.listener = Some(Arc::new(FailsOnce::default()))

@@ -219,12 +219,16 @@ async fn process(
     consumer: &mut GroupConsumer,
     commands: &mut watch::Receiver<Command>,
 ) -> bool {
+    let tracker = consumer.tracker();
     loop {
         tokio::select! {
             biased;
             _ = commands.changed() => return true,
             record = consumer.next() => match record {
-                Some(Ok(record)) => context.process(&record),
+                Some(Ok(record)) => {
+                    context.process(&record);
+                    tracker.finish(&record);
+                }
                 Some(Err(error)) => context.observations.load.note(format!("a member failed: {error:#}")),
                 None => return false,
             },

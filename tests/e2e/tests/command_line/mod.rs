@@ -8,6 +8,7 @@ mod housekeeping;
 mod input;
 mod names;
 mod offsets;
+mod pipes;
 mod profiles;
 mod redrive;
 mod schemas;

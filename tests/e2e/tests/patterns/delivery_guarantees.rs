@@ -42,9 +42,8 @@ pub async fn run(client: &Client) -> Result<(Vec<String>, Vec<String>)> {
 
 fn consumer(client: &Client, group: &str) -> Result<GroupConsumer> {
     let config = GroupConfig {
-        // This example commits explicitly. By default, a record counts as processed when the next
-        // one is requested, and the offsets are committed every second. This is at-least-once
-        // delivery.
+        // This example commits explicitly. By default, the records that a tracker has finished are
+        // committed every second.
         auto_commit_interval: None,
         ..GroupConfig::new(group, "letters")
     };

@@ -58,8 +58,10 @@ pub async fn run(client: &Client) -> Result<HashMap<String, u64>> {
 
     let mut parts: HashMap<String, HashMap<Vec<u8>, u64>> = HashMap::new();
     let mut consumer = client.group_consumer(GroupConfig::new("sums", "results"))?;
+    let (tracker, mut collected) = (consumer.tracker(), Vec::new());
     while let Some(record) = consumer.next().await {
         let record = record?;
+        collected.push(tracker.token(&record));
         let task = String::from_utf8(record.key.unwrap_or_default().to_vec())?;
         let square = str::from_utf8(record.value.as_deref().unwrap_or_default())?.parse()?;
         let part = record
@@ -69,6 +71,8 @@ pub async fn run(client: &Client) -> Result<HashMap<String, u64>> {
         let results = parts.entry(task).or_default();
         results.insert(part.unwrap_or_default().to_vec(), square);
         if results.len() == PARTS {
+            // The parts are only in memory, so none is finished before its task is complete.
+            collected.into_iter().for_each(|token| token.finish());
             break;
         }
     }

@@ -19,12 +19,14 @@ pub async fn run(client: &Client) -> Result<Vec<(&'static str, Vec<String>)>> {
     // still receives all retained records.
     for subscriber in ["shop-window", "statistics"] {
         let mut consumer = client.group_consumer(GroupConfig::new(subscriber, "prices"))?;
+        let tracker = consumer.tracker();
         let mut prices = Vec::new();
         while prices.len() < 3
             && let Some(record) = consumer.next().await
         {
-            let price = record?.value.unwrap_or_default();
-            prices.push(String::from_utf8(price.to_vec())?);
+            let record = record?;
+            prices.push(record.text()?.to_owned());
+            tracker.finish(&record);
         }
         consumer.close().await?;
         all_prices.push((subscriber, prices));

@@ -50,6 +50,7 @@ async fn running_group_drops_only_the_offsets_of_a_topic_that_it_has_left() -> R
     }
     let client = Client::connect(ClientConfig::new(fronts.broker.grpc())).await?;
     let mut member = client.group_consumer(GroupConfig::new("native", "new"))?;
+    let _tracker = member.tracker();
     member.next().await.context("ended")??;
     let refused = fronts.cli("group delete-offsets native --topic new --yes");
     assert!(refused.unwrap_err().to_string().contains("unsubscribe"));

@@ -63,6 +63,7 @@ async fn a_command_warns_of_the_partitions_of_other_members() -> Result<()> {
     broker.client_ok(&["produce", "t"], b"a\n")?;
     let client = Client::connect(broker.grpc()).await?;
     let mut member = client.group_consumer(GroupConfig::new("g", "t"))?;
+    let _tracker = member.tracker();
     member.recv().await.unwrap()?;
     let output = broker.client(&["consume", "t", "--group", "g"], b"")?;
     let said = String::from_utf8(output.stderr)?;
@@ -96,8 +97,11 @@ async fn read_recreated_topic(by_standby: bool) -> Result<()> {
     };
     let mut member = client.group_consumer(config.clone())?;
     let next = async |member: &mut GroupConsumer| {
+        let tracker = member.tracker();
         let batch = tokio::time::timeout(Duration::from_secs(120), member.next_batch()).await?;
-        anyhow::Ok(batch.unwrap()?.records[0].offset.get())
+        let batch = batch.unwrap()?;
+        tracker.finish_batch(&batch);
+        anyhow::Ok(batch.records[0].offset.get())
     };
     assert_eq!(next(&mut member).await?, 1);
     if by_standby {

@@ -80,9 +80,11 @@ impl Group {
 
     async fn run_member(self: &Arc<Self>, mut dice: Dice) {
         for _restart in 0..3 {
+            let program = dice.below(4);
             let config = GroupConfig {
+                // Only the programs with a tracker can commit automatically.
                 auto_commit_interval: Some(dice.millis(&[100, 1000, 20_000]))
-                    .filter(|_| !dice.one_in(4)),
+                    .filter(|_| program >= 2 && !dice.one_in(4)),
                 max_poll_interval: dice.millis(&[3000, 300_000]),
                 rebalance_timeout: dice.millis(&[2000, 300_000]),
                 consumer: dice.consumer_config(),
@@ -90,7 +92,7 @@ impl Group {
             };
             let mut consumer = self.broker.client().group_consumer(config).unwrap();
             let until = Instant::now() + dice.millis(&[500, 8000, 25_000]);
-            match dice.below(4) {
+            match program {
                 0 => self.one_by_one(&mut consumer, until, dice.fork()).await,
                 1 => self.with_marks(&mut consumer, until, dice.fork()).await,
                 _ => self.concurrently(&mut consumer, until, dice.fork()).await,

@@ -30,7 +30,10 @@ async fn committed_offsets_pass_markers_and_aborted_records() {
         ..GroupConfig::new(GROUP, "out")
     };
     let mut member = fixture.client.group_consumer(config).unwrap();
-    assert_eq!(next(&mut member).await, "a");
+    let tracker = member.tracker();
+    let record = member.recv().await.unwrap().unwrap();
+    assert_eq!(record.text().unwrap(), "a");
+    tracker.finish(&record);
     member.commit().await.unwrap();
     assert_eq!(fixture.committed().await, 2);
 

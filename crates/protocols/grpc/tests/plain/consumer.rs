@@ -178,6 +178,7 @@ async fn a_group_shares_its_partitions_with_a_member_of_the_rust_client() {
         .unwrap();
     let config = quipu_client::GroupConfig::new("billing", "orders");
     let mut member = rust.group_consumer(config).unwrap();
+    let _tracker = member.tracker();
     let sharing = eventually(async || {
         let polled = client.poll(&consumer, 0).await.unwrap();
         consumer = polled.consumer;

@@ -80,9 +80,11 @@ async fn producers_and_consumers_need_only_write_or_read() {
         );
     }
     let join = || {
-        reader
-            .group_consumer(GroupConfig::new(GROUP, TOPIC))
-            .unwrap()
+        let config = GroupConfig {
+            auto_commit_interval: None,
+            ..GroupConfig::new(GROUP, TOPIC)
+        };
+        reader.group_consumer(config).unwrap()
     };
     assert!(
         promptly(join().recv())
@@ -197,6 +199,7 @@ async fn token_expiry_loses_and_repeats_no_record() {
     let mut member = client
         .group_consumer(GroupConfig::new("billing", TOPIC))
         .unwrap();
+    let tracker = member.tracker();
     let (sender, mut processed) = mpsc::unbounded_channel();
     let handler = move |work: Arc<Work>| {
         ready(
@@ -225,15 +228,9 @@ async fn token_expiry_loses_and_repeats_no_record() {
                 .unwrap(),
             value
         );
-        assert_eq!(
-            promptly(member.recv())
-                .await
-                .unwrap()
-                .unwrap()
-                .value
-                .unwrap(),
-            value
-        );
+        let record = promptly(member.recv()).await.unwrap().unwrap();
+        tracker.finish(&record);
+        assert_eq!(record.value.unwrap(), value);
         assert_eq!(promptly(processed.recv()).await.unwrap().unwrap(), value);
         member.commit().await.unwrap();
         sent += 1;

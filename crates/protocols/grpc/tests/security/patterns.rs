@@ -33,6 +33,7 @@ async fn pattern_follows_the_acls_of_its_member() {
     let mut config = GroupConfig::new(GROUP, TOPIC);
     (config.topics, config.pattern) = (Vec::new(), Some(".*".to_owned()));
     let mut consumer = ada.group_consumer(config).unwrap();
+    let _tracker = consumer.tracker();
     promptly(wait_for_only(&mut consumer, TOPIC)).await;
     bob.admin().describe_group(GROUP).await.unwrap();
 

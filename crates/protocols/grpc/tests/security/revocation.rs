@@ -117,6 +117,7 @@ async fn running_clients_report_a_revocation_as_permanent() {
         let mut member = client
             .group_consumer(GroupConfig::new(GROUP, TOPIC))
             .unwrap();
+        let _tracker = member.tracker();
         member.recv().await.unwrap().unwrap();
         let mut receiver = queue(&client)
             .receiver(ReceiverConfig::default())

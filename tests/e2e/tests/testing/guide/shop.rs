@@ -74,11 +74,14 @@ async fn many_records() -> Result<()> {
 /// Returns the amounts of the next orders that the group has not processed.
 async fn bill(client: &Client, count: usize) -> Result<Vec<u64>> {
     let mut consumer = client.group_consumer(GroupConfig::new("billing", "orders"))?;
+    let tracker = consumer.tracker();
     let mut billed = Vec::new();
     while billed.len() < count
         && let Some(record) = consumer.recv().await
     {
-        billed.push(record?.json::<Order>()?.cents);
+        let record = record?;
+        billed.push(record.json::<Order>()?.cents);
+        tracker.finish(&record);
     }
     consumer.close().await?;
     Ok(billed)
