@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use futures::future::try_join_all;
-use quipu_client::{Client, ProducerId, Record, SequencedProducer, partition_for_key};
+use quipu_client::{Client, ErrorReason, ProducerId, Record, SequencedProducer, partition_for_key};
 use tokio::time::sleep;
 use tokio_postgres::{Client as Database, Row, Transaction};
 
@@ -137,8 +137,11 @@ async fn publish(producers: &[SequencedProducer], topic: &str, rows: &[Row]) -> 
     let records: Vec<_> = rows.iter().map(record).collect();
     let first: i64 = rows[0].get("sequence");
     let producer = &producers[partition(&rows[0]) as usize];
-    producer.send(first as u64, &records).await?;
-    Ok(())
+    match producer.send(first as u64, &records).await {
+        // The partition has stored a batch with these numbers, but cannot show its records.
+        Err(error) if error.is(ErrorReason::DuplicateSequence) => Ok(()),
+        sent => Ok(sent.map(drop)?),
+    }
 }
 
 fn text<'a>(row: &'a Row, column: &str) -> &'a [u8] {

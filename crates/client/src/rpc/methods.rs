@@ -73,6 +73,7 @@ services! {
     }
     log = "Log" {
         PRODUCE = "Produce"(ProduceRequest) -> ProduceResponse;
+        FETCH = "Fetch"(FetchRequest) -> FetchResponse;
         LIST_OFFSETS = "ListOffsets"(ListOffsetsRequest) -> ListOffsetsResponse;
         INIT_PRODUCER_ID = "InitProducerId"(InitProducerIdRequest) -> InitProducerIdResponse;
     }

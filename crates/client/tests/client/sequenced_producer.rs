@@ -65,14 +65,51 @@ async fn batch_resent_after_process_kill_is_stored_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_duplicate_is_recognized() {
+async fn a_sequence_that_the_partition_has_forgotten_is_refused() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     let producer = restarted_producer(&broker, new_id(&broker).await);
     for n in 0..7 {
         send(&producer, n, &["a"]).await.unwrap();
     }
-    assert_eq!(send(&producer, 0, &["a"]).await.unwrap(), None);
+    let refused = send(&producer, 0, &["a"]).await.unwrap_err();
+    assert!(refused.is(ErrorReason::OutOfOrderSequence), "{refused}");
+    assert_eq!(refused.outcome(), Outcome::Indefinite);
     assert_eq!(broker.values(0).len(), 7);
+}
+
+#[tokio::test(start_paused = true)]
+async fn other_records_at_a_used_sequence_are_refused() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let producer = restarted_producer(&broker, new_id(&broker).await);
+    let record = || Record::new(TOPIC).key(b"k").value(b"a");
+    producer.send(0, &[record(), record()]).await.unwrap();
+    for other in [
+        record().value(b"b"),
+        record().key(b"l"),
+        record().headers(&[("h", None)]),
+    ] {
+        let refused = producer.send(0, &[record(), other]).await.unwrap_err();
+        assert!(refused.is(ErrorReason::OutOfOrderSequence), "{refused}");
+        assert_eq!(refused.outcome(), Outcome::Definite);
+    }
+    let shorter = producer.send(0, &[record()]).await.unwrap_err();
+    assert!(shorter.is(ErrorReason::OutOfOrderSequence), "{shorter}");
+    let repeated = producer.send(0, &[record(), record()]).await;
+    assert_eq!(repeated.unwrap(), Some(Offset::ZERO));
+    assert_eq!(broker.values(0), ["a", "a"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repetition_of_deleted_records_is_an_error_of_its_own() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Normal);
+    let producer = restarted_producer(&broker, new_id(&broker).await);
+    send(&producer, 0, &["a"]).await.unwrap();
+    broker.trim(0, 1);
+    let unknown = send(&producer, 0, &["a"]).await.unwrap_err();
+    assert!(unknown.is(ErrorReason::DuplicateSequence), "{unknown}");
+    assert_eq!(unknown.outcome(), Outcome::Indefinite);
+    let next = send(&producer, 1, &["b"]).await;
+    assert_eq!(next.unwrap(), Some(Offset::new(1)));
 }
 
 #[tokio::test(start_paused = true)]

@@ -93,8 +93,22 @@ impl Log for Services {
         Ok(response)
     }
 
-    async fn fetch(&self, _: Request<FetchRequest>) -> Result<Response<FetchResponse>, Status> {
-        Err(Status::unimplemented("clients send a streaming request"))
+    async fn fetch(
+        &self,
+        request: Request<FetchRequest>,
+    ) -> Result<Response<FetchResponse>, Status> {
+        let request = request.into_inner();
+        let read = self.0.read(&FetchStreamRequest {
+            topic: request.topic,
+            partition: request.partition,
+            offset: request.offset,
+            ..FetchStreamRequest::default()
+        });
+        let (batches, _) = read.map_err(|error| status(error.reason(), error.retryable))?;
+        Ok(Response::new(FetchResponse {
+            batches,
+            ..FetchResponse::default()
+        }))
     }
 
     async fn fetch_records(
