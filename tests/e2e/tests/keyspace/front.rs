@@ -207,7 +207,7 @@ fn held_node_serves_only_the_keys_that_the_previous_release_reads() {
     Wire::open(address).expect("INCR a; PERSIST a; LPUSH b 1", ":5; :1; :1");
     broker.kill().unwrap();
     let held = Launch::dev(&dir.path().join("data")).prelude(HOLD).start();
-    assert!(format!("{:#}", held.unwrap_err()).contains("has used feature level 12"));
+    assert!(format!("{:#}", held.unwrap_err()).contains("has used feature level 13"));
 }
 
 /// A script on the only thread of the runtime would let at most one entry pass for each run.
