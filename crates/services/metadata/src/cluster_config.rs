@@ -58,6 +58,10 @@ pub struct ClusterConfig {
     pub(crate) replication_factor: Option<u32>,
     pub auto_create_topics: Option<bool>,
     pub may_delete_topics: bool,
+    /// Whether the leader alone acknowledges a batch that a Kafka client sends with `acks=1`.
+    pub allows_leader_acks: bool,
+    /// The time after which unused offsets of a group expire. `None` keeps them.
+    pub offsets_retention: Option<Duration>,
     catch_up_rate: Option<NonZeroU64>,
     pub compaction_rate: Option<u64>,
     /// The memory of the keyspace on its leader.
@@ -148,6 +152,8 @@ impl ClusterConfig {
             replication_factor: None,
             auto_create_topics: None,
             may_delete_topics: false,
+            allows_leader_acks: false,
+            offsets_retention: None,
             catch_up_rate: None,
             compaction_rate: None,
             keyspace_bytes: None,

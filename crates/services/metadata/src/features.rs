@@ -13,6 +13,8 @@ pub const UPGRADE_ADVICE: &str =
 /// The level of this version. Increase it for each new kind of record.
 pub const FEATURE_LEVEL: u32 = 13;
 
+/// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
+pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
 /// The level of the setting `producer.id.expiration.ms`.
 pub(crate) const PRODUCER_EXPIRY_LEVEL: u32 = 12;
 /// The level of the setting `schema.validate.new.schemas`.

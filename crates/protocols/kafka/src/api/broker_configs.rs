@@ -109,6 +109,7 @@ fn cluster_setting(client: &Client, setting: ClusterSetting) -> Option<Setting> 
             name if name.ends_with(".ratio") => ConfigType::Double,
             "default.replication.factor"
             | "num.partitions"
+            | "offsets.retention.minutes"
             | "producer.id.expiration.ms"
             | "message.max.bytes"
             | "log.segment.bytes"

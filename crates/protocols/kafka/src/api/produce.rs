@@ -52,7 +52,9 @@ pub(crate) async fn produce(
     let acks = match request.acks {
         -1 => Ok(Acks::All),
         0 => Ok(Acks::None),
-        1 => Ok(Acks::Leader),
+        1 if client.session.operations().config().allows_leader_acks => Ok(Acks::Leader),
+        // Several clients send this by default, and the protocol allows a broker to do more.
+        1 => Ok(Acks::All),
         _ => Err(ErrorCode::InvalidRequiredAcks),
     };
     let id = request

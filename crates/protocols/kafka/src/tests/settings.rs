@@ -303,3 +303,28 @@ fn brokers_describe_their_rack_and_accept_the_usual_defaults() {
         assert_eq!(inherited["local.retention.ms"], "60000");
     });
 }
+
+#[tokio::test]
+async fn acks_one_waits_for_the_majority_unless_the_cluster_allows_less() {
+    let node = Node::start(|_| {}, KafkaConfig::default()).await;
+    let mut client = connect(node.address).await;
+    client.create("orders").await;
+    for (setting, all, leader) in [(None, 1, 0), (Some("true"), 1, 1), (Some("false"), 2, 1)] {
+        if setting.is_some() {
+            let name = "quipu.kafka.leader.acks.enable";
+            assert_eq!(client.change_in((BROKER, ""), name, SET, setting).await, 0);
+        }
+        client.produce(1, 1, "orders", batch("a")).await;
+        assert_eq!(error_and_offset(client.receive().await.1).0, 0);
+        let mut http = connect(node.broker.addresses().http).await.stream;
+        let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+        http.write_all(request).await.unwrap();
+        let mut metrics = String::new();
+        http.read_to_string(&mut metrics).await.unwrap();
+        for (acks, count) in [("all", all), ("leader", leader)] {
+            let line = format!("quipu_produce_latency_seconds_count{{acks=\"{acks}\"}} {count}\n");
+            assert!(metrics.contains(&line), "{setting:?}: {line}{metrics}");
+        }
+    }
+    node.broker.shutdown().await.unwrap();
+}

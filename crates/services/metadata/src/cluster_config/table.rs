@@ -6,7 +6,7 @@ use std::{collections::HashMap, num::NonZeroU64, ops::RangeInclusive, time::Dura
 use super::{BucketConfig, ClusterConfig, MAX_PARTITIONS, MAX_REPLICATION_FACTOR};
 use crate::features::{
     BUCKET_LEVEL, CLAIMS_LEVEL, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, LAX_SCHEMAS_LEVEL,
-    OPERATIONS_LEVEL, PRODUCER_EXPIRY_LEVEL,
+    OPERATIONS_LEVEL, PRODUCER_EXPIRY_LEVEL, SAFE_DEFAULTS_LEVEL,
 };
 
 const I64_MAX: u64 = i64::MAX as u64;
@@ -67,6 +67,12 @@ pub(super) const SETTINGS: &[Setting] = &[
         set: |it, text| number(text, PARTITIONS).map(|value| it.partitions = Some(value as u32)),
     },
     Setting {
+        name: "offsets.retention.minutes",
+        default: "-1",
+        level: SAFE_DEFAULTS_LEVEL,
+        set: |it, text| minutes_or_never(text).map(|value| it.offsets_retention = value),
+    },
+    Setting {
         name: ClusterConfig::PRODUCER_EXPIRY,
         default: "604800000",
         level: PRODUCER_EXPIRY_LEVEL,
@@ -112,6 +118,12 @@ pub(super) const SETTINGS: &[Setting] = &[
         default: "900000",
         level: OPERATIONS_LEVEL,
         set: |it, text| delay_or_never(text).map(|value| it.healing_delay = value),
+    },
+    Setting {
+        name: "quipu.kafka.leader.acks.enable",
+        default: "false",
+        level: SAFE_DEFAULTS_LEVEL,
+        set: |it, text| switch(text).map(|value| it.allows_leader_acks = value),
     },
     Setting {
         name: ClusterConfig::KEYSPACE_BYTES,
@@ -189,6 +201,12 @@ fn delay(text: &str) -> Parsed<Duration> {
 
 fn delay_or_never(text: &str) -> Parsed<Option<Duration>> {
     (text != "-1").then(|| delay(text)).transpose()
+}
+
+fn minutes_or_never(text: &str) -> Parsed<Option<Duration>> {
+    let minutes = (text != "-1").then(|| number(text, 1..=i32::MAX as u64));
+    let minutes = minutes.transpose().map_err(|it| it + " minutes, or -1")?;
+    Ok(minutes.map(Duration::from_mins))
 }
 
 fn switch(text: &str) -> Parsed<bool> {
