@@ -90,7 +90,6 @@ instances_of() {
 
 # write TOPIC RECORDS OPTION...: writes each record to the next partition, and prints a report.
 write() { "$quipu" bench produce --topic "$1" --records "$2" --record-size 1024 --batch-bytes 1024 --json "${@:3}"; }
-write_singly() { write "$1" "$2" --outstanding 1 --linger-ms 0; }
 
 # latency NAME: prints a latency of a report, such as p50, in milliseconds.
 latency() { grep -o "\"$1\":[0-9.]*" | awk -F: '{ printf "%.2f", $2 }' || true; }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use quipu_model::{
     TimestampMs,
-    batch::{BatchBuilder, BatchHeader, Compression},
+    batch::{BatchBuilder, Compression},
 };
 
 /// The timestamp of all records: the year 2100, so that retention by age never deletes them.
@@ -41,14 +41,4 @@ pub fn batch(values: &[Vec<u8>], compression: Compression) -> Result<Bytes> {
 /// Returns the errors of [`batch`].
 pub fn plain(record_bytes: usize, count: usize) -> Result<Bytes> {
     batch(&values(record_bytes, count), Compression::None)
-}
-
-/// Returns the largest [`plain`] batch that is not longer than `limit` bytes.
-///
-/// # Errors
-/// Returns the errors of [`batch`].
-pub fn largest(record_bytes: usize, limit: usize) -> Result<Bytes> {
-    let value = vec![0; record_bytes];
-    let one = BatchBuilder::record_size(None, Some(&value), &[]);
-    plain(record_bytes, (limit - BatchHeader::LEN) / one)
 }
