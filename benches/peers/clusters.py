@@ -20,6 +20,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 CACHE = HERE.parent.parent / "target/peers"
 KAFKA, NATS = f"Kafka {tools.KAFKA}", f"NATS {tools.NATS}"
 START_TIMEOUT = 180
+PASSWORD = "a password of this benchmark"
 # The options of Kafka's start script.
 BROKER_JVM = [
     "-Xms1G", "-Xmx1G", "-XX:+UseG1GC", "-XX:MaxGCPauseMillis=20",
@@ -47,6 +48,7 @@ class Setup(NamedTuple):
     disk_mb_s: float
     rtt_ms: float
     link_mbit_s: float = 0
+    tls: bool = False
 
 
 @functools.cache
@@ -171,16 +173,29 @@ class Cluster:
 
     def start_quipu(self, binary: pathlib.Path) -> None:
         advertised = [self.behind_link(it) for it in self.inner]
+        secure, admin = list[str](), list[str]()
+        if self.setup.tls:
+            self.run(binary, "cert", "init", self.folder / "certs", "--node=127.0.0.1")
+            (self.folder / "password").write_text(PASSWORD)
+            secure = [f"--certs-dir={self.folder}/certs/nodes/127.0.0.1", f"--admin-password-file={self.folder}/password"]
+            admin = [f"--certs-dir={self.folder}/certs/users/admin"]
         self.start([
             [
                 binary, "server", f"--node-id={index + 1}", f"--voters={voters(advertised)}", f"--data-dir={self.folder}/{index}",
                 f"--grpc-listen={self.inner[index]}", f"--advertised-grpc={advertised[index]}",
                 f"--kafka-listen={address}", f"--kafka-advertise={self.behind_link(address)}",
-                f"--http-listen={self.http[index]}", "--console=full",
+                f"--http-listen={self.http[index]}", "--console=full", *secure,
             ]
             for index, address in enumerate(self.clients)
         ])  # fmt: skip
-        self.run(binary, "cluster", "status", "--wait=1m", "--broker", ",".join(self.inner))
+        self.run(binary, "cluster", "status", "--wait=1m", "--broker", ",".join(self.inner), *admin)
+
+    def light_client(self) -> list[object]:
+        """Returns the start of a command of the light client."""
+        command: list[object] = [program("light"), f"-broker={self.clients[0]}"]
+        if self.setup.tls:
+            return ["env", f"QUIPU_PASSWORD={PASSWORD}", *command, "-tls", f"-ca={self.folder}/certs/ca.crt", "-user=admin"]
+        return command
 
     def start_kafka(self) -> None:
         nodes, majority = self.setup.nodes, self.setup.nodes // 2 + 1

@@ -28,6 +28,7 @@ class Scenario:
     # The figures in the chart. The first one also shows when a peer is warm.
     headline: tuple[str, ...] = dataclasses.field(default=("MB/s", "p99 ms"), compare=False)
     peers: tuple[str, ...] = ("quipu", "kafka")
+    tls: bool = False
     # `--set` changes the remaining fields. 0 turns a limit or a delay off.
     nodes: int = 3
     partitions: int = 48
@@ -40,6 +41,7 @@ class Scenario:
     batch: int = 15
     request: int = 4
     behind_s: float = 0.0
+    members: int = 20
     fetchers: int = 1
     streams: int = 3
     fast_batches: int = 0
@@ -49,7 +51,7 @@ class Scenario:
         return [*shape, f"-requests={self.rate / self.batch / self.request}"]
 
     def setup(self) -> Setup:
-        return Setup(self.nodes, self.sync_ms, self.disk_mb_s, self.rtt_ms)
+        return Setup(self.nodes, self.sync_ms, self.disk_mb_s, self.rtt_ms, tls=self.tls)
 
 
 @dataclasses.dataclass
@@ -69,7 +71,7 @@ class Turn:
         shape = [f"-partitions={self.scenario.partitions}", f"-replicas={self.scenario.nodes}"]
         if self.cluster.name == NATS:
             shape += [f"-streams={self.scenario.streams}", f"-fast-batches={bool(self.scenario.fast_batches)}"]
-        return [program("light"), f"-broker={self.cluster.clients[0]}", f"-topic={self.topic}", *shape, *flags, command]
+        return [*self.cluster.light_client(), f"-topic={self.topic}", *shape, *flags, command]
 
     def light(self, command: str, *flags: str) -> str:
         return self.cluster.run(*self.light_command(command, *flags))
@@ -144,6 +146,11 @@ def catch_up(turn: Turn) -> Figures:
     half = dataclasses.replace(turn.scenario, rate=round(peak["records/s"] / 2))
     flags = [*half.light_flags(), f"-behind={behind}s", f"-duration={3 * behind}s"]
     return {"peak MB/s": peak["MB/s"]} | turn.write(lambda: last_json(turn.light("catch-up", *flags)), turn.create_files())
+
+
+def rebalance(turn: Turn) -> Figures:
+    turn.create_files()
+    return last_json(turn.light("rebalance", f"-members={turn.scenario.members}", f"-duration={turn.seconds / 3}s"))
 
 
 def java_producer(turn: Turn) -> Figures:
@@ -285,5 +292,7 @@ ON_REQUEST = {
     "transactions": Scenario("Java's transactions", transactions, ("one record, 64 producers, transactions/s",), nodes=1, partitions=1),
     "beside-readers": Scenario("Single records beside readers", beside_readers, peers=("quipu",), nodes=1, partitions=4),
     "beside-replay": Scenario("Batches beside a cold replay", beside_replay, ("p99 ms beside a cold replay",), nodes=1, partitions=16, rate=60_000),
+    "rebalance": Scenario("A member joins and leaves", rebalance, ("longest ms while a member joins",), nodes=1, partitions=60),
+    "tls": Scenario("One broker with TLS", light, peers=("quipu",), tls=True, nodes=1, partitions=16),
     "quorum-queue": Scenario("A quorum queue", quorum_queue, ("one channel with prefetch 256, messages/s",), ("rabbitmq",), nodes=1),
 }

@@ -1,5 +1,5 @@
-// Measures a quorum queue of RabbitMQ in the scenarios one-by-one and latency of the program
-// `queues`. Prints the figures as JSON.
+// Measures a quorum queue of RabbitMQ: the rate of single messages, and their latency.
+// Prints the figures as JSON.
 package main
 
 import (

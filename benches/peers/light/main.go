@@ -146,6 +146,8 @@ func main() {
 		}
 	case "catch-up":
 		check(json.NewEncoder(os.Stdout).Encode(catchUp(admin, connect(client, eventually(settled)))))
+	case "rebalance":
+		check(json.NewEncoder(os.Stdout).Encode(rebalance(client)))
 	case "replay":
 		replay(count(admin))
 	case "paced":
@@ -172,7 +174,7 @@ func main() {
 	case "delete":
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
-		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, replay, paced, brokers, "+
-			"settings, configure, probe, state, count, delete or link", flag.Arg(0))
+		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, rebalance, replay, paced, "+
+			"brokers, settings, configure, probe, state, count, delete or link", flag.Arg(0))
 	}
 }
