@@ -5,6 +5,10 @@
 //! advances the high watermark and notifies the waiting callers. openraft's own path (I/O
 //! forwarder, core and state machine worker) takes three more task switches and follows later.
 
+#[cfg(test)]
+mod tests;
+mod votes;
+
 use std::{
     fmt::Debug,
     io,
@@ -20,7 +24,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
 };
 use prometheus_client::metrics::counter::Counter;
-use quipu_model::{LogId, Offset, RaftIndex};
+use quipu_model::{LogId, Offset, RaftIndex, Vote};
 use quipu_storage::{ControlKind, LogEntry, Payload, ReadError, Reservation};
 use tokio::{runtime::Handle, sync::oneshot};
 
@@ -31,8 +35,8 @@ use crate::{
     protocol::{
         pending_append::PendingAppend,
         type_config::{
-            EntryToAppend, Membership, RaftEntry, RaftLogId, RaftVote, TypeConfig, control,
-            from_entry_info, from_log_entry, from_raft_id, from_raft_vote, is_sole_voter,
+            EntryToAppend, Membership, Proposal, RaftEntry, RaftLogId, RaftVote, TypeConfig,
+            control, from_entry_info, from_log_entry, from_raft_id, from_raft_vote, is_sole_voter,
             to_log_entry, to_raft_id, to_raft_vote,
         },
     },
@@ -52,6 +56,8 @@ pub(crate) struct LogStore {
     replica: Arc<Replica>,
     /// Whether this node is the only voter according to the last appended entry.
     sole_voter: bool,
+    /// The last vote that this instance has stored. It leads only by such a vote.
+    vote: Option<Vote>,
     timing: Arc<Timing>,
     clock: Arc<Clock>,
     completions: Arc<Completions>,
@@ -65,6 +71,7 @@ impl LogStore {
         Self {
             replica,
             sole_voter,
+            vote: None,
             timing: Arc::default(),
             clock: Clock::new(),
             completions: Arc::default(),
@@ -86,6 +93,33 @@ impl LogStore {
             appends,
             clock,
             ..self
+        }
+    }
+
+    /// Checks an entry that this replica has proposed, before it follows `previous` in the log.
+    fn assert_may_append(&self, previous: Option<LogId>, entry: &RaftEntry) {
+        let (key, id) = (self.replica.log.key(), from_raft_id(&entry.log_id));
+        let leads = self.vote == Some(votes::of_leader(self.replica.node, id.term));
+        match &entry.payload {
+            EntryPayload::Normal(Proposal::Batch {
+                pending_append: Some(_),
+                ..
+            }) => {
+                assert!(
+                    leads,
+                    "{key} appends its own batch {id} without an election: its vote is {:?}",
+                    self.vote
+                );
+                assert!(
+                    previous.is_some_and(|it| it.term == id.term),
+                    "{key} appends its own batch {id} before the first entry of its term, after {previous:?}"
+                );
+            }
+            EntryPayload::Membership(members) => assert!(
+                !leads || members.voter_ids().next().is_some(),
+                "{key} proposes the membership {id}, which has no voter"
+            ),
+            EntryPayload::Normal(_) | EntryPayload::Blank => {}
         }
     }
 }
@@ -146,10 +180,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let (log, next) = (&self.replica.log, from_raft_vote(vote));
         let stored = log.vote();
         assert!(
-            stored.is_none_or(|it| it.term <= next.term),
+            stored.is_none_or(|it| votes::may_replace(it, next)),
             "{} stores {next:?} after {stored:?}",
             log.key()
         );
+        self.vote = Some(next);
         let (tx, rx) = oneshot::channel();
         let done = Box::new(move |result| drop(tx.send(result)));
         log.save_vote(next, done).map_err(io::Error::other)?;
@@ -172,13 +207,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter();
+        let state = self.replica.log.state();
         let mut appending = PreparedAppend {
             entries: Vec::with_capacity(entries.size_hint().0),
             pending_appends: Vec::new(),
             reservation: Vec::new(),
-            end: self.replica.log.state().end_offset,
+            end: state.end_offset,
         };
         for entry in entries {
+            let previous = appending.entries.last().map(|it| it.id).or(state.last);
+            self.assert_may_append(previous, &entry);
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.sole_voter = is_sole_voter(self.replica.node.get(), membership);
             }
@@ -232,6 +270,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if last.map(|id| id.index) >= state.last.map(|id| id.index) {
             return Ok(());
         }
+        let applied = self.replica.applied.lock().last.as_ref().map(from_raft_id);
+        assert!(
+            applied.map(|id| id.index) <= last.map(|id| id.index),
+            "{} truncates its log after {last:?}, but has applied {applied:?}",
+            self.replica.log.key()
+        );
         // The truncated entries may include the membership that set this flag. `false` is always
         // safe, but slower.
         self.sole_voter = false;
@@ -435,95 +479,5 @@ impl EntryInfos {
                 Some(Err(error))
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use openraft::storage::RaftLogStorage as _;
-    use openraft::{EntryPayload, RaftLogReader as _, entry::RaftEntry as _, storage::IOFlushed};
-    use quipu_model::{Offset, TopicConfig};
-    use quipu_storage::io::FaultyDisk;
-
-    use super::LogStore;
-    use crate::{
-        log::replica::Replica,
-        protocol::{
-            pending_append::{PendingAppend, ProposalFailure},
-            type_config::{Membership, Proposal, RaftEntry, RaftLogId},
-        },
-        tests::{NODE, key, open, plain_batch},
-    };
-
-    #[tokio::test]
-    async fn cancelled_batch_becomes_blank_entry_without_offset() {
-        let store = open(Arc::new(FaultyDisk::new(1)));
-        let log = store
-            .create_partition(key(), TopicConfig::default())
-            .unwrap();
-        let replica = Replica::load(NODE, Arc::clone(&store), Arc::clone(&log)).unwrap();
-        let mut log_store = LogStore::new(Arc::clone(&replica), &Membership::default());
-        let pending_appends: Vec<_> = (0..3).map(|_| PendingAppend::new()).collect();
-        pending_appends[1].cancel(ProposalFailure::Refused { leader: None });
-        let entries: Vec<RaftEntry> = pending_appends
-            .iter()
-            .zip(0..)
-            .map(|(pending_append, index)| {
-                let batch = plain_batch(4);
-                let reservation = log.reserve(batch.bytes().len() as u64).unwrap();
-                let proposal = Proposal::Batch {
-                    batch,
-                    pending_append: Some(Arc::clone(pending_append)),
-                    reservation: Some(reservation),
-                };
-                RaftEntry::new_normal(RaftLogId::new(1.into(), index), proposal)
-            })
-            .collect();
-        log_store.append(entries, IOFlushed::noop()).await.unwrap();
-
-        let mut reader = log_store.get_log_reader().await;
-        let kept = reader.try_get_log_entries(..).await.unwrap();
-        let blank = |entry: &RaftEntry| matches!(entry.payload, EntryPayload::Blank);
-        assert_eq!(
-            kept.iter().map(blank).collect::<Vec<_>>(),
-            [false, true, false]
-        );
-        assert_eq!(log.state().end_offset, Offset::new(8));
-        let outcomes = pending_appends
-            .iter()
-            .map(|pending_append| pending_append.settle(None).unwrap());
-        assert_eq!(
-            outcomes.collect::<Vec<_>>(),
-            [
-                Ok(Offset::ZERO),
-                Err(ProposalFailure::Refused { leader: None }),
-                Ok(Offset::new(4))
-            ]
-        );
-    }
-
-    #[tokio::test]
-    async fn reading_purged_entries_returns_nothing() {
-        let store = open(Arc::new(FaultyDisk::new(1)));
-        let log = store
-            .create_partition(key(), TopicConfig::default())
-            .unwrap();
-        let replica = Replica::load(NODE, Arc::clone(&store), Arc::clone(&log)).unwrap();
-        let mut log_store = LogStore::new(Arc::clone(&replica), &Membership::default());
-        let entry = |index| RaftEntry::new_blank(RaftLogId::new(1.into(), index));
-        let entries: Vec<RaftEntry> = (0..9).map(entry).collect();
-        log_store.append(entries, IOFlushed::noop()).await.unwrap();
-        log_store.purge(RaftLogId::new(1.into(), 4)).await.unwrap();
-        let mut reader = log_store.get_log_reader().await;
-        let mut count = async |start| {
-            reader
-                .limited_get_log_entries(start, 9)
-                .await
-                .unwrap()
-                .len()
-        };
-        assert_eq!([count(3).await, count(4).await, count(5).await], [0, 0, 4]);
     }
 }

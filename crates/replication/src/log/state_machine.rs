@@ -70,6 +70,17 @@ impl StateMachine {
         });
     }
 
+    /// Readers rely on this. A damaged log is exempt, because it serves none.
+    fn assert_committed_is_stored(&self) {
+        let (log, committed) = (&self.replica.log, self.replica.high_watermark());
+        let end = log.state().end_offset;
+        assert!(
+            committed <= end || log.damage().is_some(),
+            "{} has the high watermark {committed}, beyond the end {end} of its log",
+            log.key()
+        );
+    }
+
     /// Durably replaces this log by the one that was copied for a snapshot, unless this log already
     /// contains the snapshot's last entry.
     async fn install_copied_log(
@@ -87,6 +98,12 @@ impl StateMachine {
             let lacking = format!("the copied log does not reach entry {last}");
             return Err(io::Error::other(lacking));
         }
+        let (key, committed) = (self.replica.log.key(), self.replica.high_watermark());
+        let end = copied.as_deref().map(|it| it.manifest().end_offset);
+        assert!(
+            Some(committed) <= end,
+            "{key} installs a copy that ends at {end:?}, below its high watermark {committed}"
+        );
         let (replica, members) = (
             Arc::clone(&self.replica),
             encode_stored_membership(membership),
@@ -102,7 +119,12 @@ impl StateMachine {
         let installed = installing.await.map_err(io::Error::other)?;
         installed.map_err(io::Error::other)?;
         let flushed = rx.await.map_err(io::Error::other)?;
-        flushed.map_err(io::Error::other)
+        flushed.map_err(io::Error::other)?;
+        assert!(
+            self.replica.contains_entry(last),
+            "{key} lacks entry {last} after it has installed a copy with it"
+        );
+        Ok(())
     }
 
     /// Replaces the current snapshot by one of the applied state, if that is newer than `than`.
@@ -136,6 +158,12 @@ impl StateMachine {
                 self.replica.advance_high_watermark(next)
             }
             EntryPayload::Normal(Proposal::Trim(before)) => {
+                let committed = self.replica.high_watermark();
+                assert!(
+                    before <= committed,
+                    "{} applies a trim to {before}, beyond its high watermark {committed}",
+                    self.replica.log.key()
+                );
                 self.replica.apply_remote(from_raft_id(&entry.log_id).index);
                 self.replica.request_trim(before);
             }
@@ -171,9 +199,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut last = None;
+        let mut last: Option<RaftLogId> = None;
         while let Some((entry, responder)) = entries.try_next().await? {
-            last = Some(entry.log_id);
+            let (id, previous) = (entry.log_id, last.replace(entry.log_id));
+            assert!(
+                previous.is_none_or(|it| it < id && it.index < id.index),
+                "{} applies {id} after {previous:?}",
+                self.replica.log.key()
+            );
             self.apply_entry(entry)?;
             if let Some(responder) = responder {
                 responder.send(Applied);
@@ -181,6 +214,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         }
         if let Some(last) = last {
             self.record_applied(last);
+            self.assert_committed_is_stored();
         }
         Ok(())
     }

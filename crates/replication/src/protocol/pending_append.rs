@@ -110,6 +110,11 @@ impl PendingAppend {
     /// be cancelled. Returns `false` if it was cancelled. A blank entry then replaces it.
     pub(crate) fn enter_log(&self, base: Offset) -> bool {
         let mut state = self.state.lock();
+        assert!(
+            state.base.is_none(),
+            "the batch at {:?} enters the log again at {base}",
+            state.base
+        );
         state.hold = None;
         let fits = self.required_base.is_none_or(|it| it == base);
         state.base = (fits && state.cancelled.is_none()).then_some(base);

@@ -156,6 +156,12 @@ async fn trim_or_warn(inner: Opaque<Inner>, raft: Arc<Raft>, before: Offset) {
 /// Deletes the segments below an offset, and purges their entries from Raft's log.
 async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> {
     let (store, log) = (&inner.replica.store, Arc::clone(&inner.replica.log));
+    let committed = inner.replica.high_watermark();
+    assert!(
+        before <= committed,
+        "{} deletes the records before {before}, beyond its high watermark {committed}",
+        log.key()
+    );
     // The applied state, above all the membership, must be durable before its entries are deleted.
     let own = Arc::clone(&log);
     let checking = blocking(store, move || {
@@ -213,6 +219,12 @@ async fn purge(
     if purged >= Some(last) || !inner.replica.mark_snapshot(to_raft_id(last), next_offset) {
         return Ok(());
     }
+    let committed = inner.replica.high_watermark();
+    assert!(
+        next_offset <= committed,
+        "{} purges the entries of the records before {next_offset}, beyond its high watermark {committed}",
+        inner.replica.log.key()
+    );
     let index = last.index.get();
     let trigger = raft.trigger();
     trigger.snapshot().await.map_err(|e| e.to_string())?;

@@ -16,7 +16,9 @@ use crate::{
         factory::ReplicaFactory,
         lifecycle::{RunState, Waking},
         raft_handle::RaftHandle,
+        raft_view::RaftView,
     },
+    log::replica::Replica,
     opaque::Opaque,
     partition::Inner,
 };
@@ -37,6 +39,7 @@ pub(super) async fn end_sleep(
     let transition = lifecycle.transition.lock().await;
     let before = lifecycle.run_state().view()?.clone();
     let leads = before.leading().is_ok();
+    assert_sleep_has_lost_nothing(replica, &before);
     if replica.log.damage().is_some() {
         lifecycle.record_damage(None);
         lifecycle.notify_watchers();
@@ -74,6 +77,26 @@ pub(super) async fn end_sleep(
     restart(inner, factory, None).await
 }
 
+/// Other replicas rely on what a sleeping one reports, and its next instance knows only the log.
+fn assert_sleep_has_lost_nothing(replica: &Replica, reported: &RaftView) {
+    let (log, key) = (&replica.log, replica.log.key());
+    let stored_term = log.vote().map_or(0, |it| it.term.get());
+    let stored_index = log.state().last.map(|it| it.index.get());
+    if log.damage().is_some() {
+        return;
+    }
+    assert!(
+        reported.vote().leader_id().term <= stored_term,
+        "{key} has slept with the vote {}, but has stored only term {stored_term}",
+        reported.vote()
+    );
+    assert!(
+        reported.last_index() <= stored_index,
+        "{key} has slept with the last entry {:?}, but its log ends at {stored_index:?}",
+        reported.last_index()
+    );
+}
+
 /// Ends the wake of a leader if its election is decided or hopeless. Returns whether it goes on.
 pub(super) fn goes_on(inner: &Inner, raft_handle: &mut RaftHandle) -> bool {
     let (before, began) = match &*inner.lifecycle.run_state() {
@@ -83,6 +106,12 @@ pub(super) fn goes_on(inner: &Inner, raft_handle: &mut RaftHandle) -> bool {
     let now = raft_handle.leadership(*inner.replica.applied_term.borrow());
     let own = raft_handle.node();
     if now.ready {
+        assert!(
+            raft_handle.vote().leader_id().term > before.vote().leader_id().term,
+            "{} leads after its sleep without an election: its vote is {}",
+            inner.replica.log.key(),
+            raft_handle.vote()
+        );
         // Any other leader would have left an entry before the first one of this term.
         let last = inner.replica.log.state().last.map(|it| it.index.get());
         if last == before.last_index().map(|it| it + 1) {
