@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quipu_model::Backoff;
+
 use crate::duration::bounded;
 
 /// Returns the delay before retry number `attempt`, which starts at 1.
@@ -9,8 +11,7 @@ use crate::duration::bounded;
 /// The delay doubles from `initial` up to `max`. The function returns a random value between half
 /// of this delay and all of it, so that clients that failed together do not retry together.
 pub(crate) fn backoff(attempt: u32, initial: Duration, max: Duration) -> Duration {
-    let doublings = attempt.saturating_sub(1).min(16);
-    let full = initial.saturating_mul(1 << doublings).min(bounded(max));
+    let full = Backoff::new(initial, bounded(max)).after(attempt);
     full.mul_f64(rand::random_range(0.5..=1.0))
 }
 

@@ -16,7 +16,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
-use quipu_model::{NodeId, Offset, Vote};
+use quipu_model::{Backoff, NodeId, Offset, Vote};
 use quipu_storage::{DamagedLog, Manifest, RepairError, SegmentRepair};
 use tokio::sync::Mutex;
 
@@ -34,8 +34,7 @@ use crate::{
 };
 
 /// The delay before a failed repair is retried. It doubles after each failure, up to the maximum.
-const MIN_BACKOFF: Duration = Duration::from_secs(1);
-const MAX_BACKOFF: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
 /// The maximum number of bytes per request.
 const FETCH_BYTES: u32 = 1 << 20;
 /// The timeout of a request. The other node may serve other replicas first.
@@ -146,7 +145,7 @@ impl Repairer {
     pub(crate) async fn repair(&self) -> bool {
         let log = &self.lifecycle.replica().log;
         let key = log.key();
-        let (mut backoff, mut notified) = (MIN_BACKOFF, self.watch_damage());
+        let (mut failures, mut notified) = (0, self.watch_damage());
         while let Some(damaged) = log.damaged() {
             let (path, position) = (damaged.damage().path.clone(), damaged.damage().position);
             let path = path.display();
@@ -164,6 +163,8 @@ impl Repairer {
                 Err(RepairFailure::ShutDown) => return false,
                 Err(failure) => failure.to_string(),
             };
+            failures += 1;
+            let backoff = BACKOFF.after(failures);
             tracing::warn!(topic_id = %key.topic, partition = %key.partition, %path, position, error = failure, "the partition is not repaired yet: retrying in {backoff:?}");
             if !self.lifecycle.record_damage(Some(failure)) {
                 return false;
@@ -172,7 +173,6 @@ impl Repairer {
                 () = tokio::time::sleep(backoff) => {}
                 _ = notified.changed() => {}
             }
-            backoff = MAX_BACKOFF.min(backoff * 2);
         }
         true
     }

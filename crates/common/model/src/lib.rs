@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+mod backoff;
 pub mod batch;
 pub mod headers;
 mod ids;
@@ -26,6 +27,7 @@ mod trace_context;
 mod transaction;
 pub mod units;
 
+pub use backoff::Backoff;
 pub use batch::RecordBatch;
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::NodeId;
+use quipu_model::{Backoff, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::idle::{
@@ -11,8 +11,7 @@ use crate::idle::{
 };
 
 /// The pause between two searches for such groups.
-const MIN_SEARCH_INTERVAL: Duration = Duration::from_secs(5);
-const MAX_SEARCH_INTERVAL: Duration = Duration::from_mins(5);
+const SEARCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_mins(5));
 
 #[derive(Debug)]
 pub(crate) struct Return {
@@ -26,19 +25,19 @@ impl Return {
     /// Until the return is over, groups quiesce again if the node has not started their replica.
     pub(crate) async fn follow(self) {
         let status = self.node_replicas.status();
-        let (mut lagging, mut interval) = (self.queue_lagging(), MIN_SEARCH_INTERVAL);
+        let (mut lagging, mut vain_searches) = (self.queue_lagging(), 1);
         loop {
-            sleep(interval).await;
+            sleep(SEARCH_BACKOFF.after(vain_searches)).await;
             if status.returned_at(self.node) != Some(self.at) {
                 // A further return has its own task.
                 return;
             }
             let before = std::mem::replace(&mut lagging, self.queue_lagging());
-            interval = match lagging {
+            vain_searches = match lagging {
                 0 => break,
-                _ if lagging < before => MIN_SEARCH_INTERVAL,
+                _ if lagging < before => 1,
                 // A replica that fails on a connected node must not keep its group awake.
-                _ => MAX_SEARCH_INTERVAL.min(interval * 2),
+                _ => vain_searches + 1,
             };
         }
         status.end_return(self.node, self.at);
