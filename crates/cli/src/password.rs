@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use data_encoding::HEXLOWER;
 use quipu_auth::SecretString;
 
 /// Returns 160 random bits in hexadecimal, which needs no quoting in any configuration format.
 pub(crate) fn generate() -> SecretString {
-    let digits = rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}"));
-    digits.concat().into()
+    HEXLOWER.encode(&rand::random::<[u8; 20]>()).into()
 }
 
 /// Returns the settings for Java and librdkafka. Without `ca`, they trust the system's roots.

@@ -1,5 +1,6 @@
 //! Verifies AWS Signature Version 4 in the `Authorization` header.
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use hmac::{Hmac, KeyInit, Mac};
 use http::{HeaderMap, request::Parts};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -8,7 +9,7 @@ use sha2::Sha256;
 
 use crate::{
     config::AccessKey,
-    digests::{parse_hex, sha256},
+    digests::sha256,
     error::{Code, Result, SqsError},
     wire::{TARGET_HEADER, form, header},
 };
@@ -46,7 +47,9 @@ impl<'a> Signature<'a> {
             region: credential.nth(1)?,
             time: header(headers, "x-amz-date")?,
             signed_headers: field("SignedHeaders=")?.split(';').collect(),
-            mac: parse_hex(field("Signature=")?)?,
+            mac: HEXLOWER_PERMISSIVE
+                .decode(field("Signature=")?.as_bytes())
+                .ok()?,
         })
     }
 

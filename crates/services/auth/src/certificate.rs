@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use data_encoding::HEXLOWER;
 use quipu_model::{TimestampMs, acl::Principal};
 use x509_parser::{
     asn1_rs::ToDer,
@@ -151,7 +152,7 @@ fn format_attribute(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     let (Some(_), Ok(value)) = (keyword, attribute.as_str()) else {
         let der = attribute.attr_value().to_der_vec().ok()?;
         text.push('#');
-        text.extend(der.iter().map(|byte| format!("{byte:02x}")));
+        HEXLOWER.encode_append(&der, &mut text);
         return Some(text);
     };
     for (index, character) in value.char_indices() {

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use mlua::chunk::ChunkMode;
 use mlua::{
     Function, HookTriggers, Lua, LuaOptions, LuaString, MultiValue, StdLib, Table, Value, VmState,
@@ -35,11 +36,7 @@ const LIBRARIES: [(&str, &str); 8] = [
 
 /// Returns the name by which clients call the script with this source.
 pub fn sha1_hex(source: &[u8]) -> String {
-    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, source);
-    let halves = hash.as_ref().iter().flat_map(|it| [it >> 4, it & 15]);
-    halves
-        .filter_map(|it| char::from_digit(it.into(), 16))
-        .collect()
+    HEXLOWER.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
 }
 
 /// Returns bytecode. Lua does not check bytecode, so a state loads no other than this.

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use aws_lc_rs::{digest, hmac};
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use data_encoding::HEXLOWER;
 use quipu_auth::SecretString;
 use quipu_broker::mirror::{AwsCredential, AwsIdentity, MirrorSource};
 use quipu_model::TimestampMs;
@@ -75,7 +76,8 @@ fn signed_url(credential: &AwsCredential, region: &str, now: TimestampMs) -> Str
             .map(|it| format!("&X-Amz-Security-Token={it}"))
             .unwrap_or_default(),
     );
-    let hash = |text: &str| hex(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
+    let hash =
+        |text: &str| HEXLOWER.encode(digest::digest(&digest::SHA256, text.as_bytes()).as_ref());
     let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{}", hash(""));
     let signed = format!("{ALGORITHM}\n{time}\n{scope}\n{}", hash(&request));
     let sign = |key: Vec<u8>, text: &str| {
@@ -83,12 +85,8 @@ fn signed_url(credential: &AwsCredential, region: &str, now: TimestampMs) -> Str
         hmac::sign(&key, text.as_bytes()).as_ref().to_vec()
     };
     let secret = format!("AWS4{}", credential.secret_key).into_bytes();
-    let signature = hex(&scope.split('/').chain([&*signed]).fold(secret, sign));
+    let signature = HEXLOWER.encode(&scope.split('/').chain([&*signed]).fold(secret, sign));
     format!("https://{host}/?{query}&X-Amz-Signature={signature}")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|it| format!("{it:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use data_encoding::HEXLOWER;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
@@ -60,8 +61,7 @@ fn parse_pin(text: &str) -> Result<String, String> {
 }
 
 fn fingerprint(certificate: &CertificateDer<'_>) -> String {
-    let hash = digest(&SHA256, certificate);
-    hash.as_ref().iter().map(|it| format!("{it:02x}")).collect()
+    HEXLOWER.encode(digest(&SHA256, certificate).as_ref())
 }
 
 fn key_of<'a>(certificate: &'a CertificateDer<'_>) -> Result<SubjectPublicKeyInfo<'a>, Error> {

@@ -7,6 +7,7 @@ use std::{
 
 use apache_avro::BigDecimal;
 use base64::{Engine, prelude::BASE64_STANDARD};
+use data_encoding::HEXLOWER_PERMISSIVE;
 use serde_json::Value;
 
 const MAX_QUOTED_CHARS: usize = 60;
@@ -99,12 +100,8 @@ pub(super) fn decimal(value: &Value) -> Result<BigDecimal> {
 
 /// Also reads `\x` and hexadecimal digits, as PostgreSQL writes bytes.
 pub(super) fn base64(value: &Value) -> Result<Vec<u8>> {
-    let byte = |pair: &[u8]| {
-        let digit = |at: usize| char::from(*pair.get(at)?).to_digit(16);
-        u8::try_from(digit(0)? * 16 + digit(1)?).ok()
-    };
     let bytes = value.as_str().and_then(|it| match it.strip_prefix("\\x") {
-        Some(digits) => digits.as_bytes().chunks(2).map(byte).collect(),
+        Some(digits) => HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).ok(),
         None => BASE64_STANDARD.decode(it).ok(),
     });
     expect(bytes, value, "Base64")

@@ -7,6 +7,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use data_encoding::HEXLOWER;
 use hmac::{Hmac, KeyInit, Mac};
 use quipu_auth::{CertifiedClient, ExposeSecret, Origin, authority::CertificateAuthority};
 use quipu_broker::{
@@ -86,11 +87,6 @@ pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(N
     broker.shutdown().await.unwrap();
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let digits: Vec<_> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    digits.concat()
-}
-
 impl Node {
     pub(super) async fn set_key(&self, user: &str, key: &str) {
         let change = UserChange {
@@ -137,7 +133,7 @@ impl Node {
             format!("{}/r/sqs/aws4_request", &time[..8]),
             "host;x-amz-target",
         );
-        let hash = |text: &str| hex(&Sha256::digest(text));
+        let hash = |text: &str| HEXLOWER.encode(&Sha256::digest(text));
         let headers = format!("host:h\nx-amz-target:AmazonSQS.{action}\n");
         let request = hash(&format!("POST\n/\n\n{headers}\n{names}\n{}", hash(body)));
         let text = format!("AWS4-HMAC-SHA256\n{time}\n{scope}\n{request}");
@@ -148,7 +144,7 @@ impl Node {
         }
         let fields = format!(
             "Credential={user}/{scope},SignedHeaders={names},Signature={}",
-            hex(&key)
+            HEXLOWER.encode(&key)
         );
         format!("X-Amz-Date: {time}\r\nAuthorization: AWS4-HMAC-SHA256 {fields}\r\n")
             + &target(action)
