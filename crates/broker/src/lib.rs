@@ -33,7 +33,7 @@ pub use config::{
 pub use failure::NodeFailure;
 pub use node::{Addresses, Broker};
 pub use quipu_bucket::SecretsKey;
-pub use quipu_health::{EventLog, NodeEvent, checks::described_problems};
+pub use quipu_health::{EventLog, NodeEvent};
 pub use quipu_metadata::{BrokerError, NodeAddress, Outcome, Reason, contains_credentials};
 pub use quipu_transport::{
     ClusterClock, ListenerProtocol,

@@ -54,7 +54,7 @@ impl CatchUpBar {
         if !is_due || !stderr().is_terminal() {
             return Ok(());
         }
-        // The command does not depend on the figures, and older brokers do not have them.
+        // The command does not depend on the figures.
         let answer = timeout(CATCH_UP_TIMEOUT, client.operations().catch_ups()).await;
         let mut running = answer.ok().and_then(|it| it.ok()).unwrap_or_default();
         running.retain(is_selected);

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Client, ErrorKind, ErrorReason, Quota, QuotaChange, QuotaUser,
+    Client, ErrorReason, Quota, QuotaChange, QuotaUser,
     operations::{ConnectionQuota, RequestQuota, UsageQuotas},
 };
 use serde_json::{Value, json};
@@ -279,10 +279,7 @@ async fn remove(entity: QuotaEntity, client: &Client) -> Result<()> {
     // A client that may not list quotas can still remove them.
     let listed = client.admin().list_quotas().await.ok();
     let quota = client.admin().alter_quota(change).await?;
-    match client.operations().alter_request_quota(&removal).await {
-        Err(error) if error.kind() != ErrorKind::Malformed => return Err(error.into()),
-        _ => {}
-    }
+    client.operations().alter_request_quota(&removal).await?;
     let existed = listed.is_none_or(|all| all.iter().any(|it| is_for(&removal, it)))
         || before.requests.iter().any(|it| is_for(it, &quota));
     report_removal(&entity_name(&quota), existed)
@@ -298,14 +295,10 @@ fn report_removal(owner: &str, existed: bool) -> Result<()> {
     )?)
 }
 
-/// An older broker has no such quotas.
+/// Returns none to a client that may not list them.
 async fn usage_quotas(client: &Client) -> Result<UsageQuotas> {
     match client.operations().usage_quotas().await {
-        Err(error)
-            if error.kind() == ErrorKind::Malformed || error.is(ErrorReason::ClusterForbidden) =>
-        {
-            Ok(UsageQuotas::default())
-        }
+        Err(error) if error.is(ErrorReason::ClusterForbidden) => Ok(UsageQuotas::default()),
         quotas => Ok(quotas?),
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
-use quipu_client::{Cron, ErrorKind, ErrorReason, OneTimeSchedule, Record, Scheduler, TimestampMs};
+use quipu_client::{Cron, OneTimeSchedule, Record, Scheduler, TimestampMs};
 use quipu_storage::io::{Clock, SystemClock};
 use serde_json::{Value, json};
 
@@ -166,10 +166,8 @@ async fn create(args: CreateArgs) -> Result<()> {
         let id = scheduler
             .create_one_time(record, args.at.unwrap_or(delayed))
             .await?;
-        // A broker of 0.4.0 returns none. Scripts rely on the one line of the standard output.
-        if !id.is_empty() {
-            eprintln!("id: {}", table::escape(&id));
-        }
+        // Scripts rely on the one line of the standard output.
+        eprintln!("id: {}", table::escape(&id));
     }
     Ok(writeln!(
         stdout(),
@@ -190,15 +188,7 @@ fn print(schedules: Vec<Cron>, json: bool) -> Result<()> {
 
 /// Prints the first one-time schedules. A topic can have millions.
 async fn preview_one_time(scheduler: &Scheduler, topic: &str) -> Result<()> {
-    let page = match scheduler.list_one_time(topic, None).await {
-        Err(error)
-            if error.kind() == ErrorKind::Malformed || error.is(ErrorReason::UpgradeRequired) =>
-        {
-            eprintln!("warning: the cluster lists one-time schedules only after its upgrade");
-            return Ok(());
-        }
-        listed => listed?,
-    };
+    let page = scheduler.list_one_time(topic, None).await?;
     if let Some(last) = page.last() {
         writeln!(stdout())?;
         write_one_time(&page)?;

@@ -84,10 +84,7 @@ fn write_tables(
         .map(|it| (it.topic.as_str(), it.group.as_str()));
     let owner = OwnerColumn::of_groups(owners, of_topics.chain(of_groups));
     for node in &current.missing_nodes {
-        writeln!(
-            out,
-            "node {node} does not respond or has an older version: its figures are missing"
-        )?;
+        writeln!(out, "node {node} does not respond: its figures are missing")?;
     }
     if !report.partial_groups.is_empty() {
         writeln!(
@@ -285,7 +282,7 @@ mod tests {
         let mut out = Vec::new();
         write_tables(&mut out, &current, &previous, &Owners::default(), 2).unwrap();
         let expected = "\
-node 2 does not respond or has an older version: its figures are missing
+node 2 does not respond: its figures are missing
 TOPIC  RECORDS/S  IN/S  OUT/S  SIZE
 
 GROUP  TOPIC  LAG   AGE      CONSUMED/S  DELAYED  DEAD-LETTERS  UNSENT  LOST

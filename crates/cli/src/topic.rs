@@ -213,7 +213,7 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
     }
 }
 
-/// `set` has the planned changes. An older broker or a missing right only leaves the warnings out.
+/// `set` has the planned changes. A missing right only leaves the warnings out.
 pub(crate) async fn print_warnings(client: &Client, topic: &str, set: HashMap<String, String>) {
     let reviewed = client.operations().review_topic(topic, set).await;
     for warning in reviewed.unwrap_or_default() {

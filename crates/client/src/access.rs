@@ -181,7 +181,7 @@ impl Access {
     /// have up to 1 MB, and need not be stored.
     ///
     /// # Errors
-    /// Returns an error if an ACL is invalid, the call is forbidden or the broker too old.
+    /// Returns an error if an ACL is invalid or the call is forbidden.
     pub async fn review_acls(&self, acls: &[Acl]) -> Result<Vec<String>> {
         let call = rpc::access::REVIEW_ACLS.with(&encode_acls(acls));
         Ok(self.cluster.call_idempotent(&call).await?.warnings)

@@ -154,8 +154,8 @@ impl Client {
     /// across restarts.
     ///
     /// # Errors
-    /// Returns an error if the id or the configuration is invalid, if a node is too old for
-    /// transactions, or if no coordinator responds within [`ClientConfig::request_timeout`].
+    /// Returns an error if the id or the configuration is invalid, or if no coordinator responds
+    /// within [`ClientConfig::request_timeout`].
     pub async fn transactional_producer(
         &self,
         transactional_id: &str,

@@ -98,7 +98,7 @@ pub struct Report {
     pub partial_topics: BTreeSet<String>,
 }
 
-/// Further figures of a group in one topic. A node of an older release reports none.
+/// Further figures of a group in one topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupDetails {

@@ -80,8 +80,7 @@ impl Scheduler {
         self.create_one_time(record, time).await.map(drop)
     }
 
-    /// Like [`Scheduler::send_at`], but returns the id for [`Scheduler::delete`]. The id is empty
-    /// if the broker runs 0.4.0 or earlier.
+    /// Like [`Scheduler::send_at`], but returns the id for [`Scheduler::delete`].
     ///
     /// # Errors
     /// Returns the errors of [`Scheduler::send_at`].
@@ -135,7 +134,7 @@ impl Scheduler {
     /// pass the last id as `after`, until the result is empty.
     ///
     /// # Errors
-    /// Returns the errors of [`Scheduler::list`], and one if a node runs 0.4.0 or earlier.
+    /// Returns the errors of [`Scheduler::list`].
     pub async fn list_one_time(
         &self,
         topic: &str,

@@ -118,7 +118,7 @@ pub(crate) async fn run(args: AclArgs) -> Result<()> {
     }
 }
 
-/// An older broker only leaves the warnings out.
+/// A failed review only leaves the warnings out.
 pub(crate) async fn print_warnings(access: &Access, acls: &[Acl]) {
     for part in acls.chunks(MAX_REVIEWED_ACLS) {
         for warning in access.review_acls(part).await.unwrap_or_default() {

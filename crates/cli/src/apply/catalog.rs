@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use quipu_broker::api::Role;
-use quipu_client::{Client, ErrorKind, Topic, TopicOwner};
+use quipu_client::{Client, Topic, TopicOwner};
 
 use crate::confirm::SeenTopic;
 
@@ -21,12 +21,7 @@ impl Catalog {
         let admin = client.admin();
         // The owners come second, so that a topic that is new never looks like a plain log.
         let topics = admin.list_topics(false).await?.into_iter();
-        let owners = match client.operations().topic_owners().await {
-            Err(error) if error.kind() == ErrorKind::Malformed => {
-                bail!("the brokers do not report the owners of topics: upgrade them first")
-            }
-            owners => owners?.into_iter(),
-        };
+        let owners = client.operations().topic_owners().await?.into_iter();
         let cluster = admin.describe_cluster().await?;
         let draining = cluster.states.iter().filter(|it| it.draining).count();
         Ok(Self {

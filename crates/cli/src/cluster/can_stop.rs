@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use quipu_client::{Client, ErrorKind, operations::NodeVerdict};
+use quipu_client::{Client, operations::NodeVerdict};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
@@ -21,8 +21,6 @@ pub(super) async fn run(
     json: bool,
 ) -> Result<()> {
     let verdict = wait_for(&connect.connect().await?, node, wait).await?;
-    let verdict =
-        verdict.context("the broker runs an older version: upgrade it, or omit --can-stop")?;
     if json {
         writeln!(stdout(), "{}", to_json(&verdict))?;
     }
@@ -33,27 +31,21 @@ pub(super) async fn run(
     }
 }
 
-/// Waits until a node can stop, but no longer than `wait`. Returns `None` if the broker is too old
-/// to know.
-pub(super) async fn wait_for(
-    client: &Client,
-    node: u64,
-    wait: Duration,
-) -> Result<Option<NodeVerdict>> {
+/// Waits until a node can stop, but no longer than `wait`.
+pub(super) async fn wait_for(client: &Client, node: u64, wait: Duration) -> Result<NodeVerdict> {
     let deadline = Instant::now() + wait;
     loop {
         let checked = client.operations().resilience().await;
         let has_time = Instant::now() + CHECK_INTERVAL <= deadline;
         progress::show("")?;
         match checked {
-            Err(error) if error.kind() == ErrorKind::Malformed => return Ok(None),
             Err(error) if error.is_retryable() && has_time => {}
             checked => {
                 let verdict = checked?.node(node).cloned().with_context(|| {
                     format!("the cluster has no node {node}: `quipu cluster nodes` lists the nodes")
                 })?;
                 if verdict.must_run.is_none() || !has_time {
-                    return Ok(Some(verdict));
+                    return Ok(verdict);
                 }
             }
         }

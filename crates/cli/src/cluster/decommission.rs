@@ -95,7 +95,7 @@ async fn wait_until_empty(client: &Client, node: u64) -> Result<()> {
             changed = Instant::now();
             // The moves continue without an explanation.
             let verdict = can_stop::wait_for(client, node, Duration::ZERO).await;
-            let reason = verdict.ok().flatten().and_then(|it| it.must_run);
+            let reason = verdict.ok().and_then(|it| it.must_run);
             if let Some(new) = reason.as_ref().filter(|_| reason != explained) {
                 writeln!(
                     stderr(),

@@ -43,13 +43,7 @@ pub(super) async fn run(args: MaintenanceArgs) -> Result<()> {
         "node {node} is in maintenance, but still leads {left} partition(s) whose other replicas are missing, behind or in maintenance: they are unavailable while it is down"
     );
     let verdict = can_stop::wait_for(&client, node, PATIENCE).await?;
-    if verdict.is_none() {
-        writeln!(
-            std::io::stderr(),
-            "warning: the broker runs an older version, which cannot check whether node {node} can stop: ask an upgraded one with `quipu cluster status --can-stop {node}`"
-        )?;
-    }
-    if let Some(reason) = verdict.and_then(|it| it.must_run) {
+    if let Some(reason) = verdict.must_run {
         bail!("node {node} is in maintenance, but cannot stop now: {reason}");
     }
     writeln!(

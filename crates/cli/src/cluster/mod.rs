@@ -5,7 +5,6 @@ mod config;
 mod decommission;
 mod history;
 mod maintenance;
-mod older_nodes;
 mod rebalance;
 mod recover;
 mod status;
@@ -17,7 +16,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
-use quipu_client::{Admin, Client, ClusterDescription, NodeState};
+use quipu_client::{Client, ClusterDescription, NodeState};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -225,10 +224,6 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
         }
         ClusterCommand::Decommission(args) => decommission::run(args).await,
     }
-}
-
-async fn admin(connect: &ConnectArgs) -> Result<Admin> {
-    Ok(connect.connect().await?.admin())
 }
 
 fn print_nodes(cluster: &ClusterDescription, maintenance: &[u64], json: bool) -> Result<()> {

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::Result;
 use clap::Args;
-use quipu_client::{Admin, Client, ErrorKind, ErrorReason, PlannedMove, RebalancePlan};
+use quipu_client::{Admin, Client, PlannedMove, RebalancePlan};
 
 use super::POLL_INTERVAL;
 use crate::{connect::ConnectArgs, progress, table};
@@ -97,7 +97,11 @@ async fn execute_plan(client: &Client, plan: RebalancePlan, concurrency: usize) 
                 ..
             } = next.clone();
             admin.reassign_partition(&topic, partition, to).await?;
-            release(client, &topic, partition).await?;
+            // The plan is not an operator's choice, so it pins nothing.
+            let operations = client.operations();
+            operations
+                .release_placement(&topic, Some(partition))
+                .await?;
             moving.insert(topic_partition(next));
         }
         moving = still_moving(admin, moving).await?;
@@ -109,22 +113,6 @@ async fn execute_plan(client: &Client, plan: RebalancePlan, concurrency: usize) 
         }
     }
     Ok(progress::show("")?)
-}
-
-/// The plan is not an operator's choice, so it pins nothing. Older nodes do not know the call.
-async fn release(client: &Client, topic: &str, partition: u32) -> Result<()> {
-    match client
-        .operations()
-        .release_placement(topic, Some(partition))
-        .await
-    {
-        Err(error)
-            if error.kind() == ErrorKind::Malformed || error.is(ErrorReason::UpgradeRequired) =>
-        {
-            Ok(())
-        }
-        released => Ok(released?),
-    }
 }
 
 fn topic_partition(planned: PlannedMove) -> (String, u32) {

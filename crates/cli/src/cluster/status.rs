@@ -8,13 +8,13 @@ use std::{
 
 use anyhow::{Result, ensure};
 use quipu_client::{
-    Admin, ClusterHealth, ErrorKind, HealthProblem, ProblemKind,
+    Admin, ClusterHealth, HealthProblem, ProblemKind,
     operations::{Activity, Resilience},
 };
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::{can_stop, older_nodes};
+use super::can_stop;
 use crate::{
     connect::ConnectArgs,
     progress::{self, CatchUpBar},
@@ -44,7 +44,7 @@ pub(super) async fn run(
         let (client, health) = match connect.connect().await {
             Ok(client) => {
                 let ignored = ignores_bucket.then_some(&mut ignored);
-                let health = check(connect, &client.admin(), ignored).await;
+                let health = check(&client.admin(), ignored).await;
                 (Some(client), health)
             }
             Err(error) => (None, Err(error)),
@@ -100,7 +100,7 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The health is worth printing without these, and older brokers do not have them.
+/// The health is worth printing without these.
 async fn details(connect: &ConnectArgs) -> (Activity, Option<Resilience>) {
     let Ok(operations) = connect.connect().await.map(|it| it.operations()) else {
         return Default::default();
@@ -140,23 +140,12 @@ fn take_bucket_problems(health: &mut ClusterHealth) -> Vec<HealthProblem> {
 }
 
 /// Moves the problems with the bucket to `ignored`, if that is given.
-async fn check(
-    connect: &ConnectArgs,
-    admin: &Admin,
-    ignored: Option<&mut Vec<HealthProblem>>,
-) -> Result<ClusterHealth> {
-    match admin.check_health().await {
-        Err(error) if error.kind() == ErrorKind::Malformed => {
-            older_nodes::check(connect, admin.describe_cluster().await?).await
-        }
-        checked => {
-            let mut health = checked?;
-            if let Some(ignored) = ignored {
-                *ignored = take_bucket_problems(&mut health);
-            }
-            Ok(health)
-        }
+async fn check(admin: &Admin, ignored: Option<&mut Vec<HealthProblem>>) -> Result<ClusterHealth> {
+    let mut health = admin.check_health().await?;
+    if let Some(ignored) = ignored {
+        *ignored = take_bucket_problems(&mut health);
     }
+    Ok(health)
 }
 
 fn to_json(health: &ClusterHealth) -> Value {

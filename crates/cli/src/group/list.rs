@@ -150,13 +150,7 @@ pub(super) async fn explain(client: &Client, name: &str, error: Error) -> anyhow
 
 pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> Result<()> {
     let listed = client.admin().list_groups().await?;
-    // A broker of the first release has no statistics.
-    let report = client.monitor().report(&StatisticsQuery::default()).await;
-    let report = match report {
-        // Only they say who reads a topic.
-        Err(error) if topic.is_some() => return Err(error.into()),
-        report => report.unwrap_or_default(),
-    };
+    let report = client.monitor().report(&StatisticsQuery::default()).await?;
     let mut rows = BTreeMap::<_, Row>::new();
     for listing in &listed {
         let family = match kind(listing) {
@@ -195,7 +189,7 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
     }
     for node in &report.statistics.missing_nodes {
         eprintln!(
-            "warning: node {node} does not respond or has an older version: its queues, its groups of streams and their figures are missing"
+            "warning: node {node} does not respond: its queues, its groups of streams and their figures are missing"
         );
     }
     let owners = Owners::read_with_groups(client).await?;

@@ -256,7 +256,7 @@ async fn add_measurements(client: &Client, group: String, progress: &mut [Progre
         group,
         ..StatisticsQuery::default()
     };
-    // Brokers of older versions have no statistics.
+    // The committed offsets are worth showing without the measurements.
     let report = client.monitor().report(&query).await.unwrap_or_default();
     let mut measured = BTreeMap::new();
     for group in &report.statistics.groups {

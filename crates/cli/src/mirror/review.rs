@@ -47,10 +47,8 @@ pub(super) async fn show(
     known: &PromotionReview,
 ) -> PromotionReview {
     let review = ask(operations, selection).await.unwrap_or_else(|error| {
-        if !error.needs_upgrade() {
-            let cause = table::escape(&error.to_string()).to_string();
-            eprintln!("warning: cannot check what the promotion breaks: {cause}");
-        }
+        let cause = table::escape(&error.to_string()).to_string();
+        eprintln!("warning: cannot check what the promotion breaks: {cause}");
         PromotionReview::default()
     });
     let mut new = review.clone();

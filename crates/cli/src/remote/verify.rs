@@ -4,10 +4,7 @@ use std::io::{Write, stdout};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quipu_client::{
-    ErrorReason,
-    operations::{Operations, VerifyBucketRequest},
-};
+use quipu_client::operations::{Operations, VerifyBucketRequest};
 use quipu_model::units::format_bytes;
 
 use crate::{connect::ConnectArgs, progress, table};
@@ -121,13 +118,6 @@ async fn verify_points(operations: &Operations) -> Result<bool> {
         };
         let verified = operations.verify_bucket(&request).await;
         progress::show("")?;
-        if verified
-            .as_ref()
-            .is_err_and(|it| it.is(ErrorReason::InvalidTopicName))
-        {
-            eprintln!("note: the node runs an older version, which cannot check restore points");
-            break;
-        }
         let verified = verified.context("cannot check the restore points")?;
         for problem in &verified.problems {
             writeln!(stdout(), "{}", table::escape(problem))?;

@@ -37,23 +37,17 @@ impl Described {
     }
 }
 
-/// Describes a topic. A broker up to 0.4.0 reports zeros for a partition of which it has no
-/// replica, and a later one waits only briefly. The leaders of such partitions supply the figures.
+/// Describes a topic. A broker waits only briefly for the leaders, so this asks them for the
+/// figures that it lacks.
 pub(super) async fn describe(
     connect: &ConnectArgs,
     client: &Client,
     name: &str,
 ) -> Result<Described> {
     let mut description = client.admin().describe_topic(name).await?;
-    let nodes = client.admin().describe_cluster().await?.nodes.len();
-    let may_be_elsewhere = |it: &PartitionDescription| {
-        PartitionExtent::of(it).is_none_or(|extent| {
-            it.replicas.len() < nodes && extent.end.get() == 0 && extent.size_bytes == 0
-        })
-    };
     let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for partition in &mut description.partitions {
-        if may_be_elsewhere(partition)
+        if PartitionExtent::of(partition).is_none()
             && let Some(leader) = partition.leader.clone()
         {
             let key = (leader.id, leader.address);

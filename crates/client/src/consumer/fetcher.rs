@@ -309,8 +309,7 @@ impl Fetcher {
         }
     }
 
-    /// Fails if a stream reads another topic than the one to which the position belongs. Brokers
-    /// before 0.4.0 send no id.
+    /// Fails if a stream reads another topic than the one to which the position belongs.
     fn check_topic_id(&self, headers: &HeaderMap) -> Result<()> {
         let header = headers.get(TOPIC_ID).and_then(|it| it.to_str().ok());
         let Some(id) = header.and_then(TopicId::parse) else {

@@ -18,10 +18,10 @@ pub(super) fn discard<'a>(
             .open(filter, partition, &stored.offsets, sqs.as_ref())
             .await?;
         let mut intent = Intent::new(queue, &mut letters, stored);
-        let (before, mut count, mut spans) = (intent.handled.clone(), 0, Vec::new());
+        let (mut count, mut spans) = (0, Vec::new());
         while let Some((letter, place)) = letters.next().await? {
             count += u64::from(!letter.redriven);
-            intent.add(&place, &before).await?;
+            intent.add(&place).await?;
             if sqs.is_some() {
                 push_span(&mut spans, place.span);
             }

@@ -23,7 +23,7 @@ pub(super) struct Place {
 /// The room that the handled letters need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Size {
-    /// Brokers of all releases store them.
+    /// They fit into the metadata of any committed offset.
     Small,
     /// They fill at most one page.
     Large,
@@ -65,7 +65,7 @@ impl Form {
 /// The handled letters in two forms.
 #[derive(Clone, Debug)]
 pub(super) struct Handled {
-    /// Clients of all releases understand this form. It ends when it is far larger than the other.
+    /// People can read this form. It ends when it is far larger than the other.
     ranges: Option<Form>,
     selections: Form,
     /// The first offset that was read.

@@ -33,16 +33,12 @@ impl<'a> Intent<'a> {
         }
     }
 
-    /// Adds the next letter. `done` has those whose handling is certain.
-    pub(super) async fn add(&mut self, place: &Place, done: &Handled) -> Result<()> {
+    /// Adds the next letter.
+    pub(super) async fn add(&mut self, place: &Place) -> Result<()> {
         let size = self.handled.add(place);
         if size > self.room {
-            // An older broker or an ACL must refuse the size before a letter is sent.
-            if size == Size::Large && !self.stored.has_pages() {
-                let done = done.encode();
-                self.store(&done, true).await?;
-                self.store(&done, false).await?;
-            } else {
+            // Each page is a group of its own. An ACL must refuse it before a letter is sent.
+            if size == Size::Pages || self.stored.has_pages() {
                 self.queue.try_page(self.partition).await?;
             }
             self.room = size;
@@ -53,16 +49,12 @@ impl<'a> Intent<'a> {
 
     /// Stores the result of [`Handled::encode`].
     pub(super) async fn commit(&mut self, encoded: Encoded) -> Result<()> {
-        self.store(&encoded, false).await
+        let (queue, stored) = (self.queue, &mut self.stored);
+        Box::pin(queue.commit(self.partition, stored, &encoded)).await
     }
 
     /// Returns whether a commit has found that another program has handled this letter.
     pub(super) fn is_handled_by_other(&self, Place { span, class }: &Place) -> bool {
         self.stored.is_shared && self.stored.offsets.has_in(*class, span.end - 1)
-    }
-
-    async fn store(&mut self, encoded: &Encoded, pads: bool) -> Result<()> {
-        let (queue, stored) = (self.queue, &mut self.stored);
-        Box::pin(queue.commit(self.partition, stored, encoded, pads)).await
     }
 }

@@ -76,7 +76,7 @@ impl<'a> PartitionRedrive<'a> {
         while let Some((letter, place)) = letters.next().await? {
             let delivery = match letter.failure.as_ref().filter(|_| !letter.value_omitted) {
                 Some(failure) if is_trusted || self.is_origin(failure).await? => {
-                    self.sent.add(&place, &self.redriven).await?;
+                    self.sent.add(&place).await?;
                     Some(self.resend(&letter, failure).await?)
                 }
                 _ => {

@@ -7,7 +7,6 @@ use quipu_proto::v1::{ListFinishedRequest, MessageRange, RemoveMessagesRequest};
 
 use crate::{
     Client, QueueName, Result,
-    error::{ErrorKind, ErrorReason},
     rpc::queue::{LIST_FINISHED, REMOVE_MESSAGES},
 };
 
@@ -23,20 +22,8 @@ pub(super) struct SqsPartition {
 }
 
 impl SqsPartition {
-    /// Returns `None` if the topic is no SQS queue, or if the cluster is too old to tell.
+    /// Returns `None` if the topic is no SQS queue.
     pub(super) async fn find(client: &Client, topic: &str, partition: u32) -> Result<Option<Self>> {
-        match Box::pin(Self::ask(client, topic, partition)).await {
-            Err(error)
-                if error.kind() == ErrorKind::Malformed
-                    || error.is(ErrorReason::UpgradeRequired) =>
-            {
-                Ok(None)
-            }
-            found => found,
-        }
-    }
-
-    async fn ask(client: &Client, topic: &str, partition: u32) -> Result<Option<Self>> {
         let mut owners = client.operations().topic_owners().await?.into_iter();
         if !owners.any(|it| it.topic == topic && it.role == "sqs-queue" && it.state == "live") {
             return Ok(None);

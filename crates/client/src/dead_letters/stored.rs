@@ -53,11 +53,6 @@ impl Stored {
     }
 }
 
-/// Readers skip commas.
-fn padded(text: &str) -> String {
-    format!("{text:,<0$}", RedrivenOffsets::MAX_BYTES)
-}
-
 impl DeadLetterQueue {
     /// Returns what is stored for each partition.
     pub(super) async fn load(&self) -> Result<HashMap<u32, Stored>> {
@@ -93,18 +88,17 @@ impl DeadLetterQueue {
         }
     }
 
-    /// Adds letters to the stored ones. With `pads`, page 0 gets its greatest size.
+    /// Adds letters to the stored ones.
     pub(super) async fn commit(
         &self,
         partition: u32,
         stored: &mut Stored,
         handled: &Encoded,
-        pads: bool,
     ) -> Result<()> {
         for attempt in 1..=MAX_ATTEMPTS {
             let (next, text) = stored.with_those_of_others(handled);
             let (text, mut pages) = stored.pages.divide(&text);
-            let first = (next, if pads { padded(&text) } else { text });
+            let first = (next, text);
             for (number, text) in &pages.0 {
                 if !stored.pages.0.contains_key(number) {
                     self.write_page(partition, *number, text.clone()).await?;
@@ -142,7 +136,9 @@ impl DeadLetterQueue {
     /// Returns an error if the broker would refuse a further page.
     pub(super) async fn try_page(&self, partition: u32) -> Result<()> {
         let number = pages::new_number();
-        self.write_page(partition, number, padded("")).await?;
+        // Readers skip commas.
+        let largest = ",".repeat(RedrivenOffsets::MAX_BYTES);
+        self.write_page(partition, number, largest).await?;
         self.remove_page(partition, number).await
     }
 

@@ -220,7 +220,7 @@ pub(crate) enum Replacement {
     OutdatedAfterRetry,
 }
 
-/// Commits an offset if the group has the `expected` one. Brokers up to 0.5 commit it in any case.
+/// Commits an offset if the group has the `expected` one.
 pub(crate) fn replace_offset<'a>(
     cluster: &'a Cluster,
     group: &str,

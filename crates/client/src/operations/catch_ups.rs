@@ -28,8 +28,7 @@ impl Operations {
     /// Returns each catch-up, rebuild and drain that has 64 MiB or more left, sorted by node.
     ///
     /// # Errors
-    /// Returns an error if no broker responds, if the client is not authorized, or if the broker is
-    /// of 0.5 or before.
+    /// Returns an error if no broker responds, or if the client is not authorized.
     pub async fn catch_ups(&self) -> Result<Vec<CatchUp>> {
         let call = operations::LIST_CATCH_UPS.with(&ListCatchUpsRequest {});
         let response = self.cluster.call_idempotent(&call).await?;

@@ -7,7 +7,7 @@ use quipu_proto::v1::{ListQueuesRequest, ListTopicOwnersRequest};
 
 use super::Operations;
 use crate::{
-    error::{Error, ErrorKind, ErrorReason, Result},
+    error::{Error, ErrorReason, Result},
     rpc::{operations, queue},
 };
 
@@ -45,8 +45,7 @@ impl Operations {
     /// and internal topics are left out.
     ///
     /// # Errors
-    /// Returns an error if no broker responds. Its kind is [`ErrorKind::Malformed`] if the broker
-    /// is too old to know owners.
+    /// Returns an error if no broker responds.
     pub async fn topic_owners(&self) -> Result<Vec<TopicOwner>> {
         let call = operations::LIST_TOPIC_OWNERS.with(&ListTopicOwnersRequest {});
         let owners = self.cluster.call_idempotent(&call).await?.owners;
@@ -61,8 +60,7 @@ impl Operations {
         Ok(owners.collect())
     }
 
-    /// Returns the names that users gave AMQP queues, by the derived names of their groups. A
-    /// broker of 0.4.0 returns none.
+    /// Returns the names that users gave AMQP queues, by the derived names of their groups.
     ///
     /// # Errors
     /// Returns the errors of [`Operations::topic_owners`].
@@ -84,10 +82,7 @@ impl Operations {
             return Ok(name.to_owned());
         }
         let call = operations::LIST_TOPIC_OWNERS.with(&ListTopicOwnersRequest {});
-        let known = match self.cluster.call_idempotent(&call).await {
-            Err(error) if error.kind() == ErrorKind::Malformed => return Ok(name.to_owned()),
-            listed => listed?,
-        };
+        let known = self.cluster.call_idempotent(&call).await?;
         let mut owners = known.owners.iter();
         let named = known.groups.iter().filter(|it| it.name == name);
         let groups: BTreeSet<&str> =
@@ -132,8 +127,7 @@ impl Operations {
     /// `orders:new`.
     ///
     /// A valid topic name is returned unchanged, unless only a queue or a stream has it, such as
-    /// `__jobs`. Most need no request. Any name is returned unchanged if the broker is too
-    /// old to know owners. The call that uses the name then reports the error.
+    /// `__jobs`. Most need no request.
     ///
     /// # Errors
     /// Returns an error if no queue or stream has the name, or if several have it.
@@ -144,10 +138,7 @@ impl Operations {
                 .await
                 .unwrap_or_else(|| name.to_owned()));
         };
-        let mut owners = match self.topic_owners().await {
-            Err(error) if error.kind() == ErrorKind::Malformed => return Ok(name.to_owned()),
-            listed => listed?,
-        };
+        let mut owners = self.topic_owners().await?;
         owners.retain(|it| it.has_messages && it.name == name);
         match owners.as_slice() {
             [owner] => Ok(owner.topic.clone()),

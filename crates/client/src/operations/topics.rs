@@ -35,7 +35,7 @@ impl Operations {
     /// lose messages. `set` has planned changes, and the topic need not exist.
     ///
     /// # Errors
-    /// Returns an error if the client may not describe the settings, or if the broker is too old.
+    /// Returns an error if the client may not describe the settings.
     pub async fn review_topic(
         &self,
         topic: &str,

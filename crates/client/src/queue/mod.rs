@@ -138,10 +138,7 @@ impl Queue {
         let request = v1::ListQueuesRequest {
             group: group.to_owned(),
         };
-        let mut queues = Self::list_matching(client, request).await?;
-        // An older broker lists all.
-        queues.retain(|it| it.queue.as_ref().is_some_and(|it| it.group == group));
-        Ok(queues)
+        Self::list_matching(client, request).await
     }
 
     async fn list_matching(

@@ -309,7 +309,7 @@ pub(crate) async fn nodes(visit: &Visit, statistics: &Statistics) -> Result<Vec<
             address: node.address,
             rack: state.rack,
             state: match state.draining {
-                // A node of an older version is reached, but has no statistics.
+                // Neither the describing node nor the console reaches it.
                 _ if !state.reached && statistics.missing_nodes.contains(&node.id) => "unreachable",
                 true => "draining",
                 false => "up",

@@ -80,7 +80,7 @@ impl Visit {
         self.client().admin()
     }
 
-    /// An older broker or a missing right only leaves the warnings out.
+    /// A missing right only leaves the warnings out.
     pub(crate) async fn warnings(&self, topic: &str) -> Vec<String> {
         let operations = self.client().operations();
         let reviewed = operations.review_topic(topic, [].into()).await;

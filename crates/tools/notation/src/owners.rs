@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use quipu_client::{Client, Error, ErrorKind, TopicOwner};
+use quipu_client::{Client, Error, TopicOwner};
 use quipu_model::TopicName;
 use serde_json::{Value, json};
 
@@ -12,25 +12,19 @@ pub struct Owners {
     by_topic: HashMap<String, TopicOwner>,
     /// The names of AMQP queues, by their derived groups.
     by_group: HashMap<String, String>,
-    is_broker_too_old: bool,
 }
 
 impl Owners {
-    /// Asks a broker. One that is too old to know owners gives none.
+    /// Asks a broker.
     ///
     /// # Errors
     /// Returns an error if no broker responds.
     pub async fn read(client: &Client) -> Result<Self, Error> {
-        let mut owners = Self::default();
-        match client.operations().topic_owners().await {
-            Ok(listed) => {
-                let listed = listed.into_iter().map(|it| (it.topic.clone(), it));
-                owners.by_topic.extend(listed);
-            }
-            Err(error) if error.kind() == ErrorKind::Malformed => owners.is_broker_too_old = true,
-            Err(error) => return Err(error),
-        }
-        Ok(owners)
+        let listed = client.operations().topic_owners().await?.into_iter();
+        Ok(Self {
+            by_topic: listed.map(|it| (it.topic.clone(), it)).collect(),
+            by_group: HashMap::new(),
+        })
     }
 
     /// Like [`Owners::read`], with the AMQP queues that own only a group.
@@ -39,9 +33,7 @@ impl Owners {
     /// Returns an error if no broker responds.
     pub async fn read_with_groups(client: &Client) -> Result<Self, Error> {
         let mut owners = Self::read(client).await?;
-        if !owners.is_broker_too_old {
-            owners.by_group = client.operations().group_owners().await?;
-        }
+        owners.by_group = client.operations().group_owners().await?;
         Ok(owners)
     }
 
@@ -67,14 +59,14 @@ impl Owners {
         name.filter(|name| !name.is_empty())
     }
 
-    /// Returns `None` if the broker does not report the role.
+    /// Returns `None` for an internal topic, which has no role.
     pub fn role(&self, topic: &str) -> Option<&str> {
         let is_internal = TopicName::new(topic).is_ok_and(|it| it.is_internal());
         let role = self
             .by_topic
             .get(topic)
             .map_or("log", |it| it.role.as_str());
-        (!is_internal && !self.is_broker_too_old).then_some(role)
+        (!is_internal).then_some(role)
     }
 
     /// Adds the fields `role` and `owner` to the JSON object of a topic or a queue.

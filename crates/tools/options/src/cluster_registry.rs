@@ -22,7 +22,6 @@ impl SchemaSource for Brokers {
                 SchemaKey::Version(subject, number) => self.0.version(subject, Some(*number)).await,
             };
             match found {
-                Err(error) if error.needs_upgrade() => Ok(None),
                 Err(error) if error.is_forbidden() => Err(Forbidden(error.to_string()).into()),
                 found => Ok(found?.map(Into::into)),
             }

@@ -13,6 +13,7 @@ mod faults;
 mod groups;
 mod log;
 mod members;
+mod operations;
 mod queue;
 mod queue_service;
 pub mod transactions;
@@ -207,6 +208,7 @@ impl Broker {
             Server::builder()
                 .add_service(log)
                 .add_service(queue)
+                .add_service(operations::NoOwners)
                 .add_service(TransactionsServer::new(service.clone()))
                 .add_service(AdminServer::new(service.clone()))
                 .add_service(GroupsServer::new(service))

@@ -9,15 +9,14 @@ use std::{
 use futures::future::join_all;
 use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, NodeState, QuorumLost};
 use quipu_model::{NodeId, PartitionId, PartitionKey};
-use quipu_node::{PeerChannel, plan};
+use quipu_node::plan;
 use quipu_proto::peer::v1::{
     CheckNodeRequest, CheckNodeResponse, LedPartitions, health_client::HealthClient,
 };
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Status};
 
 use super::{
-    HealthChecker, described,
+    HealthChecker,
     node::{NodeHealth, check_node, members},
     problems::Problems,
     report::{ClusterHealth, HealthProblem, ProblemKind},
@@ -75,24 +74,16 @@ pub(super) async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) 
         .peers
         .connect(&member.address, deadline)
         .await?;
-    let report = timeout_at(deadline, ask(channel, member.id))
+    let mut client = HealthClient::new(channel);
+    let report = timeout_at(deadline, client.check_node(CheckNodeRequest {}))
         .await
         .map_err(|_| format!("no response within {REPORT_TIMEOUT:?}"))?
-        .map_err(|status| status.message().to_owned())?;
+        .map_err(|status| status.message().to_owned())?
+        .into_inner();
     if report.node_id != member.id.get() {
         return Err(format!("node {} {HAS_THE_ADDRESS}", report.node_id));
     }
     Ok(report)
-}
-
-async fn ask(channel: PeerChannel, node: NodeId) -> Result<CheckNodeResponse, Status> {
-    let mut client = HealthClient::new(channel.clone());
-    match client.check_node(CheckNodeRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => {
-            described::fetch_report(channel, node).await
-        }
-        response => Ok(response?.into_inner()),
-    }
 }
 
 /// Returns the report of this node.

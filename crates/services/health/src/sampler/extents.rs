@@ -14,9 +14,6 @@ use super::{Sampler, backlog, peers};
 /// A new leader answers only after it has committed an entry.
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
 
-/// A partition, and the size of its replica on this node.
-type Wanted<'a> = (&'a mut PartitionDescription, Option<u64>);
-
 /// Replaces the extents of this node's replicas with those of the leaders. A partition whose leader
 /// does not answer gets a problem instead.
 pub async fn ask_for_extents(
@@ -24,14 +21,11 @@ pub async fn ask_for_extents(
     topic: TopicId,
     partitions: &mut [PartitionDescription],
 ) {
-    let mut by_leader = BTreeMap::<NodeId, Vec<Wanted<'_>>>::new();
+    let mut by_leader = BTreeMap::<NodeId, Vec<&mut PartitionDescription>>::new();
     for partition in partitions {
-        let own_size = partition.extent.take().map(|it| it.size_bytes);
+        partition.extent = None;
         if let Some(leader) = &partition.leader {
-            by_leader
-                .entry(leader.id)
-                .or_default()
-                .push((partition, own_size));
+            by_leader.entry(leader.id).or_default().push(partition);
         }
     }
     let mut calls = Vec::new();
@@ -42,7 +36,7 @@ pub async fn ask_for_extents(
     }
     let _ = timeout(peers::CALL_TIMEOUT, join_all(calls)).await;
     for (leader, led) in by_leader {
-        for (partition, _) in led.into_iter().filter(|it| it.0.extent.is_none()) {
+        for partition in led.into_iter().filter(|it| it.extent.is_none()) {
             let problem = || {
                 format!("the offsets and the size are unknown: node {leader} has not reported them")
             };
@@ -51,9 +45,14 @@ pub async fn ask_for_extents(
     }
 }
 
-async fn ask_leader(sampler: &Sampler, leader: NodeId, topic: TopicId, led: &mut [Wanted<'_>]) {
+async fn ask_leader(
+    sampler: &Sampler,
+    leader: NodeId,
+    topic: TopicId,
+    led: &mut [&mut PartitionDescription],
+) {
     let topic_id = Bytes::copy_from_slice(topic.as_bytes());
-    let positions = led.iter().map(|(it, _)| GroupPosition {
+    let positions = led.iter().map(|it| GroupPosition {
         topic_id: topic_id.clone(),
         partition: it.partition.get(),
         // The leader reads nothing for a position at the end.
@@ -68,9 +67,9 @@ async fn ask_leader(sampler: &Sampler, leader: NodeId, topic: TopicId, led: &mut
             .await
             .backlogs;
         let mut is_settled = true;
-        for (index, (partition, own_size)) in (0..).zip(&mut *led) {
+        for (index, partition) in (0..).zip(&mut *led) {
             match backlogs.get(&index) {
-                Some(backlog) => partition.extent = extent(backlog, *own_size),
+                Some(backlog) => partition.extent = extent(backlog),
                 None => is_settled &= partition.problem.is_some(),
             }
         }
@@ -81,11 +80,10 @@ async fn ask_leader(sampler: &Sampler, leader: NodeId, topic: TopicId, led: &mut
     }
 }
 
-/// A leader of 0.4.0 reports no size.
-fn extent(backlog: &Backlog, own_size: Option<u64>) -> Option<Extent> {
+fn extent(backlog: &Backlog) -> Option<Extent> {
     Some(Extent {
         log_start: Offset::new(backlog.log_start_offset),
         high_watermark: Offset::new(backlog.high_watermark),
-        size_bytes: backlog.size_bytes.or(own_size)?,
+        size_bytes: backlog.size_bytes?,
     })
 }

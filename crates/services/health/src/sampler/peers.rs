@@ -13,8 +13,8 @@ use super::Sampler;
 /// The time limit of a call. Clients wait for measurements, so a silent node must not delay them.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Returns an empty response if the node is unreachable, is slow, or has an older version without
-/// the service. The figures that depend on the node are then missing.
+/// Returns an empty response if the node is unreachable or slow. The figures that depend on the
+/// node are then missing.
 pub(super) async fn ask<T: Default, F: Future<Output = Result<Response<T>, Status>>>(
     sampler: &Sampler,
     node: NodeId,

@@ -18,7 +18,7 @@ use crate::{
 pub(super) async fn page(visit: Visit) -> Page {
     let content = match visit.client().operations().bucket().await {
         Ok(status) => describe(&BucketView::new(status, &visit.params)?, &visit.params),
-        // The visitor may lack the right, or a node of an older release may have answered.
+        // The visitor may lack the right.
         Err(error) => html! { p.notice { "The state of the bucket is not available: " (error) } },
     };
     // A single live part lets an open page change between all of these states.

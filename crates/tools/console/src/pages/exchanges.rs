@@ -23,7 +23,6 @@ pub(super) async fn page(visit: Visit) -> Page {
     let view = visit.params.get("view").unwrap_or(VIEWS[0].0);
     let content = match visit.client().operations().amqp_topology("", "").await {
         Ok(topology) => list(&topology, view, &visit.params),
-        // A node of an older release may have answered.
         Err(error) => html! { p.notice { "The AMQP topology is not available: " (error) } },
     };
     let content = html! {

@@ -100,7 +100,7 @@ pub(super) fn missing_nodes(nodes: &[u64]) -> Markup {
     html! {
         @for node in nodes {
             p.notice.bad {
-                a href="/nodes" { "Node " (node) } " does not respond or has an older version. "
+                a href="/nodes" { "Node " (node) } " does not respond. "
                 "The figures lack the partitions and groups that it still leads."
             }
         }

@@ -26,7 +26,7 @@ pub(super) async fn page(visit: Visit) -> Page {
             }
         },
         Ok(all) => html! { @for mirror in &all { (describe(mirror, &visit.params)) } },
-        // The visitor may lack the right, or a node of an older release may have answered.
+        // The visitor may lack the right.
         Err(error) => html! { p.notice { "The mirrors are not available: " (error) } },
     };
     layout::page(

@@ -75,12 +75,8 @@ fn register_form(visit: &Visit, shown: Option<&SchemaVersion>) -> Markup {
 }
 
 async fn subjects(visit: &Visit) -> Result<Markup> {
-    let subjects = match visit.client().schemas().subjects().await {
-        Err(error) if error.needs_upgrade() => {
-            return Ok(html! { p.notice { "The registry is not available: " (error) } });
-        }
-        subjects => Listing::new(subjects?, &[], &visit.params)?,
-    };
+    let subjects = visit.client().schemas().subjects().await?;
+    let subjects = Listing::new(subjects, &[], &visit.params)?;
     let columns = [
         text("Subject").by("name"),
         text("Format"),

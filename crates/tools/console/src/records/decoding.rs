@@ -184,8 +184,8 @@ impl SchemaSource for VisibleSchemas {
                 }
             };
             match found {
-                Err(error) if error.needs_upgrade() || error.is_forbidden() => {
-                    self.was_refused.fetch_or(error.is_forbidden(), Relaxed);
+                Err(error) if error.is_forbidden() => {
+                    self.was_refused.store(true, Relaxed);
                     Ok(None)
                 }
                 found => Ok(found?.map(Into::into)),

@@ -70,7 +70,6 @@ pub(crate) async fn topic_schema(visit: &Visit, topic: &str, part: Part) -> Resu
             Err(error) if error.is_forbidden() => {
                 Encoded::Unknown(format!("you may not read the subject {subject}"))
             }
-            Err(error) if error.needs_upgrade() => Encoded::NoSchema,
             found => found?.map_or(Encoded::NoSchema, Encoded::With),
         },
     )
