@@ -162,9 +162,18 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn statistics(&self, query: &StatisticsQuery) -> Result<Statistics> {
-        let read = rpc::monitor::READ_STATISTICS.with(query);
-        let Responses { received, missing } = self.ask(None, &read).await?;
+        let Responses { received, missing } = self.ask_for_statistics(query).await?;
         Ok(merge::statistics(received, missing))
+    }
+
+    async fn ask_for_statistics(
+        &self,
+        query: &StatisticsQuery,
+    ) -> Result<Responses<quipu_proto::v1::NodeStatistics>> {
+        let read = rpc::monitor::READ_STATISTICS.with(query);
+        let mut responses = self.ask(None, &read).await?;
+        responses.received.iter_mut().for_each(groups::take_kinds);
+        Ok(responses)
     }
 
     /// Like [`Monitor::statistics`], but also returns the losses and the unsent dead letters of
@@ -174,11 +183,10 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn report(&self, query: &StatisticsQuery) -> Result<Report> {
-        let read = rpc::monitor::READ_STATISTICS.with(query);
         let Responses {
             mut received,
             missing,
-        } = self.ask(None, &read).await?;
+        } = self.ask_for_statistics(query).await?;
         received.iter_mut().for_each(groups::add_unmeasured);
         let nodes = || received.iter();
         Ok(Report {

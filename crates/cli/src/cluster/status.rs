@@ -59,8 +59,11 @@ pub(super) async fn run(
         };
         if is_healthy || is_last {
             let (mut health, (activity, resilience)) = (health?, details(connect).await);
-            let reasons = resilience.as_ref().map_or(&[][..], |it| &it.reasons);
-            let is_contradicted = is_healthy && add_lost_leaders(&mut health, reasons);
+            let leaderless = resilience.as_ref().map_or(0, |it| it.leaderless_partitions);
+            let is_contradicted = is_healthy && leaderless > 0;
+            health
+                .problems
+                .extend(is_contradicted.then(|| lost_leaders(leaderless)));
             // Even without `wait`, a transfer of a leader gets the time of one more check.
             if !is_contradicted || is_last && was_contradicted {
                 break (health, ignored, activity, resilience);
@@ -109,17 +112,16 @@ async fn details(connect: &ConnectArgs) -> (Activity, Option<Resilience>) {
     (activity.unwrap_or_default(), resilience.ok())
 }
 
-/// Adds the partitions that have lost their leaders between the check of the health and that of the
-/// resilience, which gave `reasons`. Returns whether there are any.
-fn add_lost_leaders(health: &mut ClusterHealth, reasons: &[String]) -> bool {
-    let known = health.problems.len();
-    let lost = reasons.iter().filter(|it| it.ends_with("has no leader"));
-    health.problems.extend(lost.map(|reason| HealthProblem {
+/// Returns the problem of the partitions that have lost their leaders between the check of the
+/// health and that of the resilience.
+fn lost_leaders(partitions: u32) -> HealthProblem {
+    HealthProblem {
         kind: ProblemKind::NoLeader.into(),
-        message: format!("{reason}: an election may be in progress"),
+        message: format!(
+            "{partitions} partition(s) have no leader: an election may be in progress"
+        ),
         ..HealthProblem::default()
-    }));
-    health.problems.len() > known
+    }
 }
 
 /// Counts the problems that make the cluster unhealthy. A warning about a certificate can last for
@@ -409,13 +411,9 @@ mod tests {
 
     #[test]
     fn a_leader_that_is_lost_after_the_check_makes_the_cluster_unhealthy() {
-        let mut health = ClusterHealth::default();
-        let reasons = ["t/0 has 1 replica(s)", "t/1 has no leader"].map(str::to_owned);
-        assert!(!super::add_lost_leaders(&mut health, &reasons[..1]));
-        assert!(super::add_lost_leaders(&mut health, &reasons));
-        let text = printed(health.problems);
+        let text = printed(vec![super::lost_leaders(2)]);
         assert!(
-            text.ends_with("\nt/1 has no leader: an election may be in progress\n"),
+            text.ends_with("\n2 partition(s) have no leader: an election may be in progress\n"),
             "{text}"
         );
     }

@@ -3,24 +3,23 @@
 use serde_json::Value;
 
 const HIDDEN: &str = "(hidden)";
+/// The prefixes of the settings with a user's own text. A filter can quote the keys and the headers
+/// of records, labels belong to applications, and subscriptions have URLs.
+const TEXT_SETTINGS: [&str; 3] = ["quipu.share.filter.", "quipu.label.", "quipu.push."];
 
-/// A filter can quote the keys and the headers of records, and labels belong to applications.
 pub(super) fn queue_setting<'a>(name: &str, value: &'a str) -> &'a str {
-    let is_text = ["quipu.share.filter.", "quipu.label.", "quipu.push."];
-    match !value.is_empty() && is_text.iter().any(|prefix| name.starts_with(prefix)) {
+    match !value.is_empty() && TEXT_SETTINGS.iter().any(|prefix| name.starts_with(prefix)) {
         true => HIDDEN,
         false => value,
     }
 }
 
-/// Removes the settings of a group from an entry of the history. They include its filters, its
-/// labels and the URLs of its subscriptions.
+/// Cuts an entry of the history before the first setting with a user's own text.
 pub(super) fn change(description: &str) -> String {
-    match description.split_once(" the settings {") {
-        Some((start, _)) if start.starts_with("gave group ") => {
-            format!("{start} the settings {HIDDEN}")
-        }
-        _ => description.to_owned(),
+    let found = TEXT_SETTINGS.iter().filter_map(|it| description.find(it));
+    match found.min() {
+        Some(start) => format!("{}{HIDDEN}", &description[..start]),
+        None => description.to_owned(),
     }
 }
 
@@ -53,6 +52,18 @@ fn url(word: &str) -> String {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    #[test]
+    fn an_entry_of_the_history_loses_its_filters_in_any_wording() {
+        for start in ["gave group \"g\" the settings", "has changed"] {
+            let entry = format!(r#"{start} {{"a": "1", "quipu.share.filter.key": "ada"}}"#);
+            assert_eq!(
+                super::change(&entry),
+                format!(r#"{start} {{"a": "1", "(hidden)"#)
+            );
+        }
+        assert_eq!(super::change("created topic t"), "created topic t");
+    }
 
     #[test]
     fn urls_keep_only_their_scheme_and_their_host() {

@@ -31,30 +31,30 @@ pub struct GroupReport {
     pub details: GroupDetails,
 }
 
-fn kind_of(given: i32, figures: &GroupStatistics) -> GroupKind {
-    let rest = figures.group.strip_prefix(&figures.topic);
-    match v1::ProgressKind::try_from(given) {
-        Ok(v1::ProgressKind::Consumers) => GroupKind::Consumers,
-        Ok(v1::ProgressKind::Stream) => GroupKind::Stream,
-        _ if figures.queue => GroupKind::Queue,
-        // A node of 0.5.0 names no kinds.
-        _ if rest.is_some_and(|it| it.starts_with('.')) && figures.partitions.is_empty() => {
-            GroupKind::Stream
-        }
-        _ => GroupKind::Consumers,
+fn kind_of(figures: &GroupStatistics) -> GroupKind {
+    match figures.kind() {
+        v1::ProgressKind::Queue => GroupKind::Queue,
+        v1::ProgressKind::Stream => GroupKind::Stream,
+        v1::ProgressKind::Consumers | v1::ProgressKind::Unspecified => GroupKind::Consumers,
+    }
+}
+
+/// Gives each group its kind, which a node of 0.6 sends only in a list of its own.
+pub(super) fn take_kinds(node: &mut NodeStatistics) {
+    for (group, kind) in node.groups.iter_mut().zip(node.group_kinds.drain(..)) {
+        group.kind = kind;
     }
 }
 
 /// Adds empty figures for each incomplete lag. A wholly unknown one has no others.
 pub(super) fn add_unmeasured(node: &mut NodeStatistics) {
-    node.group_kinds.resize(node.groups.len(), 0);
     let details = node.group_details.iter();
     for it in details.filter(|it| it.unmeasured_partitions > 0) {
-        node.group_kinds.push(it.kind);
         node.groups.push(GroupStatistics {
             group: it.group.clone(),
             topic: it.topic.clone(),
             queue: it.kind() == v1::ProgressKind::Queue,
+            kind: it.kind,
             ..GroupStatistics::default()
         });
     }
@@ -67,8 +67,8 @@ pub(super) fn merge(nodes: &[NodeStatistics]) -> Vec<GroupReport> {
         let details = node.group_details.iter();
         let details = details.map(|it| ((&it.group, &it.topic, it.kind), it));
         let mut details: BTreeMap<_, _> = details.collect();
-        for (part, &given) in node.groups.iter().zip(&node.group_kinds) {
-            let kind = kind_of(given, part);
+        for part in &node.groups {
+            let kind = kind_of(part);
             let sum = all
                 .entry((&part.group, &part.topic, kind))
                 .and_modify(|sum: &mut GroupReport| add(&mut sum.figures, &mut part.clone()))
@@ -77,7 +77,7 @@ pub(super) fn merge(nodes: &[NodeStatistics]) -> Vec<GroupReport> {
                     figures: part.clone(),
                     details: GroupDetails::default(),
                 });
-            if let Some(part) = details.remove(&(&part.group, &part.topic, given)) {
+            if let Some(part) = details.remove(&(&part.group, &part.topic, part.kind)) {
                 let part = GroupDetails {
                     lost: part.lost,
                     unsent_dead_letters: part.unsent_dead_letters,
@@ -118,10 +118,10 @@ mod tests {
         let node = |kind: v1::ProgressKind, lag, lost| NodeStatistics {
             groups: vec![GroupStatistics {
                 queue: kind == v1::ProgressKind::Queue,
+                kind: kind.into(),
                 lag,
                 ..GroupStatistics::default()
             }],
-            group_kinds: vec![kind.into()],
             group_details: vec![v1::GroupDetails {
                 kind: kind.into(),
                 lost,
@@ -144,5 +144,28 @@ mod tests {
             (GroupKind::Stream, 5, 2),
         ];
         assert_eq!(rows.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn the_kind_comes_from_the_node_and_never_from_the_name() {
+        let named_like_a_stream = GroupStatistics {
+            group: "orders.billing".to_owned(),
+            topic: "orders".to_owned(),
+            ..GroupStatistics::default()
+        };
+        let kinds = [v1::ProgressKind::Stream, v1::ProgressKind::Consumers];
+        let mut of_release_0_6 = NodeStatistics {
+            groups: vec![named_like_a_stream; 3],
+            group_kinds: kinds.map(i32::from).into(),
+            ..NodeStatistics::default()
+        };
+        take_kinds(&mut of_release_0_6);
+        let found: Vec<_> = of_release_0_6.groups.iter().map(kind_of).collect();
+        let expected = [
+            GroupKind::Stream,
+            GroupKind::Consumers,
+            GroupKind::Consumers,
+        ];
+        assert_eq!(found, expected);
     }
 }

@@ -24,6 +24,8 @@ pub struct Resilience {
     pub survives: Survives,
     /// The first reasons why it does not survive more.
     pub reasons: Vec<String>,
+    /// The number of partitions without a leader. A broker of 0.6 reports 0.
+    pub leaderless_partitions: u32,
     /// All nodes, sorted by id.
     pub nodes: Vec<NodeVerdict>,
 }
@@ -63,6 +65,7 @@ impl Resilience {
         Self {
             survives,
             reasons: response.reasons,
+            leaderless_partitions: response.leaderless_partitions,
             nodes: nodes.collect(),
         }
     }

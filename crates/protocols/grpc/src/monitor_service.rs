@@ -231,6 +231,7 @@ fn group(group: GroupStatistics) -> v1::GroupStatistics {
         group: group.group.to_string(),
         topic: group.topic.to_string(),
         queue: group.kind == ProgressKind::Queue,
+        kind: kind(group.kind).into(),
         lag: group.lag,
         lag_seconds: group.lag_seconds,
         retention_ratio: group.retention_ratio,

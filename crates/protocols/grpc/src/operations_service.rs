@@ -123,6 +123,7 @@ impl Operations for OperationsService {
             survives_any_node: resilience.survives >= Survives::AnyNode,
             survives_any_zone: resilience.survives >= Survives::AnyZone,
             reasons: resilience.reasons,
+            leaderless_partitions: resilience.leaderless as u32,
             nodes: nodes.collect(),
         }))
     }

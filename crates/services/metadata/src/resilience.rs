@@ -59,6 +59,8 @@ pub struct Resilience {
     pub survives: Survives,
     /// Why the cluster does not survive more.
     pub reasons: Vec<String>,
+    /// The number of partitions without a leader, including the metadata.
+    pub leaderless: usize,
     /// The number of racks.
     pub zones: usize,
     pub nodes: BTreeMap<NodeId, NodeVerdict>,
@@ -109,6 +111,7 @@ pub fn assess(image: &MetadataImage, progress: &Progress) -> Resilience {
     Resilience {
         survives,
         reasons,
+        leaderless: groups.iter().filter(|it| !it.known.is_led).count(),
         zones: zones.len(),
         nodes: nodes.collect(),
     }
@@ -388,7 +391,6 @@ impl<'a> Group<'a> {
     fn weakness(&self, image: &MetadataImage) -> String {
         let fewest = self.sets.iter().map(Nodes::len).min().unwrap_or(0);
         match self.voters().find(|it| !self.sound.contains(it)) {
-            // `quipu cluster status` recognizes these words.
             _ if !self.known.is_led => "has no leader".to_owned(),
             Some(node) if fewest >= MIN_SPREAD => {
                 format!("cannot count on node {node}, which is down, behind or has a problem")

@@ -5977,7 +5977,8 @@ pub struct NodeStatistics {
     /// Set only on the leader of the keyspace, and only if the request names no topic and no group.
     #[prost(message, optional, tag = "7")]
     pub keyspace: ::core::option::Option<KeyspaceStatistics>,
-    /// The kind of each entry of `groups`, in the same order. Empty up to 0.5.0.
+    /// Repeats the `kind` of each entry of `groups`, in the same order. Nodes and clients of 0.6 have
+    /// only this field.
     #[prost(enumeration = "ProgressKind", repeated, tag = "8")]
     pub group_kinds: ::prost::alloc::vec::Vec<i32>,
     /// The groups that also read a topic which the client may not describe, and the topics that also
@@ -6133,6 +6134,8 @@ pub struct GroupStatistics {
     /// Set only for consumer groups, and only if the request names the topic or the group.
     #[prost(message, repeated, tag = "11")]
     pub partitions: ::prost::alloc::vec::Vec<PartitionLag>,
+    #[prost(enumeration = "ProgressKind", tag = "12")]
+    pub kind: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GroupDetails {
@@ -6922,6 +6925,9 @@ pub struct Resilience {
     /// Sorted by id.
     #[prost(message, repeated, tag = "4")]
     pub nodes: ::prost::alloc::vec::Vec<NodeVerdict>,
+    /// The number of partitions without a leader. A node of 0.6 leaves it 0.
+    #[prost(uint32, tag = "5")]
+    pub leaderless_partitions: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeVerdict {
@@ -8351,7 +8357,7 @@ pub struct CreateQueueRequest {
 pub struct CreateQueueResponse {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListQueuesRequest {
-    /// If set, only the queues that were created with this group. A broker before 0.4.0 ignores it.
+    /// If set, only the queues that were created with this group.
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
 }

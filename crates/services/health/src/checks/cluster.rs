@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::Arc,
     time::Duration,
 };
@@ -26,10 +27,25 @@ use crate::voter_sets;
 /// The time limit for a member's report. The member itself waits up to two seconds for replicas
 /// that are behind.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
-const HAS_THE_ADDRESS: &str = "responds at this address";
 
 /// The report of a member, or the reason why there is none.
-pub(super) type Report = Result<CheckNodeResponse, String>;
+pub(super) type Report = Result<CheckNodeResponse, NoReport>;
+
+#[derive(Clone, Debug)]
+pub(super) enum NoReport {
+    Unreachable(String),
+    /// The node with this id has the address of the member.
+    Displaced(u64),
+}
+
+impl fmt::Display for NoReport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(cause) => f.write_str(cause),
+            Self::Displaced(node) => write!(f, "node {node} responds at this address"),
+        }
+    }
+}
 
 /// Checks all members and all partitions.
 ///
@@ -73,15 +89,16 @@ pub(super) async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) 
         .node
         .peers
         .connect(&member.address, deadline)
-        .await?;
+        .await
+        .map_err(NoReport::Unreachable)?;
     let mut client = HealthClient::new(channel);
     let report = timeout_at(deadline, client.check_node(CheckNodeRequest {}))
         .await
-        .map_err(|_| format!("no response within {REPORT_TIMEOUT:?}"))?
-        .map_err(|status| status.message().to_owned())?
+        .map_err(|_| NoReport::Unreachable(format!("no response within {REPORT_TIMEOUT:?}")))?
+        .map_err(|status| NoReport::Unreachable(status.message().to_owned()))?
         .into_inner();
     if report.node_id != member.id.get() {
-        return Err(format!("node {} {HAS_THE_ADDRESS}", report.node_id));
+        return Err(NoReport::Displaced(report.node_id));
     }
     Ok(report)
 }
@@ -136,7 +153,7 @@ fn find_problems(
                 let NodeAddress { id, address } = &member;
                 let message = format!("node {id} is unreachable ({address}): {reason}");
                 problems.add_node(ProblemKind::NodeUnreachable, member.id, message);
-                displaced.extend(reason.ends_with(HAS_THE_ADDRESS).then_some(member.id));
+                displaced.extend(matches!(reason, NoReport::Displaced(_)).then_some(member.id));
                 unreachable.insert(member.id, member);
             }
             Ok(report) => {

@@ -28,7 +28,7 @@ use super::{
     connection::{Network, open},
     error_chain,
     frame::{Messages, StreamError},
-    hello::{LEADS_BACK, check_hello, new_hello},
+    hello::{check_hello, new_hello},
     link::{Link, RETIRED},
     width::{Width, link_index, max_data_links},
 };
@@ -86,19 +86,27 @@ impl PeerState {
     }
 }
 
-/// The reason for a failed connection attempt.
+/// The reason for a failed connection attempt, or for the end of a link.
 #[derive(Debug)]
-struct ConnectError {
+struct LinkError {
     reason: String,
-    /// Whether the machine refused the connection. The process has ended in that case.
-    connection_refused: bool,
+    cause: Cause,
 }
 
-impl<S: Into<String>> From<S> for ConnectError {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// The machine refused the connection, so the process has ended.
+    ConnectionRefused,
+    /// This node answers at the address.
+    LeadsBack,
+    Other,
+}
+
+impl<S: Into<String>> From<S> for LinkError {
     fn from(reason: S) -> Self {
         Self {
             reason: reason.into(),
-            connection_refused: false,
+            cause: Cause::Other,
         }
     }
 }
@@ -230,17 +238,17 @@ impl Peer {
                         last_error = self.ping(&link, began.elapsed()) => last_error,
                     };
                     self.link_down(class, &last_error);
-                    last_error
+                    last_error.into()
                 }
                 Err(connect_error) => {
-                    if connect_error.connection_refused {
+                    if connect_error.cause == Cause::ConnectionRefused {
                         self.report_process_exit();
                     }
                     if began.elapsed() >= CONNECT_TIMEOUT {
                         patience = MAX_PATIENCE.min(patience * 2);
                     }
                     self.report_unreachable();
-                    connect_error.reason
+                    connect_error
                 }
             };
             self.log_link_error(last_error);
@@ -325,10 +333,11 @@ impl Peer {
         }
     }
 
-    fn log_link_error(&self, last_error: String) {
+    fn log_link_error(&self, error: LinkError) {
+        let last_error = error.reason;
         let mut state = self.state.lock();
         if state.last_error.as_ref() != Some(&last_error) {
-            if last_error.contains(LEADS_BACK) {
+            if error.cause == Cause::LeadsBack {
                 tracing::info!(node = %self.node, address = %self.address, "this node has the former address of another one");
             } else {
                 tracing::warn!(node = %self.node, address = %self.address, error = %last_error, "no link to a node");
@@ -353,14 +362,17 @@ impl Peer {
         &self,
         class: LinkClass,
         patience: u32,
-    ) -> Result<(Arc<Link>, Messages), ConnectError> {
+    ) -> Result<(Arc<Link>, Messages), LinkError> {
         let address = &self.address;
         let uri = Uri::try_from(format!("http://{address}{LINK_PATH}"))
             .map_err(|error| format!("{address:?} is not an address ({error}): write host:port"))?;
         let connecting = self.network.socket(uri.clone(), CONNECT_TIMEOUT * patience);
-        let socket = connecting.await.map_err(|error| ConnectError {
+        let socket = connecting.await.map_err(|error| LinkError {
             reason: error_chain(&*error),
-            connection_refused: is_connection_refused(&*error),
+            cause: match is_connection_refused(&*error) {
+                true => Cause::ConnectionRefused,
+                false => Cause::Other,
+            },
         })?;
         let own = self.host.identity();
         let link = Link::new(match class {
@@ -382,10 +394,17 @@ impl Peer {
         let (answer, messages) = handshake_result
             .map_err(|_| "the node sent no hello in time")?
             .map_err(|error| {
-                if let StreamError::Rejected(rejection) = &error {
+                if let StreamError::Rejected(rejection) | StreamError::LeadsBack(rejection) = &error
+                {
                     self.host.on_rejected(self.node, rejection);
                 }
-                error.to_string()
+                LinkError {
+                    reason: error.to_string(),
+                    cause: match error {
+                        StreamError::LeadsBack(_) => Cause::LeadsBack,
+                        _ => Cause::Other,
+                    },
+                }
             })?;
         let peer = check_hello(answer.hello, &own)?;
         if peer.node != self.node {

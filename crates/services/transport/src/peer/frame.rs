@@ -48,6 +48,9 @@ pub(super) enum StreamError {
     /// The peer rejects connections from this node.
     #[error("{}", .0.reason)]
     Rejected(Rejection),
+    /// The address of the peer leads back to this node, which has rejected itself.
+    #[error("{}", .0.reason)]
+    LeadsBack(Rejection),
     #[error("received invalid data: {0}")]
     Malformed(String),
 }
@@ -59,6 +62,7 @@ pub(super) fn status_error(headers: &HeaderMap) -> Option<StreamError> {
     match (status.code(), status.message()) {
         (Code::Ok, _) => None,
         (Code::PermissionDenied, _) => Some(StreamError::Rejected(from_status(&status))),
+        (Code::AlreadyExists, _) => Some(StreamError::LeadsBack(from_status(&status))),
         (code, "") => Some(StreamError::Ended(code.description().to_owned())),
         (_, message) => Some(StreamError::Ended(message.to_owned())),
     }

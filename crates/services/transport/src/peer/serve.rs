@@ -88,11 +88,20 @@ impl PeerService {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let first = first.unwrap_or_default();
         let own = self.host.identity();
+        // A node that has rejoined has the address of its former id, and dials itself.
+        let is_own = first.hello.as_ref().is_some_and(|hello| {
+            hello.node_id == own.node.get()
+                && hello.target_node_id != own.node.get()
+                && hello.directory_id[..] == own.directory_id
+        });
         let peer = verify(&*self.host, first.hello, &own)
             .await
             .map_err(|rejection| {
                 tracing::debug!(error = %rejection.reason, "the link of another node was rejected");
-                to_status(rejection)
+                match is_own {
+                    true => Status::already_exists(rejection.reason),
+                    false => to_status(rejection),
+                }
             })?;
         if let Some(permit) = parts.extensions.get::<Arc<ConnectionPermit>>() {
             permit.mark_as_peer()?;

@@ -9,7 +9,7 @@ use quipu_proto::{
     v1::{HealthProblem, ProblemKind},
 };
 
-use super::Report;
+use super::{NoReport, Report};
 
 const ORDERS: [u8; 16] = [7; 16];
 
@@ -119,8 +119,8 @@ fn unreachable_nodes_are_reported_once() {
         message: "behind".to_owned(),
     };
     reports[0].1.as_mut().unwrap().problems.push(behind);
-    reports[1].1 = Err("connection refused".to_owned());
-    reports[2].1 = Err("connection refused".to_owned());
+    reports[1].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
+    reports[2].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
     let problems = find_problems(&image(), reports);
     assert_eq!(
         kinds(&problems),
@@ -147,8 +147,8 @@ fn unreachable_node_is_also_reported_as_rejected() {
         ..HealthProblem::default()
     };
     reports[0].1.as_mut().unwrap().problems.push(rejected);
-    reports[1].1 = Err("connection refused".to_owned());
-    reports[2].1 = Err("connection refused".to_owned());
+    reports[1].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
+    reports[2].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
     let problems = find_problems(&image(), reports);
     let rejected = problems
         .iter()
@@ -196,7 +196,7 @@ fn rejoin_ends_the_advice_to_rejoin() {
         node: 3,
         ..HealthProblem::default()
     });
-    reports[2].1 = Err("node 1003 responds at this address".to_owned());
+    reports[2].1 = Err(NoReport::Displaced(1003));
     let before_registration = find_problems(&image, reports.clone());
     assert!(
         before_registration
@@ -205,7 +205,7 @@ fn rejoin_ends_the_advice_to_rejoin() {
     );
     let record = Some(rejoined);
     image.apply(MetadataRecord { record }).unwrap();
-    reports[2].1 = Err("connection refused".to_owned());
+    reports[2].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
     let problems = find_problems(&image, reports);
     let kinds: Vec<_> = problems.iter().map(HealthProblem::kind).collect();
     assert_eq!(kinds, [ProblemKind::NodeUnreachable, ProblemKind::NoLeader]);

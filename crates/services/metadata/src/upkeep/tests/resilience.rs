@@ -66,6 +66,12 @@ fn weakest_group_decides_what_the_cluster_survives() {
         Survives::NoFailure,
         "has no leader",
     );
+    assert_eq!(check(&world, &[1, 2, 3], &[3]).leaderless, 0);
+    let without_leaders = assess(&world.image, &Progress::default());
+    assert_eq!(
+        without_leaders.leaderless,
+        1 + world.image.partitions().count()
+    );
     world.reassign(0, &[1, 2, 4]);
     expect(
         check(&world, &[1, 2, 3], &[]),
