@@ -26,6 +26,10 @@ impl Header {
             .iter()
             .map(|cell| Ok(text(cell, true)?.replace("\r\n", "\n")));
         let names = names.collect::<Result<Vec<_>>>()?;
+        ensure!(
+            !names.iter().any(|it| it.contains('\0')),
+            "the header has NUL bytes: give its encoding, such as --encoding utf-16le, or save the file as \"CSV UTF-8\""
+        );
         let mut seen = HashSet::new();
         if let Some(name) = names.iter().find(|it| !it.is_empty() && !seen.insert(*it)) {
             bail!(
@@ -41,11 +45,10 @@ impl Header {
                 format!("the header has no column {key:?}: give --key-column one of {names:?}")
             })
         });
-        let is_padded = |pair: &[Vec<u8>]| pair[0].ends_with(b" ") || pair[1].starts_with(b" ");
         Ok(Self {
             line,
             key: key.transpose()?,
-            is_padded: cells.len() > 1 && cells.windows(2).all(is_padded),
+            is_padded: row.is_padded(),
             names,
         })
     }
@@ -56,10 +59,6 @@ impl Header {
             name.contains(|c: char| c.is_ascii_digit()) && name.parse::<f64>().is_ok()
         };
         self.names.iter().find(is_number).map(String::as_str)
-    }
-
-    pub(super) fn is_padded(&self) -> bool {
-        self.is_padded
     }
 
     pub(super) fn names(&self) -> &[String] {

@@ -9,10 +9,24 @@ use super::rows::{Row, Rows, is_blank};
 const DELIMITERS: [u8; 4] = [b',', b';', b'\t', b'|'];
 
 /// Returns the rows of a sample that are not blank.
-pub(super) fn rows(mut sample: &[u8], delimiter: u8) -> Vec<Row> {
-    let mut reader = Rows::new(delimiter);
-    let rows = std::iter::from_fn(|| reader.next(&mut sample).ok().flatten());
-    rows.filter(|row| row.filled() > 0).collect()
+pub(super) fn rows(sample: &[u8], delimiter: u8) -> Vec<Row> {
+    let (mut reader, mut rows) = (Rows::new(delimiter), Vec::new());
+    let (mut rest, mut gap_start) = (sample, 0);
+    loop {
+        while let [b'\r' | b'\n', after @ ..] = rest {
+            rest = after;
+        }
+        let gap_bytes = sample.len() - rest.len() - gap_start;
+        let Ok(Some(row)) = reader.next(&mut rest) else {
+            return rows;
+        };
+        if row.filled() > 0 {
+            rows.push(Row { gap_bytes, ..row });
+            let end = sample.len() - rest.len();
+            // The reader stops inside of a CRLF.
+            gap_start = end + usize::from(sample[end - 1..].starts_with(b"\r\n"));
+        }
+    }
 }
 
 /// Returns the delimiter that splits the most rows into the same number of cells. One row among

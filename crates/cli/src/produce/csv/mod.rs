@@ -141,20 +141,19 @@ impl CsvArgs {
         for _ in 0..title_rows {
             next_row(&mut rows, input)?;
         }
-        let line_after_titles = input.line();
         let Some(row) = next_row(&mut rows, input)? else {
             return Ok((rows, None));
         };
         check_quotes(&row)?;
         let line = input.place.line;
-        let header = Header::new(&row, line, key_column)?;
-        // The name of the key confirms a header, and so does an empty row below the title.
-        let is_confirmed = key_column.is_some() || line > line_after_titles;
+        let is_key = |cell: &Vec<u8>| {
+            key_column.is_some_and(|key| cell.trim_ascii().eq_ignore_ascii_case(key.as_bytes()))
+        };
         ensure!(
-            is_confirmed || !title::is_doubtful(&sample, title_rows, header.is_padded()),
-            "the header can be line {first_line} ({first_text:?}) or line {line} ({:?}): give its line with --header-line",
-            header.names()
+            row.cells.iter().any(is_key) || !title::is_doubtful(&sample, title_rows),
+            "the header can be line {first_line} ({first_text:?}), with names missing, or line {line}, below a title: if it is line {line}, give --header-line {line}; otherwise name each column, and put quotes around cells with a delimiter"
         );
+        let header = Header::new(&row, line, key_column)?;
         if let (None, None, Some(number)) = (self.header_line, key_column, header.number()) {
             bail!(
                 "the header has the number {number} as a name: add a line with the names of the columns, or confirm this one with --header-line {line}"

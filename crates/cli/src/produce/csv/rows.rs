@@ -15,6 +15,8 @@ pub(super) struct Row {
     pub(super) cells: Vec<Vec<u8>>,
     /// Whether a quote is not closed, or is closed in the middle of a cell.
     pub(super) has_stray_quote: bool,
+    /// The size of the empty lines and rows above it. Only the rows of a sample have it.
+    pub(super) gap_bytes: usize,
 }
 
 impl Row {
@@ -27,6 +29,13 @@ impl Row {
     pub(super) fn width(&self) -> usize {
         let last = self.cells.iter().rposition(|cell| !is_blank(cell));
         last.map_or(0, |last| last + 1)
+    }
+
+    /// Returns whether the writer has put spaces around all delimiters.
+    pub(super) fn is_padded(&self) -> bool {
+        let cells = &self.cells[..self.width()];
+        let is_padded = |pair: &[Vec<u8>]| pair[0].ends_with(b" ") || pair[1].starts_with(b" ");
+        cells.len() > 1 && cells.windows(2).all(is_padded)
     }
 }
 

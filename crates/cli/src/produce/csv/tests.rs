@@ -81,6 +81,7 @@ fn a_table_that_is_ambiguous_or_broken_is_refused_with_its_line() {
         (b"a,,c\nx,y,z\n", "2 column 2 has a value, but no name"),
         (b"ada,17\nbob,4\n", "1 the header has the number 17"),
         (b"a,b;c\nx,y;z\n", "1 both ',' and ';' can be the delimiter"),
+        (b"a\0,\0b\0\n\0x\0,\0y\0", "1 the header has NUL bytes"),
         (b"PK\x03\x04", "1 the input is a workbook"),
     ] {
         let found = parse(saved, &CsvArgs::default());
@@ -119,6 +120,28 @@ fn row_of_data_does_not_become_the_header() {
             "header in line 1",
         ),
         ("name\nada\nbob\nSmith, John\nDoe, Jane\n", "--header-line"),
+        (
+            "name,,\nada,london,admin\nbob,paris,user\ncy,rome,user\n",
+            "can be line 1",
+        ),
+        (
+            "Name,,\nAda,London,n/a\nBob,Paris,3\nCy,Rome,4\n",
+            "can be line 1",
+        ),
+        (
+            "Name,,\r\r\nAda,London,admin\r\r\nBob,Paris,user\r\r\n",
+            "can be line 1",
+        ),
+        (
+            "Name,,\r\nAda,London,admin\nBob,Paris,user\n",
+            "can be line 1",
+        ),
+        (
+            "name,,\n\nada,london,admin\nbob,paris,user\n",
+            "can be line 1",
+        ),
+        ("name\nada,london,admin\nbob,paris,user\n", "can be line 1"),
+        ("#,,\nA,London,admin\nB,Paris,user\n", "can be line 1"),
         ("id,name,,\nu1,ada,x,y\nu2,bob,z,w\n", "can be line 1"),
         (
             "name\nAda\nBob\nDoe, Jane\nRoe, Rick\nPoe, Ed\nLee, Al\n",
@@ -167,42 +190,58 @@ fn title_above_two_columns_is_skipped() {
     }
 }
 
+/// Returns the records without their lines.
+fn records(saved: &str, args: &CsvArgs) -> Vec<String> {
+    let found = parse(saved, args);
+    let records = found.iter().map(|it| it.split_once(' ').unwrap().1);
+    records.map(str::to_owned).collect()
+}
+
 #[test]
-fn title_directly_above_a_clear_header_is_skipped() {
-    let records = |saved: &str| -> Vec<_> {
-        let found = parse(saved, &CsvArgs::default());
-        found
-            .iter()
-            .map(|it| it.split_once(' ').unwrap().1.to_owned())
-            .collect()
-    };
-    for (title, table) in [
-        ("Report,2026", "a,b,c,d,e\n1,2,3,4,5\na,7,8,9,0"),
-        ("Report,2026,,,", "a,b,c,d,e\nf,g,h,i,j\nk,l,m,n,o"),
-        ("Sales,March", "a,b,c,d,e\nf,g,h,i,j\nk,l,m,n,o"),
-        ("sales;march;;", "a;b;c;Q1\nf;g;h;1,5 €\nk;l;m;-2 €"),
-        (
-            "Account: 7\nFrom: May",
-            "date,sum\n2026-05-01,3\n2026-05-02,4",
-        ),
-        ("Account: 7\nFrom: May", "date,sum\nx,y\nz,w"),
-        ("Sales\nby name", "Name,Sum\nAda,1\nName,Sum\nBob,"),
-        ("Title", "a, b, c\n1, 2, 3\n4, 5, 6"),
-        ("Title", "a, b, c\nu, v, w\nx, y, z"),
-        ("People", "name, city\nAda, Rom\nBob, Ulm"),
+fn a_title_that_the_form_of_the_file_shows_is_skipped() {
+    let table = "name,city,sum\nada,Rom,1\nbob,Ulm,2";
+    let expected = records(table, &CsvArgs::default());
+    assert_eq!(expected.len(), 2);
+    for title in [
+        "Sales 2026",
+        "Sales\nby city",
+        "\"Sales, March\"",
+        "Sales\n",
+        "Sales,,\n",
+        "Sales,,\n,,",
+        "Sales,,\nFrom: May,,\n,,",
+        "# Exported: today",
     ] {
-        let expected = records(table);
-        assert!(
-            expected.len() == 2 && expected[1].ends_with('}'),
-            "{expected:?}"
-        );
         for end in ["\n", "\r\n", "\r"] {
-            assert_eq!(
-                records(&format!("{title}\n{table}").replace('\n', end)),
-                expected
-            );
+            let saved = format!("{title}\n{table}").replace('\n', end);
+            assert_eq!(records(&saved, &CsvArgs::default()), expected, "{saved:?}");
         }
     }
+}
+
+#[test]
+fn a_doubtful_title_loads_with_the_option_that_its_message_names() {
+    for (title, table) in [
+        ("Sales 2026,,", "name,city,sum\nada,Rom,1\nbob,Ulm,2"),
+        ("Report,2026", "name,b,c,d,e\n1,2,3,4,5\na,7,8,9,0"),
+        ("People", "name, city\nAda, Rom\nBob, Ulm"),
+    ] {
+        let saved = format!("{title}\n{table}");
+        let refused = records(&saved, &CsvArgs::default());
+        assert!(
+            refused.len() == 1 && refused[0].contains("give --header-line 2"),
+            "{refused:?}"
+        );
+        let confirmed = CsvArgs {
+            header_line: NonZeroU64::new(2),
+            ..CsvArgs::default()
+        };
+        let expected = records(table, &CsvArgs::default());
+        assert_eq!((expected.len(), records(&saved, &confirmed)), (2, expected));
+        assert_eq!(records(&saved, &keyed()), records(table, &keyed()));
+    }
+    let refused = records("name,,\nada,london,admin\nbob,paris,user", &keyed());
+    assert!(refused[0].contains("with names missing"), "{refused:?}");
 }
 
 #[test]
