@@ -9,8 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quipu_model::text::Normalizer;
-use quipu_options::files::Encoding;
+use quipu_options::files::{Encoding, decode_if_marked};
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct InputArgs {
@@ -28,8 +27,7 @@ pub(crate) struct InputArgs {
 /// An open input.
 pub(crate) struct Input {
     reader: Box<dyn Read + Send>,
-    /// `None` if the input is raw.
-    pub(super) normalizer: Option<Normalizer>,
+    pub(super) is_raw: bool,
     /// Whether a check has read the same bytes, and has printed its guesses.
     pub(super) is_checked: bool,
 }
@@ -101,13 +99,16 @@ impl Read for ReadAt {
 impl Input {
     pub(super) fn new(reader: Box<dyn Read + Send>, is_raw: bool) -> Self {
         Self {
-            reader,
+            reader: match is_raw {
+                true => reader,
+                false => decode_if_marked(reader),
+            },
             is_checked: false,
-            normalizer: (!is_raw).then(Normalizer::default),
+            is_raw,
         }
     }
 
-    /// Reads bytes as they are saved. Returns 0 at the end.
+    /// Reads the next bytes. Returns 0 at the end.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
         loop {
             match self.reader.read(buffer) {

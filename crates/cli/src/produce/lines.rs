@@ -1,8 +1,6 @@
 //! Reading of lines from the input.
 
-use std::borrow::Cow;
-
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
 use memchr::memmem::Finder;
 use tokio::sync::mpsc;
@@ -69,6 +67,7 @@ struct LineBlocks {
     max_line_bytes: usize,
     /// The start of an incomplete line.
     rest: BytesMut,
+    has_lines: bool,
     ended: bool,
 }
 
@@ -78,6 +77,7 @@ impl LineBlocks {
             input,
             max_line_bytes,
             rest: BytesMut::new(),
+            has_lines: false,
             ended: false,
         }
     }
@@ -99,26 +99,25 @@ impl LineBlocks {
             self.rest.truncate(start + read.as_ref().unwrap_or(&0));
             self.ended = !matches!(read, Ok(1..));
             read?;
-            self.normalize_from(start)?;
             if let Some(last) = memchr::memrchr(b'\n', &self.rest[searched..]) {
+                self.warn_of_nul();
                 return Ok(Some(self.rest.split_to(searched + last + 1).freeze()));
             }
             searched = self.rest.len();
         }
+        self.warn_of_nul();
         let last = self.rest.split().freeze();
         Ok((!last.is_empty()).then_some(last))
     }
 
-    fn normalize_from(&mut self, start: usize) -> Result<()> {
-        let Some(normalizer) = &mut self.input.normalizer else {
-            return Ok(());
-        };
-        let text = normalizer.push(&self.rest[start..], self.ended);
-        if let Cow::Owned(text) = text.context("the input is not text, and --raw is not set")? {
-            self.rest.truncate(start);
-            self.rest.extend_from_slice(&text);
+    /// Lines can hold any bytes, so NUL is no error. Only the first lines are searched.
+    fn warn_of_nul(&mut self) {
+        let is_first = !std::mem::replace(&mut self.has_lines, true);
+        if is_first && !self.input.is_raw && !self.input.is_checked && self.rest.contains(&0) {
+            eprintln!(
+                "warning: the input has NUL bytes, which are kept: if it is text in UTF-16, give --encoding utf-16le or utf-16be"
+            );
         }
-        Ok(())
     }
 }
 
@@ -185,5 +184,19 @@ mod tests {
                 "\u{feff}ada:größe\r".as_bytes()
             );
         }
+    }
+
+    #[test]
+    fn bytes_that_contradict_their_mark_are_refused_and_unmarked_ones_kept() {
+        for saved in [
+            &b"\xff\xfea\0\n\0\x3e\xd8\n\0"[..],
+            b"\xef\xbb\xbfa\ngr\xf6\xdfe\n",
+        ] {
+            let mut blocks = LineBlocks::new(trickle(saved, 1, false), 100);
+            assert_eq!(blocks.next_block().unwrap().unwrap(), "a\n");
+            let error = format!("{:#}", blocks.next_block().unwrap_err());
+            assert!(error.contains("line 2 is not valid UTF-"), "{error}");
+        }
+        assert_eq!(split_with(false, b"gr\xf6\xdfe\n", 1), [b"gr\xf6\xdfe"]);
     }
 }

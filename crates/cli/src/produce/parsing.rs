@@ -110,13 +110,7 @@ impl Parsing {
         let mut buffer = [0; READ_BYTES];
         let count = self.input.read(&mut buffer)?;
         self.has_ended = count == 0;
-        let saved = &buffer[..count];
-        match &mut self.input.normalizer {
-            Some(normalizer) => self
-                .text
-                .extend_from_slice(&normalizer.push(saved, self.has_ended)?),
-            None => self.text.extend_from_slice(saved),
-        }
+        self.text.extend_from_slice(&buffer[..count]);
         Ok(())
     }
 

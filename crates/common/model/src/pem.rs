@@ -63,6 +63,7 @@ pub fn explain_file(contents: &[u8]) -> Option<&'static str> {
         [0xfe, 0xed, 0xfe, 0xed, ..] => Some(
             "the file is a Java key store: convert it with `keytool -importkeystore -deststoretype pkcs12` and `openssl pkcs12 -nodes`",
         ),
+        _ if contents.contains(&0) => Some("the file is not in UTF-8: save it in that encoding"),
         _ => find(&FILES, &String::from_utf8_lossy(contents)),
     }
 }

@@ -15,7 +15,7 @@ use quipu_client::SecretString;
 use quipu_model::text;
 use tempfile::NamedTempFile;
 
-pub use self::encoding::Encoding;
+pub use self::encoding::{Encoding, decode_if_marked};
 
 const MAX_FILE_BYTES: u64 = 16 << 20;
 const MAX_PASSWORD_BYTES: usize = 1024;

@@ -1,4 +1,4 @@
-//! Converts text in a named encoding to UTF-8.
+//! Converts text to UTF-8, from a named encoding or from that of its byte order mark.
 
 use std::{
     io::{self, BufRead, BufReader, Cursor, Read},
@@ -8,6 +8,7 @@ use std::{
 use encoding_rs::{Decoder, DecoderResult};
 
 const BUFFER_BYTES: usize = 64 << 10;
+const MAX_MARK_BYTES: u64 = 3;
 
 /// An encoding of text, with the names that browsers accept.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +36,40 @@ impl Encoding {
             line: 1,
             state: State::Reading,
         })
+    }
+}
+
+/// Like [`Encoding::decode`] for a text with a byte order mark. Other bytes stay as they are.
+pub fn decode_if_marked(saved: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
+    Box::new(MaybeMarked {
+        unread: Some(saved),
+        text: Box::new(io::empty()),
+    })
+}
+
+/// Looks for the mark at the first read, because a pipe or a terminal can make that wait.
+struct MaybeMarked {
+    unread: Option<Box<dyn Read + Send>>,
+    text: Box<dyn Read + Send>,
+}
+
+impl Read for MaybeMarked {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(saved) = self.unread.take() {
+            let (mut saved, mut start) = (BufReader::new(saved), Vec::new());
+            // A short line that was typed must not wait for further input.
+            let mut limited = saved.by_ref().take(MAX_MARK_BYTES);
+            if limited.read_until(b'\n', &mut start)? == 0 {
+                return Ok(0);
+            }
+            let marked = encoding_rs::Encoding::for_bom(&start);
+            let whole = Box::new(Cursor::new(start).chain(saved));
+            self.text = match marked {
+                Some((encoding, _)) => Encoding(encoding).decode(whole),
+                None => whole,
+            };
+        }
+        self.text.read(buffer)
     }
 }
 
@@ -85,7 +120,7 @@ impl Read for Decoding {
                 State::Malformed => {
                     let (line, name) = (self.line, self.decoder.encoding().name());
                     return Err(io::Error::other(format!(
-                        "line {line} is not valid {name}: check --encoding"
+                        "line {line} is not valid {name}: check the byte order mark and --encoding"
                     )));
                 }
             }
