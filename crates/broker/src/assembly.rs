@@ -423,7 +423,6 @@ fn services(
         groups: Arc::clone(&groups),
         replicator: environment.replicator.clone(),
         schemas: Box::new(RegistryImport(Arc::clone(&schemas))),
-        offsets_retention: config.offsets_retention,
     };
     Services {
         node: node(),
@@ -514,7 +513,6 @@ fn member_memory_bytes(config: &BrokerConfig) -> usize {
 fn group_limits(config: &BrokerConfig) -> Limits {
     Limits {
         member_memory: MemberMemory::new(member_memory_bytes(config)),
-        offsets_retention: config.offsets_retention,
         ..Limits::default()
     }
 }

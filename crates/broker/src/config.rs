@@ -86,8 +86,6 @@ pub struct BrokerConfig {
     pub shutdown_grace: Duration,
     /// The interval at which the retention of each partition is checked.
     pub retention_interval: Duration,
-    /// How long the committed offsets of a consumer group without members are kept.
-    pub offsets_retention: Duration,
     /// The configuration of the storage.
     pub store: StoreConfig,
     /// Measures the volumes, for the health, the balance and the eviction.
@@ -137,7 +135,6 @@ impl BrokerConfig {
             has_console: false,
             shutdown_grace: Duration::from_secs(10),
             retention_interval: Duration::from_secs(30),
-            offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
             store: StoreConfig::default(),
             measure_space: Space::of,
             first_bucket: None,

@@ -5,6 +5,7 @@ use std::{
     fmt::Debug,
     net::IpAddr,
     sync::Arc,
+    time::Duration,
 };
 
 use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, acl::Principal};
@@ -61,6 +62,7 @@ pub struct TopicsView {
     /// `None` if all members may describe all topics.
     acls: Option<Arc<dyn TopicAcls>>,
     pub(crate) recovered: Arc<HashMap<PartitionKey, RecoveredEnd>>,
+    pub(crate) offsets_retention: Option<Duration>,
 }
 
 impl TopicsView {
@@ -107,6 +109,12 @@ impl TopicsView {
             recovered.extend(ends);
         }
         is_change
+    }
+
+    /// Sets the time after which unused offsets expire. With `None`, they stay as long as their
+    /// topic, whose next record they name. Returns whether that is a change.
+    pub fn set_offsets_retention(&mut self, retention: Option<Duration>) -> bool {
+        std::mem::replace(&mut self.offsets_retention, retention) != retention
     }
 
     /// Returns the topics of an earlier view that this one lacks.

@@ -269,7 +269,9 @@ impl From<GroupError> for BrokerError {
             | GroupError::UnreleasedInstance(_)
             | GroupError::StaleGeneration { .. } => Reason::MemberFenced,
             GroupError::NotOwned(_) => Reason::PartitionNotOwned,
-            GroupError::LimitReached { .. } => Reason::GroupLimit,
+            GroupError::LimitReached { .. } | GroupError::CoordinatorFull { .. } => {
+                Reason::GroupLimit
+            }
             GroupError::OutOfMemory { .. } => Reason::Overloaded,
             GroupError::KindMismatch(_) | GroupError::InconsistentProtocol => {
                 Reason::OtherGroupKind

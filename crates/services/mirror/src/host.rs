@@ -3,7 +3,6 @@
 use std::{
     fmt,
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -49,8 +48,6 @@ pub struct MirrorParts {
     pub groups: Arc<Groups>,
     pub replicator: Replicator,
     pub schemas: Box<dyn SchemaImport>,
-    /// The time after which the offsets of an empty group expire.
-    pub offsets_retention: Duration,
 }
 
 #[derive(Debug)]

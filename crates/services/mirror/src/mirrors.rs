@@ -68,11 +68,7 @@ impl Mirrors {
             drop(self.0.node.ready.subscribe().wait_for(|it| *it).await);
             let renewing = async {
                 loop {
-                    sleep(
-                        (self.0.parts.offsets_retention / 8)
-                            .clamp(Duration::from_secs(1), Duration::from_mins(10)),
-                    )
-                    .await;
+                    sleep(offsets::RENEWAL_INTERVAL).await;
                     if !self.0.node.metadata.image().mirrors.is_empty() {
                         offsets::renew(&self.0).await;
                     }

@@ -1,6 +1,6 @@
 //! Stores the offsets of the source's groups in the coordinators of this node.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     Now,
@@ -110,9 +110,15 @@ fn commit(
     refused.pop().map_or(Ok(()), |it| Err(it.1))
 }
 
+/// A third of the shortest `offsets.retention.minutes`.
+pub(crate) const RENEWAL_INTERVAL: Duration = Duration::from_secs(20);
+
 /// Commits old copied offsets again, so that they do not expire before a failover needs them.
 pub(crate) async fn renew(host: &Host) {
-    let (image, max_age) = (host.node.metadata.image(), host.parts.offsets_retention / 4);
+    let image = host.node.metadata.image();
+    let Some(max_age) = image.cluster_config.offsets_retention.map(|it| it / 4) else {
+        return;
+    };
     let topic = image.topic_by_id(MetadataImage::OFFSETS_TOPIC_ID);
     for number in 0..topic.map_or(0, |it| it.assignments.len() as u32) {
         let Some(handle) = host.parts.groups.coordinator(PartitionId::new(number)) else {

@@ -8,6 +8,7 @@ use std::{
 
 use quipu_model::{PartitionKey, ProducerId, TimestampMs, TopicId};
 
+pub use self::limits::Limits;
 use self::{
     group::{Group, Members},
     pending::ProducerOffsets,
@@ -16,7 +17,7 @@ use super::{
     classic::{ClassicGroup, ClassicMember},
     consumer::{ConsumerGroup, Join},
     event::{Effects, EventContext, MemberNotification, Reply},
-    member_memory::{MemberBytes, MemberMemory},
+    member_memory::MemberBytes,
     names::{GroupError, GroupId, MemberId},
     offsets::{CommittedOffset, GroupOffsets, PendingOffset},
     records::{GroupKind, GroupRecord, StoredClassic, StoredGroup},
@@ -26,31 +27,6 @@ use super::{
     view::{GroupDescription, GroupSummary},
 };
 use crate::{Now, StateMachine, counts::resized, topics::TopicsView};
-
-/// The limits of a coordinator.
-#[derive(Clone, Debug)]
-pub struct Limits {
-    /// The maximum number of groups in one partition.
-    pub groups: usize,
-    /// The approximate maximum memory of the groups in one partition, in bytes.
-    pub bytes: usize,
-    /// The memory of the members of all groups on this node.
-    pub member_memory: MemberMemory,
-    /// How long committed offsets are kept if the group has no members or no member owns the
-    /// partition.
-    pub offsets_retention: Duration,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            groups: 10_000,
-            bytes: 64 << 20,
-            member_memory: MemberMemory::new(64 << 20),
-            offsets_retention: Duration::from_secs(7 * 24 * 60 * 60),
-        }
-    }
-}
 
 /// The sender of an offset commit.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -424,27 +400,6 @@ impl GroupCoordinator {
         }
     }
 
-    /// Checks the limits of the coordinator.
-    ///
-    /// # Errors
-    /// Returns an error if the coordinator cannot store more for this group.
-    fn check_limits(&self, group: &GroupId) -> Result<(), GroupError> {
-        let known = self.groups.contains_key(group);
-        if !known && self.groups.len() >= self.limits.groups {
-            return Err(GroupError::LimitReached {
-                what: "the number of groups",
-                max: self.limits.groups,
-            });
-        }
-        if self.bytes + self.member_bytes.get() >= self.limits.bytes {
-            return Err(GroupError::LimitReached {
-                what: "the bytes of groups",
-                max: self.limits.bytes,
-            });
-        }
-        Ok(())
-    }
-
     /// Returns a group, and creates it if it does not exist.
     fn group(&mut self, group: &GroupId) -> &mut Group {
         self.groups.entry(group.clone()).or_insert_with(|| {
@@ -585,6 +540,7 @@ impl GroupCoordinator {
 mod classic;
 mod group;
 mod heartbeat;
+mod limits;
 mod offsets;
 mod pending;
 mod share;

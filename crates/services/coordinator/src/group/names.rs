@@ -95,6 +95,10 @@ pub enum GroupError {
     #[error("{what} may not exceed {max}")]
     LimitReached { what: &'static str, max: usize },
     #[error(
+        "the coordinator has reached its limit of {max} {what}: delete abandoned groups with `quipu group delete`, or let their offsets expire with the cluster setting offsets.retention.minutes"
+    )]
+    CoordinatorFull { what: &'static str, max: usize },
+    #[error(
         "the members of all groups on this node may hold {max} bytes, and the request needs more: retry later, or give the broker more --memory"
     )]
     OutOfMemory { max: usize },

@@ -25,6 +25,8 @@ const NEXT_OF_A: Transaction = (1, 2);
 const B: Transaction = (2, 1);
 
 /// A coordinator with one group.
+const RETENTION: Duration = Duration::from_hours(7 * 24);
+
 struct Group {
     coordinator: GroupCoordinator,
     id: GroupId,
@@ -68,8 +70,9 @@ impl Group {
             id: key(0).topic,
             racks: vec![[].into()],
         };
-        let topics = Arc::new(TopicsView::new([("t".into(), topic)]));
-        self.event(|it, now, _, effects| it.on_loaded(now, topics, effects));
+        let mut topics = TopicsView::new([("t".into(), topic)]);
+        topics.set_offsets_retention(Some(RETENTION));
+        self.event(|it, now, _, effects| it.on_loaded(now, Arc::new(topics), effects));
     }
 
     fn event<T>(
@@ -239,7 +242,7 @@ fn offsets_of_an_unstable_partition_do_not_expire() {
     let mut group = Group::new();
     group.commit(3);
     group.send(A, 7);
-    group.advance(2 * Limits::default().offsets_retention);
+    group.advance(2 * RETENTION);
     assert_eq!(group.fetch(), (Some(3), "unstable"));
     group.end(A, Commit);
     group.advance(Duration::from_hours(1));

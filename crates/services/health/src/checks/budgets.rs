@@ -70,9 +70,15 @@ impl Budgets {
         })
     }
 
-    /// Describes each budget that will soon refuse its largest holder.
-    pub(super) fn problems(&self) -> impl Iterator<Item = String> {
-        self.reports().into_iter().filter_map(Report::problem)
+    /// Describes each budget that will soon refuse its largest holder, or new groups.
+    pub(super) async fn problems(&self) -> impl Iterator<Item = String> {
+        let ratio = self.groups.fill_ratio().await;
+        let of_groups = (ratio >= WARNING_RATIO).then(|| format!(
+            "a coordinator has used {:.0} % of its room for groups, and will refuse new ones: delete abandoned groups with `quipu group delete`, or let their offsets expire with the cluster setting offsets.retention.minutes",
+            100.0 * ratio
+        ));
+        let reports = self.reports().into_iter();
+        reports.filter_map(Report::problem).chain(of_groups)
     }
 }
 
@@ -106,8 +112,14 @@ impl BudgetMetrics {
         );
     }
 
-    pub(super) fn update(&self, budgets: &Budgets) {
+    pub(super) async fn update(&self, budgets: &Budgets) {
+        let of_groups = budgets.groups.fill_ratio().await;
         self.0.clear();
+        let labels = Labels {
+            budget: "groups",
+            holder: String::new(),
+        };
+        self.0.get_or_create(&labels).set(of_groups);
         for Report { name, usage, .. } in budgets.reports() {
             let ratio = usage.ratio();
             // The largest holder of an empty budget changes often, which would make many series.

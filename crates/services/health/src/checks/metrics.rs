@@ -146,7 +146,7 @@ impl HealthMetrics {
     pub async fn update(&self, checker: &HealthChecker, observer: &Observer) {
         let followers = self.update_lag(checker);
         self.delays.update(checker.replicator.timing().delays());
-        self.budgets.update(&checker.budgets);
+        self.budgets.update(&checker.budgets).await;
         checker.tiering.update_metrics();
         checker.transactions.update_metrics().await;
         let difference_ms = checker.node.clock.difference_ms();

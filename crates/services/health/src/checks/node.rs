@@ -157,8 +157,9 @@ pub(super) async fn check_node(checker: &HealthChecker) -> NodeHealth {
     // These do not stop the node's service, and released clients know no kind for them.
     let delays = checker.replicator.timing().lasting_delays();
     let slowness = delays.and_then(|it| super::slowness::describe(checker.node.id, it));
+    let of_budgets = checker.budgets.problems().await;
     let others = checker.tiering.problems().into_iter().chain(slowness);
-    for message in others.chain(checker.budgets.problems()) {
+    for message in others.chain(of_budgets) {
         health
             .problems
             .add_node(ProblemKind::Unknown, checker.node.id, message);

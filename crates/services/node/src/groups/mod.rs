@@ -173,6 +173,17 @@ impl Groups {
         Ok((groups, loading))
     }
 
+    /// Returns the highest [`GroupCoordinator::fill_ratio`] of the coordinators that respond.
+    pub async fn fill_ratio(&self) -> f64 {
+        let partitions: Vec<_> = self.partitions.read().values().cloned().collect();
+        let reads = partitions.iter().map(|it| {
+            let reading = it.coordinator.call_unstored(|it, _, _| it.fill_ratio());
+            timeout(COMMITS_TIMEOUT, reading)
+        });
+        let ratios = join_all(reads).await.into_iter();
+        ratios.flatten().flatten().fold(0.0, f64::max)
+    }
+
     /// Returns the use of the memory for members.
     pub fn member_memory(&self) -> BudgetUse<GroupId> {
         self.limits.member_memory.usage()
@@ -268,7 +279,8 @@ fn update_view(
             .map(|(node, it)| (*node, it.rack.as_str().into()))
             .collect()
     };
-    let (racks, mut is_changed) = (racks_of(image), false);
+    let racks = racks_of(image);
+    let mut is_changed = view.set_offsets_retention(image.cluster_config.offsets_retention);
     let mut changed = before
         .map(|it| image.changed_topics(it))
         .unwrap_or_default();

@@ -283,9 +283,9 @@ impl GroupCoordinator {
     /// single-node cluster confirms even a wrong clock, so the time is capped at the newest
     /// timestamp that this coordinator loaded, plus the monotonic time since loading.
     pub(super) fn sweep(&mut self, now: Now, effects: &mut Effects) {
-        if !now.confirmed {
+        let Some(retention) = self.topics.offsets_retention.filter(|_| now.confirmed) else {
             return;
-        }
+        };
         let milliseconds = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
         let (newest_timestamp, loaded_at) = self.loaded_at;
         let passed = milliseconds(now.elapsed.saturating_sub(loaded_at));
@@ -293,13 +293,19 @@ impl GroupCoordinator {
             .wall
             .get()
             .min(newest_timestamp.get().saturating_add(passed));
-        let oldest = now.saturating_sub(milliseconds(self.limits.offsets_retention));
+        let oldest = now.saturating_sub(milliseconds(retention));
         let oldest = TimestampMs::new(oldest);
-        self.delete_offsets_if(effects, |name, group, partition, value| {
+        let groups = self.delete_offsets_if(effects, |name, group, partition, value| {
             // Without these offsets, handled dead letters would be sent again.
             RedrivenOffsets::topic_of(name.as_str()).is_none()
                 && !group.retains(partition, value.committed_at, oldest)
         });
+        for group in groups {
+            tracing::info!(
+                group = group.as_str(),
+                "unused offsets of a group have expired by offsets.retention.minutes"
+            );
+        }
     }
 
     /// Moves the offsets that refer to lost records back to the ends of their partitions.
@@ -323,11 +329,12 @@ impl GroupCoordinator {
         }
     }
 
+    /// Returns the groups that have lost offsets.
     pub(super) fn delete_offsets_if(
         &mut self,
         effects: &mut Effects,
         should_delete: impl Fn(&GroupId, &Group, PartitionKey, &CommittedOffset) -> bool,
-    ) {
+    ) -> BTreeSet<GroupId> {
         let mut to_delete = Vec::new();
         for (name, group) in &self.groups {
             let stored = group.offsets.iter();
@@ -335,8 +342,9 @@ impl GroupCoordinator {
                 stored.filter(|(partition, value)| should_delete(name, group, *partition, value));
             to_delete.extend(old.map(|(partition, _)| (name.clone(), partition)));
         }
-        for (group, partition) in to_delete {
-            self.store_offset(&group, partition, None, effects);
+        for (group, partition) in &to_delete {
+            self.store_offset(group, *partition, None, effects);
         }
+        to_delete.into_iter().map(|it| it.0).collect()
     }
 }

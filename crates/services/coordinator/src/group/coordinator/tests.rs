@@ -4,7 +4,7 @@ use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId};
 
 use super::{Commit, Committer, Effects, GroupCoordinator, Limits};
 use crate::{
-    Now, StateMachine,
+    Now, StateMachine, TopicsView,
     group::{
         classic::ClassicMember,
         names::{GroupError, GroupId, MemberId},
@@ -71,11 +71,16 @@ fn coordinator_with_low_limits() -> GroupCoordinator {
     let mut coordinator = GroupCoordinator::new(Limits {
         groups: 2,
         bytes: 1 << 20,
-        offsets_retention: Duration::from_secs(3600),
         ..Limits::default()
     });
-    coordinator.on_loaded(at(0), Arc::default(), &mut Effects::default());
+    coordinator.on_loaded(at(0), expiring_after_an_hour(), &mut Effects::default());
     coordinator
+}
+
+fn expiring_after_an_hour() -> Arc<TopicsView> {
+    let mut topics = TopicsView::default();
+    topics.set_offsets_retention(Some(Duration::from_hours(1)));
+    Arc::new(topics)
 }
 
 /// librdkafka's new consumer sends its member id even if the application assigned the partitions
@@ -147,10 +152,9 @@ fn number_of_groups_is_limited() {
     assert_eq!(store(&mut coordinator, "a"), Ok(0));
     assert_eq!(store(&mut coordinator, "b"), Ok(0));
     let refused = store(&mut coordinator, "c");
-    assert!(
-        matches!(refused, Err(GroupError::LimitReached { .. })),
-        "{refused:?}"
-    );
+    let message = refused.unwrap_err().to_string();
+    assert!(message.contains("`quipu group delete`"), "{message}");
+    assert_eq!(coordinator.fill_ratio(), 1.0);
     // Existing groups are not affected, and deleting one makes room for another.
     assert_eq!(store(&mut coordinator, "a"), Ok(0));
     coordinator.delete(&group("b"), &mut effects).unwrap();
@@ -201,7 +205,7 @@ fn wrong_clock_expires_no_offsets() {
     for record in effects.records.drain(..) {
         next.replay(record);
     }
-    next.on_loaded(years_off(200, 10), Arc::default(), &mut effects);
+    next.on_loaded(years_off(200, 10), expiring_after_an_hour(), &mut effects);
     next.tick(years_off(261, 10), &mut effects);
     assert_eq!(stored(&next, "g"), [(0, 5)]);
     // The offsets expire after the retention time has passed since the failover.
@@ -215,6 +219,20 @@ fn the_handled_dead_letters_never_expire() {
     commit(&mut coordinator, 0, "t.redrive", &[(0, 5)], &mut effects).unwrap();
     coordinator.tick(at(7000), &mut effects);
     assert_eq!(stored(&coordinator, "t.redrive"), [(0, 5)]);
+}
+
+#[test]
+fn offsets_stay_until_the_cluster_sets_their_retention() {
+    let (mut coordinator, mut effects) =
+        (GroupCoordinator::new(Limits::default()), Effects::default());
+    coordinator.on_loaded(at(0), Arc::default(), &mut effects);
+    commit(&mut coordinator, 0, "g", &[(0, 5)], &mut effects).unwrap();
+    let year = 365 * 24 * 3600;
+    coordinator.tick(at(year), &mut effects);
+    assert_eq!(stored(&coordinator, "g"), [(0, 5)]);
+    coordinator.topics_changed(at(year), expiring_after_an_hour(), &mut effects);
+    coordinator.tick(at(year + 60), &mut effects);
+    assert_eq!(coordinator.list(), []);
 }
 
 #[test]

@@ -1,0 +1,51 @@
+//! The limits of the groups in one partition. Offsets do not expire by default, so abandoned groups
+//! can reach them.
+
+use super::GroupCoordinator;
+use crate::group::{
+    member_memory::MemberMemory,
+    names::{GroupError, GroupId},
+};
+
+/// The limits of a coordinator.
+#[derive(Clone, Debug)]
+pub struct Limits {
+    /// The maximum number of groups in one partition.
+    pub groups: usize,
+    /// The approximate maximum memory of the groups in one partition, in bytes.
+    pub bytes: usize,
+    /// The memory of the members of all groups on this node.
+    pub member_memory: MemberMemory,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            groups: 10_000,
+            bytes: 64 << 20,
+            member_memory: MemberMemory::new(64 << 20),
+        }
+    }
+}
+
+impl GroupCoordinator {
+    /// Returns a number that reaches 1 when the partition refuses new groups.
+    pub fn fill_ratio(&self) -> f64 {
+        let by_number = self.groups.len() as f64 / self.limits.groups as f64;
+        by_number.max(self.used_bytes() as f64 / self.limits.bytes as f64)
+    }
+
+    fn used_bytes(&self) -> usize {
+        self.bytes + self.member_bytes.get()
+    }
+
+    pub(super) fn check_limits(&self, group: &GroupId) -> Result<(), GroupError> {
+        let Limits { groups, bytes, .. } = self.limits;
+        let (what, max) = match self.groups.contains_key(group) {
+            false if self.groups.len() >= groups => ("groups", groups),
+            _ if self.used_bytes() >= bytes => ("bytes of groups", bytes),
+            _ => return Ok(()),
+        };
+        Err(GroupError::CoordinatorFull { what, max })
+    }
+}
