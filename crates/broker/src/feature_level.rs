@@ -1,22 +1,24 @@
 //! Lets an operator hold the feature level, so that an upgrade stays reversible.
 //!
-//! A node with a hold registers like a node of an older release. The cluster then starts nothing
-//! that this release could not read.
+//! A node with a hold registers like a node of the previous release. The cluster then starts
+//! nothing that this release could not read.
+
+mod floor;
 
 use std::{env, ffi::OsStr};
 
-use quipu_metadata::{FEATURE_LEVEL, MetadataImage};
+use quipu_metadata::{FEATURE_LEVEL, FLOOR_LEVEL, FLOOR_RELEASE, MetadataImage};
+
+pub(crate) use self::floor::Floor;
 
 /// The hold is no option and no key of the configuration file. An older release would refuse to
 /// start with those, but it ignores a variable.
-const VARIABLE: &str = "QUIPU_HOLD_FEATURE_LEVEL";
-/// The level of release 0.2.
-const MIN_HELD_LEVEL: u32 = 3;
+pub(crate) const VARIABLE: &str = "QUIPU_HOLD_FEATURE_LEVEL";
 
 /// Returns the level that this process registers.
 ///
 /// # Errors
-/// Returns an error if the variable names no level.
+/// Returns an error if the variable names no level from the floor on.
 pub(crate) fn of_process() -> Result<u32, String> {
     let Some(text) = env::var_os(VARIABLE).filter(|it| !it.is_empty()) else {
         return Ok(FEATURE_LEVEL);
@@ -31,17 +33,17 @@ pub(crate) fn of_process() -> Result<u32, String> {
 
 fn parse(text: &OsStr) -> Result<u32, String> {
     let level = text.to_str().and_then(|it| it.trim().parse().ok());
-    level.filter(|it| *it >= MIN_HELD_LEVEL).ok_or_else(|| {
+    level.filter(|it| *it >= FLOOR_LEVEL).ok_or_else(|| {
         format!(
-            "{VARIABLE} is {text:?}: use the feature level of the previous release, which is 10 for 0.4, 8 for 0.3 and 3 for 0.2"
+            "{VARIABLE} is {text:?}: use {FLOOR_LEVEL}, the feature level of release {FLOOR_RELEASE}; from a lower level, upgrade with all nodes stopped and without the variable"
         )
     })
 }
 
 /// Returns a line for the status of the cluster until the upgrade is finalized.
 pub(crate) fn note(image: &MetadataImage) -> Option<String> {
-    let level = image.nodes.values().map(|it| it.feature_level).min()?;
-    let lowest = image.nodes.iter().filter(|it| it.1.feature_level == level);
+    let level = image.nodes.values().map(|it| it.level()).min()?;
+    let lowest = image.nodes.iter().filter(|(_, it)| it.level() == level);
     let mut nodes: Vec<_> = lowest.map(|it| *it.0).collect();
     nodes.sort_unstable();
     let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();

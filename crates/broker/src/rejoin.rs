@@ -19,6 +19,7 @@ use crate::{
     BrokerConfig, Membership, StartError,
     cluster::inquiry,
     directory_notes::DirectoryNotes,
+    feature_level::Floor,
     identity::{Provenance, can_run_as, wrong_node_error},
 };
 
@@ -80,6 +81,7 @@ async fn resolve(
     }
     let notes = DirectoryNotes {
         provenance,
+        floor: Arc::new(Floor::new(config.feature_level)),
         ..read_notes(store, dir).await?
     };
     if let Some(id) = notes.node_id {

@@ -1,6 +1,7 @@
 //! The startup of a node, from the open data directory to a registered member of its cluster.
 
 mod admission;
+mod floor;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -221,6 +222,7 @@ impl Startup {
     async fn join_cluster(self) -> Result<(), StartError> {
         let node = &self.node;
         let is_alone = self.is_only_voter();
+        self.pass_floor().await?;
         self.unless_refused(self.wait_for_admission(is_alone))
             .await?;
         let partition = self.start_metadata().await?;
@@ -265,7 +267,7 @@ impl Startup {
             _ = removed.wait_for(|removed| *removed) => return Ok(()),
         };
         match registered {
-            Err(error) if error.reason == Reason::NodeRemoved => {
+            Err(StartError::Metadata(error)) if error.reason == Reason::NodeRemoved => {
                 node.removed.send_replace(true);
                 return Ok(());
             }
@@ -286,8 +288,6 @@ impl Startup {
         self.streams.resume_withdrawals(self.stores.first()).await;
         node.ready.send_replace(true);
         set_peers(node, &self.links);
-        let publishing = publish_feature_level(Arc::clone(node), registration);
-        self.spawn_finite("feature level", Box::pin(publishing));
         let health = Arc::clone(&self.health);
         let catching_up = async move { wait_until_caught_up(&health).await };
         self.spawn_finite("check of the replicas", Box::pin(catching_up));
@@ -523,7 +523,7 @@ impl Startup {
     }
 
     /// Registers the node and waits until the local image includes the registration.
-    async fn register(&self, registration: &Registration) -> Result<(), BrokerError> {
+    async fn register(&self, registration: &Registration) -> Result<(), StartError> {
         let controller = self.node.controller()?;
         let registered = registration
             .register(controller, &self.node.metadata)
@@ -534,15 +534,7 @@ impl Startup {
         if let Some(forced) = &self.host.notes.forced_voters {
             Registration::declare_lost(&forced.lost, controller, &self.node.metadata).await;
         }
-        Ok(())
-    }
-}
-
-async fn publish_feature_level(node: Arc<Node>, registration: Arc<Registration>) {
-    if let Ok(controller) = node.controller() {
-        registration
-            .publish_feature_level(controller, &node.metadata)
-            .await;
+        self.record_floor().await
     }
 }
 

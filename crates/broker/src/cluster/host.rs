@@ -23,7 +23,10 @@ use super::{
     revisions::{DirectoryCheck, OlderCopy},
     search::Search,
 };
-use crate::{directory_notes::DirectoryNotes, failure::NodeFailure, identity::can_run_as};
+use crate::{
+    directory_notes::DirectoryNotes, failure::NodeFailure, feature_level::Floor,
+    identity::can_run_as,
+};
 
 /// The state of this node that the peer links need.
 #[derive(Debug)]
@@ -48,7 +51,7 @@ pub(crate) struct NodeHost {
     pub(crate) search: Search,
     /// The latest reason with which another node rejected this one.
     pub(crate) refusal: watch::Sender<Option<String>>,
-    /// The nodes that this one rejects because of their data directory, with the reasons.
+    /// The nodes that this one rejects for their release or data directory, with the reasons.
     pub(crate) rejected_nodes: watch::Sender<BTreeMap<NodeId, String>>,
     /// The older copy that this node has rejected last.
     pub(crate) older_copy: watch::Sender<Option<OlderCopy>>,
@@ -56,6 +59,10 @@ pub(crate) struct NodeHost {
 }
 
 impl NodeHost {
+    pub(crate) fn floor(&self) -> &Arc<Floor> {
+        &self.notes.floor
+    }
+
     /// Returns the cluster of this node. After a crash, the image can lack it at first.
     pub(crate) fn cluster_id(&self) -> Option<Uuid> {
         self.metadata
@@ -145,6 +152,7 @@ impl Host for NodeHost {
                 .revisions()
                 .map(|all| self.notes.provenance.shown_revisions(all)),
             forming_with: self.forming_with(),
+            feature_level: Some(self.floor().own_level),
         }
     }
 
@@ -189,8 +197,12 @@ impl Host for NodeHost {
         };
         let rejected_nodes = self.rejected_nodes.clone();
         let (older_copy, directory_id) = (self.older_copy.clone(), peer.directory_id);
+        let (floor, metadata) = (Arc::clone(self.floor()), Arc::clone(&self.metadata));
         Box::pin(async move {
-            let checked = check.spawn(peer).await;
+            let checked = match floor.check_peer(node, peer.feature_level, &metadata).await {
+                Ok(()) => check.spawn(peer).await,
+                Err(reason) => Err(reason.into()),
+            };
             if let Some(missing) = checked.as_ref().err().and_then(|it| it.missing_revision) {
                 older_copy.send_replace(Some(OlderCopy {
                     node,

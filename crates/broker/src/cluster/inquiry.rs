@@ -11,6 +11,7 @@ use quipu_model::NodeId;
 use quipu_node::Dialer;
 use quipu_proto::peer::v1::{ListMembersRequest, controller_client::ControllerClient};
 use tokio::time::{Instant, timeout_at};
+use tonic::Code;
 use uuid::Uuid;
 
 /// The time limit for a question that is repeated, or that delays a start.
@@ -26,22 +27,46 @@ pub(crate) struct Answer {
     pub(crate) removed: Vec<NodeId>,
     /// Whether the node is to form a cluster, and cannot rule out yet that one exists.
     pub(crate) is_searching: bool,
+    /// `None` from a release up to 0.6.
+    pub(crate) has_passed_floor: Option<bool>,
+}
+
+/// The reason why an address gives no answer.
+#[derive(Debug)]
+pub(crate) enum Unanswered {
+    Silent,
+    UnknownMethod,
 }
 
 /// Returns `None` if no node answers within `limit`.
 pub(crate) async fn ask(dialer: &dyn Dialer, address: &str, limit: Duration) -> Option<Answer> {
+    try_ask(dialer, address, limit).await.ok()
+}
+
+pub(crate) async fn try_ask(
+    dialer: &dyn Dialer,
+    address: &str,
+    limit: Duration,
+) -> Result<Answer, Unanswered> {
     let deadline = Instant::now() + limit;
-    let mut client = ControllerClient::new(dialer.dial(address, deadline).await.ok()?);
-    let answer = timeout_at(deadline, client.list_members(ListMembersRequest {})).await;
-    let answer = answer.ok()?.ok()?.into_inner();
+    let channel = dialer.dial(address, deadline).await;
+    let mut client = ControllerClient::new(channel.map_err(|_| Unanswered::Silent)?);
+    let answer = match timeout_at(deadline, client.list_members(ListMembersRequest {})).await {
+        Ok(Ok(answer)) => answer.into_inner(),
+        Ok(Err(status)) if status.code() == Code::Unimplemented => {
+            return Err(Unanswered::UnknownMethod);
+        }
+        _ => return Err(Unanswered::Silent),
+    };
     let others = answer.others.into_iter();
-    Some(Answer {
+    Ok(Answer {
         address: address.to_owned(),
         node: NodeId::new(answer.node_id),
         cluster: Uuid::from_slice(&answer.cluster_id).ok(),
         others: others.map(|(id, at)| (NodeId::new(id), at)).collect(),
         removed: answer.removed.into_iter().map(NodeId::new).collect(),
         is_searching: answer.is_searching,
+        has_passed_floor: answer.has_passed_floor,
     })
 }
 

@@ -2,9 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use quipu_metadata::{
-    BrokerError, Controller, ControllerChannel, Metadata, Reason, RegisteredNode, target_voters,
-};
+use quipu_metadata::{BrokerError, Controller, ControllerChannel, Metadata, Reason, target_voters};
 use quipu_model::{NodeId, Offset};
 use quipu_node::{NodeAddresses, is_nearly_caught_up};
 use quipu_proto::peer::v1::{ChangeRequest, DeclareLost, RegisterNode, change_request::Change};
@@ -61,23 +59,6 @@ impl Registration {
             }
             tokio::time::sleep(backoff).await;
             backoff = Self::MAX_BACKOFF.min(backoff * 2);
-        }
-    }
-
-    /// Repeats the registration until the metadata has this node's feature level and listeners. A
-    /// controller of an older version does not store them.
-    pub(crate) async fn publish_feature_level(&self, controller: &Controller, metadata: &Metadata) {
-        let id = NodeId::new(self.node.node_id);
-        let is_incomplete = |known: &RegisteredNode| {
-            known.feature_level < self.node.feature_level
-                || known.grpc_listeners != self.node.grpc_listeners
-                || known.kafka_listeners != self.node.kafka_listeners
-        };
-        while metadata.image().nodes.get(&id).is_some_and(is_incomplete) {
-            tokio::time::sleep(Self::MAX_BACKOFF).await;
-            let _ = controller
-                .change(Change::RegisterNode(self.node.clone()))
-                .await;
         }
     }
 

@@ -256,7 +256,14 @@ impl MetadataImage {
 
     /// Returns whether all registered nodes know the records of a feature level.
     pub fn supports(&self, level: u32) -> bool {
-        self.nodes.values().all(|node| node.feature_level >= level)
+        self.nodes.values().all(|node| node.level() >= level)
+    }
+
+    /// Returns whether the last registration of a node has a level below the floor.
+    pub fn has_node_below_floor(&self) -> bool {
+        self.nodes
+            .values()
+            .any(|it| it.feature_level < crate::FLOOR_LEVEL)
     }
 
     /// Returns the assignment of a partition.

@@ -23,14 +23,11 @@ pub(crate) struct Replayed {
 }
 
 impl Replayed {
-    /// Returns the stored state if it is intact and belongs to the local log. Blocks.
+    /// Returns the stored state if this feature level has written it. Blocks.
     pub(crate) fn load(stores: &Stores, empty: MetadataImage) -> Option<Self> {
-        let file = ImageFile::decode(&*stores.first().read_cache(FILE)?).ok()?;
+        let file = read(stores)?;
         let next = Offset::new(file.next_offset);
         let snapshot = file.image.filter(|it| it.feature_level == FEATURE_LEVEL)?;
-        if last_batch_crc(stores, next)? != file.last_batch_crc {
-            return None;
-        }
         let deleted = file.deleted_topics.iter().flat_map(|id| id[..].try_into());
         Some(Self {
             image: Arc::new(empty.with_snapshot(snapshot).ok()?),
@@ -58,6 +55,13 @@ impl Replayed {
             tracing::warn!(%error, "could not write {FILE}: the next start replays more metadata");
         }
     }
+}
+
+/// Returns the file if it is intact and belongs to the local log. Blocks.
+pub(crate) fn read(stores: &Stores) -> Option<ImageFile> {
+    let file = ImageFile::decode(&*stores.first().read_cache(FILE)?).ok()?;
+    let crc = last_batch_crc(stores, Offset::new(file.next_offset))?;
+    (crc == file.last_batch_crc).then_some(file)
 }
 
 /// After a crash, the replica may not know yet that the batch is committed.

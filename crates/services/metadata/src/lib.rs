@@ -14,6 +14,7 @@ mod controller;
 mod decide;
 mod error;
 mod features;
+mod floor;
 mod group_configs;
 mod history;
 mod image;
@@ -32,6 +33,7 @@ mod registration;
 mod replayer;
 mod resilience;
 mod role;
+mod roster;
 mod settings;
 mod signals;
 mod state_topics;
@@ -57,6 +59,7 @@ pub use features::{
     SIGNED_USERS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
     USAGE_QUOTAS_LEVEL,
 };
+pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
     AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, BACKOFF,
@@ -82,6 +85,7 @@ pub use registration::{REJOIN_STEP, directory_mismatch_error, node_removed_error
 pub use replayer::{Metadata, ReplayError, Replayer, read_addresses, read_image};
 pub use resilience::{GroupProgress, NodeVerdict, Progress, Resilience, Survives, assess};
 pub use role::{Ownership, Phase, Retention, Role, Rules, Trim};
+pub use roster::Roster;
 pub use settings::{MIN_INSYNC_REPLICAS, check_setting_name, majority};
 pub use state_topics::{
     queue_data_key, queue_state_key, state_data_key, stream_data_key, stream_state_key,

@@ -10,10 +10,10 @@ use quipu_proto::{
 use uuid::Uuid;
 
 use crate::{
-    MetadataImage,
+    FLOOR_LEVEL, MetadataImage, RELEASE,
     access::alter_user,
     error::{BrokerError, Reason},
-    features::{LIFECYCLE_LEVEL, UPGRADE_ADVICE},
+    features::UPGRADE_ADVICE,
     node_state::{NodeEvent, Transition},
     record_level::level_of,
 };
@@ -37,21 +37,22 @@ pub(crate) fn register_node(
     if returns {
         check_return(image, node)?;
     }
+    let used = image.used_feature_level.max(FLOOR_LEVEL);
+    if node.feature_level < used {
+        return Err(BrokerError::new(
+            Reason::UpgradeRequired,
+            format!(
+                "node {id} registers feature level {}, but the cluster has used feature level {used}: start the node with release {RELEASE} and without QUIPU_HOLD_FEATURE_LEVEL",
+                node.feature_level
+            ),
+        ));
+    }
     let replaces = match image.nodes.get(&id) {
         // A replacement counts once. The controller may have dismissed it since.
         Some(known) => known.replaces,
         None if returns => stopped_stand_in(image, node, down),
         None => replaced_node(image, node, down),
     };
-    if node.feature_level < image.used_feature_level {
-        return Err(BrokerError::new(
-            Reason::UpgradeRequired,
-            format!(
-                "node {id} registers feature level {}, but the cluster has used feature level {}: upgrade the node, and start it without QUIPU_HOLD_FEATURE_LEVEL",
-                node.feature_level, image.used_feature_level
-            ),
-        ));
-    }
     let mut records = Vec::new();
     if image.cluster_id.is_none() {
         records = form_cluster(node.node_id);
@@ -91,7 +92,7 @@ pub(crate) fn register_node(
 fn replaced_node(image: &MetadataImage, node: &RegisterNode, down: &[NodeId]) -> Option<NodeId> {
     let mut named = NodeId::new(node.replaces);
     // The id of a machine can be mistaken or new. Its address then shows its place.
-    if !down.contains(&named) && (node.replaces > 0 || image.supports(LIFECYCLE_LEVEL)) {
+    if !down.contains(&named) {
         let was_here = |id: &NodeId| {
             image
                 .nodes
@@ -118,11 +119,6 @@ fn check_return(image: &MetadataImage, node: &RegisterNode) -> Result<(), Broker
         .is_none_or(|it| it[..] != node.directory_id[..])
     {
         return Err(node_removed_error(id));
-    }
-    if node.feature_level < LIFECYCLE_LEVEL || !image.supports(LIFECYCLE_LEVEL) {
-        let message =
-            format!("node {id} was replaced, and its disk cannot return yet: {UPGRADE_ADVICE}");
-        return Err(BrokerError::new(Reason::UpgradeRequired, message));
     }
     Ok(())
 }
@@ -203,10 +199,7 @@ pub(crate) fn check_feature_level(
     records: &[Record],
 ) -> Result<(), BrokerError> {
     let needed = records.iter().map(level_of).max().unwrap_or(0);
-    let older = image
-        .nodes
-        .iter()
-        .filter(|(_, node)| node.feature_level < needed);
+    let older = image.nodes.iter().filter(|(_, node)| node.level() < needed);
     match older.map(|(id, _)| id).min() {
         Some(node) => Err(BrokerError::new(
             Reason::UpgradeRequired,

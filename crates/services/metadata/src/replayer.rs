@@ -143,7 +143,7 @@ pub fn read_addresses(
     Ok(addresses)
 }
 
-fn read_records(
+pub(crate) fn read_records(
     log: &PartitionLog,
     from: Offset,
     mut visit: impl FnMut(StoredRecord) -> Result<(), ReplayError>,

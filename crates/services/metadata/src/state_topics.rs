@@ -239,7 +239,7 @@ mod tests {
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);
         for node_id in 1..=4 {
             let node = RegisterNode {
-                feature_level: 1,
+                feature_level: crate::FEATURE_LEVEL,
                 first_user: None,
                 node_id,
                 directory_id: vec![node_id as u8; 16].into(),

@@ -89,24 +89,3 @@ fn a_restore_keeps_the_saved_ids_and_skips_the_later_ones() -> Result<()> {
     }
     Ok(())
 }
-
-#[test]
-fn a_held_cluster_stores_nothing_that_its_level_lacks() -> Result<()> {
-    let (dir, rest) = (scratch()?, Rest::new());
-    let launch = rest.serve(Launch::dev(&dir.path().join("data")));
-    let held = launch
-        .prelude("export QUIPU_HOLD_FEATURE_LEVEL=10")
-        .start()?;
-    assert_eq!(rest.ask("GET /subjects"), json!([]));
-    assert!(
-        rest.refuses("POST /subjects/A/versions", &record("A", "int"), 42205)
-            .contains("level 11")
-    );
-    held.client_ok(&words("topic create old"), b"")?;
-    for command in ["create new", "alter old"] {
-        let line = format!("topic {command} --config confluent.value.schema.validation=true");
-        let output = held.client(&words(&line), b"")?;
-        assert!(String::from_utf8(output.stderr)?.contains("level 11"));
-    }
-    Ok(())
-}

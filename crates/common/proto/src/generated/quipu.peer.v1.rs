@@ -480,12 +480,15 @@ pub struct Hello {
     /// 16 bytes. Unset if the sender does not know its cluster yet.
     #[prost(bytes = "bytes", optional, tag = "5")]
     pub cluster_id: ::core::option::Option<::prost::bytes::Bytes>,
-    /// The history of the sender's data directory. Earlier versions do not send it.
+    /// The history of the sender's data directory. Unset if a full disk has kept it from having one.
     #[prost(message, optional, tag = "6")]
     pub revisions: ::core::option::Option<Revisions>,
     /// The initial voters, in ascending order, while the sender waits to form a cluster with them.
     #[prost(uint64, repeated, tag = "7")]
     pub forming_with: ::prost::alloc::vec::Vec<u64>,
+    /// The level that the sender registers. Releases up to 0.6 do not send it.
+    #[prost(uint32, optional, tag = "8")]
+    pub feature_level: ::core::option::Option<u32>,
 }
 /// The newest revisions of a data directory. A directory enters a new revision at every start, and
 /// regularly while its node runs. The receiver remembers the newest one. If a node later connects
@@ -1292,6 +1295,10 @@ pub struct ListMembersResponse {
     /// Whether the node is to form a cluster, and cannot rule out yet that one exists.
     #[prost(bool, tag = "5")]
     pub is_searching: bool,
+    /// Whether the start of the node has found that its cluster can run this release. Releases up to
+    /// 0.6 do not send it.
+    #[prost(bool, optional, tag = "6")]
+    pub has_passed_floor: ::core::option::Option<bool>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindNodeIdRequest {

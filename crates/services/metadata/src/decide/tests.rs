@@ -3,23 +3,23 @@ mod rules;
 
 use quipu_model::{NodeId, TopicId};
 use quipu_proto::{
-    internal::v1::{MetadataRecord, NodeDraining, metadata_record::Record},
+    internal::v1::{MetadataRecord, NodeDraining, NodeRegistered, metadata_record::Record},
     peer::v1::{
-        AddPartitions, AlterTopic, AlterUser, CreateTopic, DeleteTopic, DrainNode,
-        FinishReassignment, PartitionPlacement, Reassign, RegisterNode, RemoveNode,
-        ReserveProducerIds, change_request::Change,
+        AddPartitions, AlterTopic, CreateTopic, DeleteTopic, DrainNode, FinishReassignment,
+        PartitionPlacement, Reassign, RegisterNode, RemoveNode, ReserveProducerIds,
+        change_request::Change,
     },
 };
 
 use super::{create_topic, decide};
-use crate::{MetadataImage, error::Reason};
+use crate::{FEATURE_LEVEL, FLOOR_LEVEL, MetadataImage, error::Reason};
 
 fn register(node_id: u64, directory: u8) -> Change {
     Change::RegisterNode(RegisterNode {
         grpc_listeners: [].into(),
         kafka_listeners: [].into(),
         replaces: 0,
-        feature_level: 1,
+        feature_level: FLOOR_LEVEL,
         first_user: None,
         node_id,
         address: format!("host{node_id}:9093"),
@@ -392,52 +392,48 @@ fn producer_id_blocks_do_not_overlap() {
     assert_eq!(image.next_producer_id, first + 2000);
 }
 
+fn register_at(node_id: u64, feature_level: u32) -> Change {
+    let Change::RegisterNode(node) = register(node_id, node_id as u8) else {
+        unreachable!();
+    };
+    Change::RegisterNode(RegisterNode {
+        feature_level,
+        ..node
+    })
+}
+
 #[test]
 fn new_kinds_of_records_wait_for_all_nodes_and_then_exclude_older_ones() {
-    let register_older = || {
-        let Change::RegisterNode(mut node) = register(2, 2) else {
-            unreachable!();
-        };
-        node.feature_level = 0;
-        Change::RegisterNode(node)
-    };
-    let add_role = Change::AlterUser(AlterUser {
-        name: "ada".to_owned(),
-        add_roles: vec!["analysts".to_owned()],
-        ..AlterUser::default()
-    });
-    let mut image = cluster(1);
-    apply_change(&mut image, register_older());
-    let refused = decide(&image, add_role.clone()).unwrap_err();
+    let use_newest = Change::UseFeatureLevel(FEATURE_LEVEL);
+    let mut image = cluster(2);
+    apply_change(&mut image, register_at(1, FEATURE_LEVEL));
+    let refused = decide(&image, use_newest.clone()).unwrap_err();
     assert_eq!(refused.reason, Reason::UpgradeRequired);
 
-    apply_change(&mut image, register(2, 2));
-    apply_change(&mut image, add_role);
-    let refused = decide(&image, register_older()).unwrap_err();
+    apply_change(&mut image, register_at(2, FEATURE_LEVEL));
+    apply_change(&mut image, use_newest);
+    let refused = decide(&image, register_at(2, FLOOR_LEVEL)).unwrap_err();
     assert_eq!(refused.reason, Reason::UpgradeRequired);
 }
 
 #[test]
-fn push_subscription_waits_until_all_nodes_are_upgraded() {
-    use crate::{FEATURE_LEVEL, PushTarget, queue_setting};
-
-    let topic = TopicId::from_bytes([1; 16]);
-    let secret = format!("whsec_{}", "A".repeat(32)).into();
-    let mut set = PushTarget::settings(topic, "http://a.example", Some(&secret)).unwrap();
-    set.insert(queue_setting(topic), "t".to_owned());
-    let subscribe = Change::AlterGroup(quipu_proto::peer::v1::AlterGroup {
-        group: "g".to_owned(),
-        set,
-        reset: Vec::new(),
-    });
+fn a_node_below_the_floor_cannot_return_and_holds_back_only_later_levels() {
     let mut image = cluster(1);
-    for (level, refusal) in [(2, Some(Reason::UpgradeRequired)), (FEATURE_LEVEL, None)] {
-        let Change::RegisterNode(mut node) = register(1, 1) else {
-            unreachable!();
-        };
-        node.feature_level = level;
-        apply_change(&mut image, Change::RegisterNode(node));
-        let decided = decide(&image, subscribe.clone());
-        assert_eq!(decided.err().map(|error| error.reason), refusal);
-    }
+    apply_change(&mut image, register_at(1, FEATURE_LEVEL));
+    let stopped = NodeRegistered {
+        node_id: 2,
+        directory_id: vec![2; 16].into(),
+        feature_level: FLOOR_LEVEL - 1,
+        ..NodeRegistered::default()
+    };
+    apply_records(&mut image, vec![Record::Node(stopped)]);
+    let refused = decide(&image, register_at(2, FLOOR_LEVEL - 1)).unwrap_err();
+    assert_eq!(refused.reason, Reason::UpgradeRequired);
+
+    apply_change(&mut image, Change::UseFeatureLevel(FLOOR_LEVEL));
+    assert_eq!(image.used_feature_level, FLOOR_LEVEL);
+    assert!(image.has_node_below_floor() && !image.supports(FEATURE_LEVEL));
+
+    apply_change(&mut image, register_at(2, FEATURE_LEVEL));
+    assert!(!image.has_node_below_floor() && image.supports(FEATURE_LEVEL));
 }

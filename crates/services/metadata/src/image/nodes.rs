@@ -6,7 +6,7 @@ use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{NodeRegistered, NodeStateChanged};
 
 use super::{ImageError, MetadataImage, id_bytes};
-use crate::{Assignment, features, node_state::NodeState};
+use crate::{Assignment, FLOOR_LEVEL, features, node_state::NodeState};
 
 const INTERNAL_REPLICAS: usize = 3;
 
@@ -22,6 +22,7 @@ pub struct RegisteredNode {
     pub rack: String,
     /// Whether the node is being drained.
     pub draining: bool,
+    /// The level of its last registration. Features depend on [`Self::level`].
     pub feature_level: u32,
     /// The `host:port` of each named listener.
     pub grpc_listeners: HashMap<String, String>,
@@ -34,6 +35,11 @@ pub struct RegisteredNode {
 }
 
 impl RegisteredNode {
+    /// Returns the level that the node has at least whenever it runs.
+    pub fn level(&self) -> u32 {
+        self.feature_level.max(FLOOR_LEVEL)
+    }
+
     /// Returns the record that registers the node as it is, with another predecessor.
     pub(crate) fn to_record(&self, id: NodeId, replaces: Option<NodeId>) -> NodeRegistered {
         NodeRegistered {

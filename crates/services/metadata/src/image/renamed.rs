@@ -107,7 +107,7 @@ mod tests {
     };
 
     use super::renaming_note;
-    use crate::{FEATURE_LEVEL, MetadataImage, REDIS_LEVEL, Reason, Role, decide::decide};
+    use crate::{FEATURE_LEVEL, MetadataImage, Role, decide::decide};
 
     fn apply(image: &mut MetadataImage, records: impl IntoIterator<Item = Record>) {
         for record in records.into_iter().map(Some) {
@@ -115,11 +115,11 @@ mod tests {
         }
     }
 
-    fn node(feature_level: u32) -> Record {
+    fn node() -> Record {
         Record::Node(NodeRegistered {
             node_id: 1,
             directory_id: vec![1; 16].into(),
-            feature_level,
+            feature_level: FEATURE_LEVEL,
             ..NodeRegistered::default()
         })
     }
@@ -129,7 +129,7 @@ mod tests {
     }
 
     /// Returns the image of a cluster in which bbb5521 has created these topics.
-    fn upgraded(names: &[&str], feature_level: u32) -> MetadataImage {
+    fn upgraded(names: &[&str]) -> MetadataImage {
         let created = (1..).zip(names).map(|(number, name)| {
             Record::TopicCreated(TopicCreated {
                 name: (*name).to_owned(),
@@ -142,7 +142,7 @@ mod tests {
             })
         });
         let mut image = MetadataImage::empty(&[NodeId::new(1)]);
-        apply(&mut image, created.chain([node(feature_level)]));
+        apply(&mut image, created.chain([node()]));
         image
     }
 
@@ -163,7 +163,7 @@ mod tests {
         ]
         .into_iter()
         .unzip();
-        let replayed = upgraded(&stored, FEATURE_LEVEL);
+        let replayed = upgraded(&stored);
         let empty = MetadataImage::empty(&[NodeId::new(1)]);
         let loaded = empty.with_snapshot(replayed.to_snapshot()).unwrap();
         for image in [replayed, loaded] {
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_takes_the_name_when_no_older_node_remains() {
+    fn the_cluster_takes_the_name_of_a_renamed_topic() {
         for (name, create) in [
             ("__redis_keys", Change::CreateKeysTopic(Default::default())),
             ("__schemas", Change::CreateSchemasTopic(Default::default())),
@@ -196,11 +196,7 @@ mod tests {
                 Change::CreateAmqpTopic(Default::default()),
             ),
         ] {
-            let mut image = upgraded(&[name], REDIS_LEVEL);
-            let refused = decide(&image, create.clone()).unwrap_err();
-            assert_eq!(refused.reason, Reason::UpgradeRequired);
-
-            apply(&mut image, [node(FEATURE_LEVEL)]);
+            let mut image = upgraded(&[name]);
             let records = decide(&image, create).unwrap();
             apply(&mut image, records);
             let internal = image.topic(&TopicName::new(name).unwrap()).unwrap();

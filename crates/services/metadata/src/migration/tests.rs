@@ -3,7 +3,7 @@ use std::collections::HashMap;
 use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, TopicId, TopicName};
 use quipu_proto::{
-    internal::v1::{MetadataRecord, metadata_record::Record},
+    internal::v1::{GroupConfigChanged, MetadataRecord, metadata_record::Record},
     peer::v1::{
         AlterGroup, AlterTopic, BeginDeletion, CloseUnclaimed, CreateTopic, DeleteTopic,
         DeletionScope, EndDeletion, ProvideTopic, RegisterNode, change_request::Change,
@@ -38,21 +38,17 @@ fn bytes(id: TopicId) -> bytes::Bytes {
 struct Cluster(MetadataImage);
 
 impl Cluster {
-    fn at(level: u32) -> Self {
+    fn new() -> Self {
         let mut cluster = Self(MetadataImage::empty(&[NodeId::new(1)]));
-        cluster.register(level);
-        cluster
-    }
-
-    fn register(&mut self, feature_level: u32) {
         let node = RegisterNode {
             node_id: 1,
             address: "host:9093".to_owned(),
             directory_id: vec![1; 16].into(),
-            feature_level,
+            feature_level: FEATURE_LEVEL,
             ..RegisterNode::default()
         };
-        self.change(Change::RegisterNode(node)).unwrap();
+        cluster.change(Change::RegisterNode(node)).unwrap();
+        cluster
     }
 
     fn apply(&mut self, records: Vec<Record>) {
@@ -75,23 +71,26 @@ impl Cluster {
         self.0.owner_of(topic).into_owned()
     }
 
+    /// Creates a topic as a release without roles does.
     fn topic(&mut self, name: &str, settings: &[(&str, &str)]) -> TopicId {
         let new = CreateTopic {
             name: name.to_owned(),
             config: map(settings),
             ..CreateTopic::default()
         };
-        self.change(Change::CreateTopic(new)).unwrap();
+        let mut records = decide(&self.0, Change::CreateTopic(new)).unwrap();
+        records.retain(|it| !matches!(it, Record::TopicRoleChanged(_)));
+        self.apply(records);
         self.id(name).unwrap()
     }
 
     /// Creates a queue as a release without roles does.
     fn old_queue(&mut self, name: &str, labels: &[(&str, &str)]) {
-        let mut set = map(labels);
-        set.insert(queue_setting(self.id(name).unwrap()), name.to_owned());
-        let (group, reset) = (name.to_owned(), Vec::new());
-        self.change(Change::AlterGroup(AlterGroup { group, set, reset }))
-            .unwrap();
+        let mut config = map(labels);
+        config.insert(queue_setting(self.id(name).unwrap()), name.to_owned());
+        let group = name.to_owned();
+        let changed = GroupConfigChanged { group, config };
+        self.apply(vec![Record::GroupConfigChanged(changed)]);
     }
 
     /// Returns the request for the AMQP queue `jobs`.
@@ -122,8 +121,8 @@ impl Cluster {
 }
 
 #[test]
-fn topics_of_an_older_release_get_their_roles_once_all_nodes_know_roles() {
-    let mut cluster = Cluster::at(8);
+fn topics_of_an_older_release_get_their_roles() {
+    let mut cluster = Cluster::new();
     cluster.topic("log", &[]);
     cluster.topic("orders_._new", &[STREAM]);
     let sqs = cluster.topic("sqs", &[]).to_string();
@@ -151,10 +150,6 @@ fn topics_of_an_older_release_get_their_roles_once_all_nodes_know_roles() {
     let declared = declared
         .map(|(name, owner)| (TopicName::new(name).unwrap(), owner))
         .into();
-    assert_eq!(plan_roles(&cluster.0, &declared), []);
-    assert_eq!(cluster.0.used_feature_level, 0);
-
-    cluster.register(FEATURE_LEVEL);
     cluster.apply(plan_roles(&cluster.0, &declared));
     assert_eq!(plan_roles(&cluster.0, &declared), []);
     let empty = MetadataImage::empty(&[NodeId::new(1)]);
@@ -195,7 +190,7 @@ fn topics_of_an_older_release_get_their_roles_once_all_nodes_know_roles() {
 
 #[test]
 fn the_steps_of_a_paused_deletion_do_not_reach_the_next_queue() {
-    let mut cluster = Cluster::at(FEATURE_LEVEL);
+    let mut cluster = Cluster::new();
     cluster
         .change(Change::ProvideTopic(cluster.jobs("1")))
         .unwrap();
@@ -250,7 +245,7 @@ fn the_steps_of_a_paused_deletion_do_not_reach_the_next_queue() {
 
 #[test]
 fn only_a_topic_that_is_still_closed_is_replaced() {
-    let mut cluster = Cluster::at(FEATURE_LEVEL);
+    let mut cluster = Cluster::new();
     let mut replacement = cluster.jobs("1");
     let automatic = CreateTopic {
         name: "jobs".to_owned(),

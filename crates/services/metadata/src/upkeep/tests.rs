@@ -348,20 +348,6 @@ fn only_partitions_without_a_majority_are_forced() {
     assert!((1..=3).all(|node| world.used(node) == 5 * GIB));
 }
 
-#[test]
-fn nothing_is_planned_while_a_node_runs_an_older_version() {
-    let mut world = World::new(&[""; 4], vec![GIB; 8]);
-    let older = NodeRegistered {
-        node_id: 1,
-        directory_id: vec![1; 16].into(),
-        feature_level: 3,
-        ..NodeRegistered::default()
-    };
-    world.apply(Record::Node(older));
-    world.silent = vec![(2, minutes(60))];
-    assert!(world.plan().records.is_empty());
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, rng_seed: RngSeed::Fixed(31), ..ProptestConfig::default() })]
 

@@ -32,6 +32,7 @@ pub(super) fn new_hello(own: &NodeIdentity, target: NodeId) -> Hello {
             ids: revisions.ids().to_vec(),
         }),
         forming_with: own.forming_with.iter().map(|node| node.get()).collect(),
+        feature_level: own.feature_level,
     }
 }
 
@@ -92,5 +93,6 @@ pub(super) fn check_hello(
         cluster_id,
         revisions: revisions.transpose()?.map(Arc::new),
         forming_with: hello.forming_with.into_iter().map(NodeId::new).collect(),
+        feature_level: hello.feature_level,
     })
 }

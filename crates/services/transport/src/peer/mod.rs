@@ -68,11 +68,13 @@ pub struct NodeIdentity {
     pub directory_id: [u8; 16],
     /// `None` until the node knows its cluster.
     pub cluster_id: Option<Uuid>,
-    /// The revisions of its data directory. Earlier versions do not send them.
+    /// The revisions of its data directory. `None` if a full disk has kept it from having any.
     pub revisions: Option<Arc<Revisions>>,
     /// The initial voters, in ascending order, while the node waits to form a cluster with them.
     /// Empty at all other times.
     pub forming_with: Vec<NodeId>,
+    /// The level that the node registers. Releases up to 0.6 do not send it.
+    pub feature_level: Option<u32>,
 }
 
 /// The reason why a node rejects another one.

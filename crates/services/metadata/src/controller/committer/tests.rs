@@ -53,6 +53,7 @@ fn batch_with_node() -> Batch {
         node_id: 1,
         address: "host:9093".to_owned(),
         directory_id: vec![1; 16].into(),
+        feature_level: crate::FEATURE_LEVEL,
         ..RegisterNode::default()
     });
     let records = decide_avoiding(batch.image().unwrap(), register, &[]).unwrap();

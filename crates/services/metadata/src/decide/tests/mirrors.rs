@@ -17,8 +17,7 @@ use quipu_proto::{
 
 use super::{apply_change, cluster, refusal};
 use crate::{
-    CUTOVER_LEVEL, MIRROR_LEVEL, MetadataImage, Ownership, Reason, Retention, Role, Topic,
-    check_reader, decide::id_of, queue_setting,
+    MetadataImage, Ownership, Retention, Role, Topic, check_reader, decide::id_of, queue_setting,
 };
 
 fn step(step: Step) -> Change {
@@ -84,26 +83,21 @@ fn topic(image: &MetadataImage) -> &Topic {
     image.topic(&TopicName::new("copy").unwrap()).unwrap()
 }
 
-fn at_level(level: u32) -> MetadataImage {
+fn one_node() -> MetadataImage {
     let mut image = cluster(1);
-    for node in image.nodes.values_mut() {
-        node.feature_level = level;
-    }
     image.next_producer_id = 1000;
     image
 }
 
 fn mirroring() -> MetadataImage {
-    let mut image = at_level(MIRROR_LEVEL);
+    let mut image = one_node();
     apply_change(&mut image, create());
     apply_change(&mut image, follow());
     image
 }
 
 #[test]
-fn a_mirror_needs_its_level_and_leaves_the_producer_ids_of_kafka() {
-    let older = at_level(MIRROR_LEVEL - 1);
-    assert_eq!(refusal(&older, create()).0, Reason::UpgradeRequired);
+fn a_mirror_leaves_the_producer_ids_of_kafka() {
     let image = mirroring();
     assert!(image.next_producer_id > 1000 + RECOVERY_GAP);
     let copy = MetadataImage::empty(&[NodeId::new(1)]).with_snapshot(image.to_snapshot());
@@ -180,7 +174,7 @@ fn a_resume_forgets_no_other_history() {
 
 #[test]
 fn the_promoted_topic_of_an_amqp_queue_spares_its_messages() {
-    let mut image = at_level(MIRROR_LEVEL);
+    let mut image = one_node();
     let spec = MirrorSpec {
         own_retention: true,
         ..MirrorSpec::default()
@@ -235,7 +229,7 @@ fn the_promoted_topic_of_an_amqp_queue_spares_its_messages() {
 #[test]
 fn only_the_first_copy_skips_what_the_source_has_deleted() {
     for (first_end, stops) in [(5, true), (6, false)] {
-        let mut image = at_level(MIRROR_LEVEL);
+        let mut image = one_node();
         let topics = vec![FollowedTopic {
             name: "copy".to_owned(),
             partitions: 1,
@@ -260,7 +254,7 @@ fn only_the_first_copy_skips_what_the_source_has_deleted() {
 
 #[test]
 fn the_name_of_a_deleted_copy_waits_for_the_next_one() {
-    let mut image = at_level(CUTOVER_LEVEL);
+    let mut image = one_node();
     let name = || "copy".to_owned();
     let take = || {
         Change::CreateTopic(CreateTopic {

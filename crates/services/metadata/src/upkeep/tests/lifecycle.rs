@@ -1,6 +1,5 @@
 use quipu_model::NodeId;
 use quipu_proto::{
-    internal::v1::{NodeRegistered, metadata_record::Record},
     peer::v1::{DeclareLost, DrainNode, RemoveNode, change_request::Change},
     v1::{CancelDrainRequest, SetMaintenanceRequest},
 };
@@ -207,18 +206,4 @@ fn replaced_node_is_not_decommissioned_while_its_successor_is_down() {
         world.change(drain(1002)).unwrap();
         world.change(drain(2)).unwrap();
     }
-}
-
-#[test]
-fn forced_recovery_names_the_hold_if_a_survivor_lacks_its_level() {
-    let mut world = world_with(Active);
-    world.apply(Record::Node(NodeRegistered {
-        node_id: 1,
-        directory_id: vec![1; 16].into(),
-        feature_level: 3,
-        ..NodeRegistered::default()
-    }));
-    let refusal = world.change(lose(&[2])).unwrap_err().message;
-    assert!(refusal.starts_with("node 1 "), "{refusal}");
-    assert!(refusal.contains("QUIPU_HOLD_FEATURE_LEVEL"), "{refusal}");
 }

@@ -99,6 +99,7 @@ impl TestHost {
             cluster_id: Some(CLUSTER),
             revisions: revisions(&[1]),
             forming_with: Vec::new(),
+            feature_level: Some(13),
         };
         Arc::new(Self {
             identity: Mutex::new(identity),
