@@ -1,16 +1,16 @@
 //! A description of a log up to an entry. Another replica uses it to copy the log.
 //!
 //! ```text
-//! format u8 = 2 | last entry: 1 byte (1), term u64, index u64 | start offset u64 | end offset u64
+//! format u8 = 3 | last entry: 1 byte (1), term u64, index u64 | start offset u64 | end offset u64
 //! | terms: count u32, each term u64, first index u64
 //! | segments: count u32, each base u64, next offset u64, first batch's term u64,
 //!   its Raft index u64, bytes u64, created i64, checksum: 1 byte (0 or 1), u32
 //! | producers, origin: each length u32, the bytes of a `.producers` file
+//! | the list of objects: length u32, bytes
 //! ```
 //!
 //! All numbers are little-endian. *Origin* is the producer state at the start of the first segment.
-//! Format 1 does not have it. A partition that uses the bucket has format 3, which ends with the
-//! list of objects: length u32, bytes.
+//! Release 0.6 sends format 2, without the list, for a partition that does not use the bucket.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ pub struct InvalidManifest(&'static str);
 impl Manifest {
     /// Encodes the manifest.
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![FORMAT - u8::from(!self.remote.is_used())];
+        let mut out = vec![FORMAT];
         put_log_id(&mut out, Some(self.last));
         out.put_u64_le(self.start_offset.get());
         out.put_u64_le(self.end_offset.get());
@@ -97,9 +97,7 @@ impl Manifest {
         }
         put_bytes(&mut out, &self.producers);
         put_bytes(&mut out, &self.base_producer_snapshot);
-        if self.remote.is_used() {
-            put_bytes(&mut out, &self.remote.encode());
-        }
+        put_bytes(&mut out, &self.remote.encode());
         out.into()
     }
 
@@ -109,7 +107,7 @@ impl Manifest {
     /// Returns an error if the bytes are not a valid manifest, or contradict each other.
     pub fn decode(mut bytes: Bytes) -> Result<Self, InvalidManifest> {
         let format = bytes.try_get_u8().unwrap_or_default();
-        if !(1..=FORMAT).contains(&format) {
+        if !(2..=FORMAT).contains(&format) {
             return Err(InvalidManifest("its format is unknown: upgrade this node"));
         }
         let manifest = Self::decode_fields(&mut bytes, format)
@@ -159,9 +157,7 @@ impl Manifest {
             manifest.segments.push(segment);
         }
         manifest.producers = get_bytes(bytes)?;
-        if format > 1 {
-            manifest.base_producer_snapshot = get_bytes(bytes)?;
-        }
+        manifest.base_producer_snapshot = get_bytes(bytes)?;
         if format > 2 {
             let Ok(remote) = RemoteLog::decode(&get_bytes(bytes)?) else {
                 return Ok(None);

@@ -38,7 +38,7 @@ use super::{
     seal::Seal,
     segment::{Segment, SegmentError, parse_base_offset},
     segment_repair,
-    state::{PartitionState, SegmentState, SetAside},
+    state::{PartitionState, STATE_FORMAT, SegmentState, SetAside},
     summarize::SummaryFile,
     transfer::remove_stale_transfer,
     truncation::{TRIM_KEPT_ACTIVE, purged_membership},
@@ -333,9 +333,10 @@ impl RecoveringLog {
                 self.trim(start, payload.first() == Some(&TRIM_KEPT_ACTIVE))
             }
             RecordKind::Install => {
-                let state = payload
-                    .try_get_u32_le()
-                    .and_then(|format| PartitionState::decode(&mut payload, format))
+                if payload.try_get_u32_le() != Ok(STATE_FORMAT) {
+                    return Err(bad("an install record of an unknown format"));
+                }
+                let state = PartitionState::decode(&mut payload)
                     .map_err(|_| bad("an install record cut short"))?;
                 self.install(state)?;
                 Ok(())

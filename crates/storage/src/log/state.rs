@@ -87,8 +87,8 @@ impl SegmentState {
 /// log that contain partition states store this number.
 pub(crate) const STATE_FORMAT: u32 = 5;
 
-/// The list of objects is stored as a control entry with this index. A node without a bucket thus
-/// writes a state that earlier releases can read.
+/// The list of objects is stored as a control entry with this index. A state without a bucket
+/// thus has no field for it.
 const REMOTE_LOG_INDEX: RaftIndex = RaftIndex::new(u64::MAX);
 
 /// The files with the records that follow a state. See [`super::unreplayed`].
@@ -240,9 +240,9 @@ impl PartitionState {
         out.put_u32_le(self.base_producer_snapshot.len() as u32);
     }
 
-    /// Decodes one state at the start of `bytes` and removes it from there. Supports all formats up
-    /// to [`STATE_FORMAT`]. The caller must have verified the checksum.
-    pub(crate) fn decode(bytes: &mut Bytes, format: u32) -> Result<Self, TryGetError> {
+    /// Decodes one state at the start of `bytes` and removes it from there. The caller must have
+    /// verified the checksum, and that the format is [`STATE_FORMAT`].
+    pub(crate) fn decode(bytes: &mut Bytes) -> Result<Self, TryGetError> {
         let mut topic = [0; 16];
         bytes.try_copy_to_slice(&mut topic)?;
         let partition = PartitionId::new(bytes.try_get_u32_le()?);
@@ -267,10 +267,7 @@ impl PartitionState {
             committed: bytes.try_get_u8()? == 1,
         };
         state.vote = voted.then_some(vote);
-        state.min_vote_index = match format {
-            1 | 2 => RaftIndex::default(),
-            _ => RaftIndex::new(bytes.try_get_u64_le()?),
-        };
+        state.min_vote_index = RaftIndex::new(bytes.try_get_u64_le()?);
         let membership = get_log_id(bytes)?;
         let members = get_bytes(bytes)?;
         state.membership = membership.map(|id| (id, members));
@@ -299,20 +296,16 @@ impl PartitionState {
             state.remote = Arc::new(RemoteLog::decode(&bytes).map_err(invalid)?);
         }
         for _ in 0..bytes.try_get_u32_le()? {
-            state.segments.push(get_segment(bytes, format)?);
+            state.segments.push(get_segment(bytes)?);
         }
         state.set_aside = SetAside::take_from(&mut state.segments);
-        if format > 3 {
-            state.compacted_to = Offset::new(bytes.try_get_u64_le()?);
-        }
-        if format > 4 {
-            state.base_producer_snapshot = get_bytes(bytes)?;
-        }
+        state.compacted_to = Offset::new(bytes.try_get_u64_le()?);
+        state.base_producer_snapshot = get_bytes(bytes)?;
         Ok(state)
     }
 }
 
-fn get_segment(bytes: &mut Bytes, format: u32) -> Result<SegmentState, TryGetError> {
+fn get_segment(bytes: &mut Bytes) -> Result<SegmentState, TryGetError> {
     Ok(SegmentState {
         base: Offset::new(bytes.try_get_u64_le()?),
         next_offset: Offset::new(bytes.try_get_u64_le()?),
@@ -320,14 +313,8 @@ fn get_segment(bytes: &mut Bytes, format: u32) -> Result<SegmentState, TryGetErr
         sealed: bytes.try_get_u8()? == 1,
         bytes: bytes.try_get_u64_le()?,
         created: TimestampMs::new(bytes.try_get_i64_le()?),
-        generation: match format {
-            1 => 0,
-            _ => bytes.try_get_u32_le()?,
-        },
-        compacted: match format {
-            1..=3 => None,
-            _ => get_compacted(bytes)?,
-        },
+        generation: bytes.try_get_u32_le()?,
+        compacted: get_compacted(bytes)?,
     })
 }
 

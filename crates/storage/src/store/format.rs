@@ -217,7 +217,7 @@ impl StateFile<'_> {
 
     fn take_state(&self, rest: &mut Bytes) -> Option<(PartitionKey, (PartitionState, Bytes))> {
         let mut bytes = rest.clone();
-        let state = PartitionState::decode(rest, self.format.min(STATE_FORMAT)).ok()?;
+        let state = PartitionState::decode(rest).ok()?;
         bytes.truncate(bytes.len() - rest.len());
         Some((state.key, (state, bytes)))
     }
@@ -291,6 +291,11 @@ fn read_state_file<'a>(disk: &dyn Disk, file: &'a Path) -> Result<StateFile<'a>,
             found,
             supported,
         });
+    }
+    if found < STATE_FORMAT {
+        return Err(damaged(&format!(
+            "it has format {found}, which no release has written"
+        )));
     }
     let lsn = Lsn::new(rest.get_u64_le());
     let base = match has_changes {

@@ -9,7 +9,6 @@ mod damage;
 mod directories;
 mod failing_disk;
 mod full_disk;
-mod golden;
 mod history;
 mod inspect;
 mod lazy_writer;

@@ -60,6 +60,19 @@ fn newer_format_is_rejected() {
 }
 
 #[test]
+fn a_state_format_from_before_the_first_release_is_rejected() {
+    let disk = with_records(1);
+    open(&disk).close().unwrap();
+    let mut state = disk.file_bytes("raft-state").unwrap().to_vec();
+    state.truncate(state.len() - 4);
+    state[8] = 4;
+    state.extend(crc32fast::hash(&state).to_le_bytes());
+    put(&disk, "raft-state", &state);
+    let error = try_open(&disk).unwrap_err().to_string();
+    assert!(error.contains("format 4, which no release"), "{error}");
+}
+
+#[test]
 fn detects_any_flipped_byte_in_format_and_raft_state() {
     let disk = with_records(3);
     open(&disk).close().unwrap();
