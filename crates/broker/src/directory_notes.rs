@@ -12,7 +12,7 @@ use quipu_model::NodeId;
 use quipu_replication::ForcedVoters;
 use quipu_storage::Store;
 
-use crate::{feature_level::Floor, identity::Provenance};
+use crate::identity::Provenance;
 
 /// Two lines: `lost` with node ids, and `survivors` with entries `ID@HOST:PORT`.
 const LOST_NODES: &str = "lost-nodes";
@@ -31,7 +31,6 @@ pub struct DirectoryNotes {
     pub(crate) node_id: Option<NodeId>,
     pub(crate) replaces: Option<NodeId>,
     pub(crate) provenance: Provenance,
-    pub(crate) floor: Arc<Floor>,
 }
 
 /// A file that cannot be read or written.
@@ -77,7 +76,7 @@ impl DirectoryNotes {
             survivors,
             node_id: id.first().map(|it| it.id),
             replaces: replaces.first().map(|it| it.id),
-            ..Self::default()
+            provenance: Provenance::default(),
         })
     }
 

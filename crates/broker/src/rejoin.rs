@@ -19,7 +19,6 @@ use crate::{
     BrokerConfig, Membership, StartError,
     cluster::inquiry,
     directory_notes::DirectoryNotes,
-    feature_level::Floor,
     identity::{Provenance, can_run_as, wrong_node_error},
 };
 
@@ -81,7 +80,6 @@ async fn resolve(
     }
     let notes = DirectoryNotes {
         provenance,
-        floor: Arc::new(Floor::new(config.feature_level)),
         ..read_notes(store, dir).await?
     };
     if let Some(id) = notes.node_id {

@@ -153,7 +153,7 @@ impl ControllerApi for ControllerService {
             others: others.map(|(id, address)| (id.get(), address)).collect(),
             removed: image.removed_nodes.iter().map(|it| it.get()).collect(),
             is_searching: self.host.search.is_open() && !self.host.forming_with().is_empty(),
-            has_passed_floor: Some(self.host.floor().has_passed()),
+            has_passed_floor: Some(self.host.floor.has_passed()),
         }))
     }
 

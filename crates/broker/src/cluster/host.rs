@@ -49,6 +49,7 @@ pub(crate) struct NodeHost {
     /// The rate limit for batches that this node sends to replicas that lack them.
     pub(crate) catch_up_throttle: Throttle,
     pub(crate) search: Search,
+    pub(crate) floor: Arc<Floor>,
     /// The latest reason with which another node rejected this one.
     pub(crate) refusal: watch::Sender<Option<String>>,
     /// The nodes that this one rejects for their release or data directory, with the reasons.
@@ -59,10 +60,6 @@ pub(crate) struct NodeHost {
 }
 
 impl NodeHost {
-    pub(crate) fn floor(&self) -> &Arc<Floor> {
-        &self.notes.floor
-    }
-
     /// Returns the cluster of this node. After a crash, the image can lack it at first.
     pub(crate) fn cluster_id(&self) -> Option<Uuid> {
         self.metadata
@@ -152,7 +149,7 @@ impl Host for NodeHost {
                 .revisions()
                 .map(|all| self.notes.provenance.shown_revisions(all)),
             forming_with: self.forming_with(),
-            feature_level: Some(self.floor().own_level),
+            feature_level: Some(self.floor.own_level),
         }
     }
 
@@ -197,7 +194,7 @@ impl Host for NodeHost {
         };
         let rejected_nodes = self.rejected_nodes.clone();
         let (older_copy, directory_id) = (self.older_copy.clone(), peer.directory_id);
-        let (floor, metadata) = (Arc::clone(self.floor()), Arc::clone(&self.metadata));
+        let (floor, metadata) = (Arc::clone(&self.floor), Arc::clone(&self.metadata));
         Box::pin(async move {
             let checked = match floor.check_peer(node, peer.feature_level, &metadata).await {
                 Ok(()) => check.spawn(peer).await,

@@ -81,12 +81,6 @@ impl Floor {
     }
 }
 
-impl Default for Floor {
-    fn default() -> Self {
-        Self::new(quipu_metadata::FEATURE_LEVEL)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;

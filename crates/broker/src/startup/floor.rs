@@ -31,9 +31,7 @@ impl Startup {
         let stores = self.stores.clone();
         let roster = blocking(self.stores.first(), move || Roster::read(&stores)).await?;
         if roster.used_level >= FLOOR_LEVEL {
-            self.host
-                .floor()
-                .set_finished(!roster.has_node_below_floor());
+            self.host.floor.set_finished(!roster.has_node_below_floor());
         } else if let Err(refusal) = self.wait_for_cluster(&roster).await {
             let stores = self.stores.clone();
             let closed = blocking(self.stores.first(), move || stores.close()).await?;
@@ -42,7 +40,7 @@ impl Startup {
             }
             return Err(refusal);
         }
-        self.host.floor().pass();
+        self.host.floor.pass();
         Ok(())
     }
 
@@ -66,7 +64,7 @@ impl Startup {
             let seen = survey::ask_all(&*node.peers.dialer, &addresses, roster.cluster).await;
             match rule::judge(&known, &seen) {
                 Verdict::Start { is_finished } => {
-                    host.floor().set_finished(is_finished);
+                    host.floor.set_finished(is_finished);
                     node.unconfirmed.send_replace(None);
                     return Ok(());
                 }
@@ -74,7 +72,7 @@ impl Startup {
                     return Err(refusal(&format!("the node at {address}")));
                 }
                 Verdict::Wait { missing } => {
-                    host.floor().set_finished(false);
+                    host.floor.set_finished(false);
                     report_wait(node, &missing);
                 }
             }
@@ -94,7 +92,7 @@ impl Startup {
             if image.used_feature_level >= FLOOR_LEVEL {
                 return Ok(());
             }
-            if image.has_node_below_floor() && self.host.floor().has_older_peer() {
+            if image.has_node_below_floor() && self.host.floor.has_older_peer() {
                 return Err(refusal("another node"));
             }
             let change = Change::UseFeatureLevel(FLOOR_LEVEL);
