@@ -1,7 +1,7 @@
 """Stores the results of Celery as keys with an expiry. docs/migrating.md explains its use.
 
-Celery's own backend for Redis needs feature level 11. This one polls instead. It has no counter for
-chords, because a task that is delivered again would count twice.
+Unlike Celery's own backend for Redis, this one polls. It has no counter for chords, because a task
+that is delivered again would count twice.
 """
 
 from typing import Any

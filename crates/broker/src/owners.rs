@@ -1,14 +1,10 @@
-//! The controller's work for the owners of topics. It stores the roles of older topics, and
-//! completes the deletions and the claims whose node has failed.
+//! The controller's work for the owners of topics. It completes the deletions and the claims whose
+//! node has failed.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use quipu_exchanges::Exchanges;
-use quipu_metadata::{
-    BrokerError, IDENTITY_LEVEL, METADATA_KEY, MetadataImage, ROLES_LEVEL, Role, lacks_role,
-    plan_roles,
-};
+use quipu_metadata::{METADATA_KEY, MetadataImage, Role};
 use quipu_node::Node;
 use quipu_proto::peer::v1::change_request::Change;
 use quipu_queues::Queues;
@@ -18,16 +14,12 @@ const TICK: Duration = Duration::from_secs(1);
 /// The node of the client has this much time to end a deletion or a claim itself.
 const TAKEOVER_DELAY: Duration = Duration::from_secs(2);
 const READERS_INTERVAL: Duration = Duration::from_secs(60);
-const NAMES_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_CONCURRENT_DELETIONS: usize = 64;
-/// The maximum number of roles in one batch of the metadata.
-const MAX_ROLES: usize = 1000;
 
 #[derive(Debug)]
 pub(crate) struct OwnerUpkeep {
     pub(crate) node: Arc<Node>,
     pub(crate) queues: Arc<Queues>,
-    pub(crate) exchanges: Arc<Exchanges>,
 }
 
 /// The times at which the controller has first seen the tokens of deletions and claims.
@@ -52,27 +44,15 @@ impl OwnerUpkeep {
     pub(crate) async fn run(self) {
         tokio::join!(
             self.resume_deletions(),
-            self.settle_roles(),
-            self.store_names(),
+            self.resume_claims(),
             self.forget_readers()
         );
-    }
-
-    /// Waits for the next tick at which this node is the controller.
-    async fn next_image(&self) -> Arc<MetadataImage> {
-        loop {
-            sleep(TICK).await;
-            let metadata = self.node.table.replica(METADATA_KEY);
-            if metadata.is_some_and(|it| it.leadership().borrow().ready) {
-                return self.node.metadata.image();
-            }
-        }
     }
 
     async fn resume_deletions(&self) {
         let mut seen = Seen::default();
         loop {
-            let image = self.next_image().await;
+            let image = next_image(&self.node).await;
             let open = image.group_configs.deletions();
             let open = open.map(|(topic, group, it)| (it.token, (topic, group.clone())));
             let overdue = stream::iter(seen.overdue(open));
@@ -89,7 +69,7 @@ impl OwnerUpkeep {
     async fn forget_readers(&self) {
         loop {
             sleep(READERS_INTERVAL).await;
-            let image = self.next_image().await;
+            let image = next_image(&self.node).await;
             let (configs, is_gone) = (&image.group_configs, |id| image.topic_by_id(id).is_none());
             let changes: Vec<_> = configs
                 .groups()
@@ -110,27 +90,12 @@ impl OwnerUpkeep {
         }
     }
 
-    /// Repeats, because a restore can bring further queues of an older release.
-    async fn store_names(&self) {
+    async fn resume_claims(&self) {
+        let (mut seen, mut settled) = (Seen::default(), None);
         loop {
-            if self.next_image().await.supports(IDENTITY_LEVEL) {
-                for change in self.exchanges.missing_names() {
-                    let changing = async { self.node.controller()?.change(change).await };
-                    if let Err(error) = changing.await {
-                        tracing::debug!(%error, "could not store the name of an AMQP queue yet");
-                    }
-                }
-            }
-            sleep(NAMES_INTERVAL).await;
-        }
-    }
-
-    async fn settle_roles(&self) {
-        let (mut seen, mut settled, mut is_migrated) = (Seen::default(), None, false);
-        loop {
-            let image = self.next_image().await;
+            next_image(&self.node).await;
             let applied = Some(*self.node.metadata.applied().borrow());
-            if settled == applied || !image.supports(ROLES_LEVEL) {
+            if settled == applied {
                 continue;
             }
             let image = self.node.metadata.image();
@@ -144,32 +109,19 @@ impl OwnerUpkeep {
                 // The next tick repeats a failed attempt.
                 let _ = self.node.close_unclaimed(&topic, token, true).await;
             }
-            // A restore can bring further topics without roles.
-            if !is_migrated || image.topics().any(|it| lacks_role(&image, it)) {
-                is_migrated = self.migrate().await.unwrap_or_else(|error| {
-                    tracing::info!(%error, "could not store the roles of topics yet");
-                    false
-                });
-            }
-            settled = applied.filter(|_| is_migrated && seen.0.is_empty());
+            settled = applied.filter(|_| seen.0.is_empty());
         }
     }
+}
 
-    /// Returns whether no topic lacks its role.
-    async fn migrate(&self) -> Result<bool, BrokerError> {
-        let before = self.node.metadata.image();
-        let declared = match before.topic_by_id(MetadataImage::AMQP_TOPIC_ID) {
-            Some(_) => self.exchanges.owners().await?,
-            None => HashMap::new(),
-        };
-        let image = self.node.metadata.image();
-        let mut records = plan_roles(&image, &declared);
-        records.truncate(MAX_ROLES);
-        let count = records.len();
-        if count > 0 && self.node.controller()?.commit_plan(&image, records).await? {
-            tracing::info!(topics = count, "the controller stored the roles of topics");
+/// Waits for the next tick at which a node is the controller.
+pub(crate) async fn next_image(node: &Node) -> Arc<MetadataImage> {
+    loop {
+        sleep(TICK).await;
+        let metadata = node.table.replica(METADATA_KEY);
+        if metadata.is_some_and(|it| it.leadership().borrow().ready) {
+            return node.metadata.image();
         }
-        Ok(count == 0)
     }
 }
 

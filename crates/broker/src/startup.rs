@@ -2,6 +2,7 @@
 
 mod admission;
 mod floor;
+mod upgrade;
 
 use std::{
     collections::{HashMap, HashSet},
@@ -37,6 +38,7 @@ use quipu_transport::{peer::PeerLinks, tls::TlsError};
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+use self::upgrade::Upgrade;
 use crate::{
     access::Access,
     cluster::{
@@ -415,9 +417,13 @@ impl Startup {
         let owners = OwnerUpkeep {
             node: shared(),
             queues: queues(),
-            exchanges: Arc::clone(&self.exchanges),
         };
         self.spawn("owners of topics", owners.run().boxed());
+        let upgrade = Upgrade {
+            node: shared(),
+            exchanges: Arc::clone(&self.exchanges),
+        };
+        self.spawn("migrations", upgrade.run().boxed());
         self.spawn("forwarding of queues", queues().forward_queues().boxed());
         self.spawn("exchanges", Arc::clone(&self.exchanges).run().boxed());
         self.spawn("schemas", Arc::clone(&self.schemas).run());

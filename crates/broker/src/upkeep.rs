@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_backup::{Backup, Tiering};
 use quipu_health::Observer;
-use quipu_metadata::{BrokerError, METADATA_KEY, MetadataImage, OPERATIONS_LEVEL, Observations};
+use quipu_metadata::{BrokerError, METADATA_KEY, MetadataImage, Observations};
 use quipu_model::{NodeId, Offset, PartitionKey};
 use tokio::time::{Instant, sleep};
 
@@ -71,7 +71,6 @@ impl Upkeep {
     fn is_responsible(&self, image: &MetadataImage) -> bool {
         let metadata = self.observer.node.table.replica(METADATA_KEY);
         metadata.is_some_and(|it| it.leadership().borrow().ready)
-            && image.supports(OPERATIONS_LEVEL)
             && (image.nodes.len() > 1 || !image.removed_nodes.is_empty())
     }
 

@@ -4,7 +4,7 @@
 use std::{cell::LazyCell, collections::BTreeSet};
 
 use quipu_auth::is_alias;
-use quipu_metadata::{IDENTITY_LEVEL, MetadataImage};
+use quipu_metadata::MetadataImage;
 use quipu_model::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
 use super::Access;
@@ -97,8 +97,6 @@ impl Access {
                 "does not restrict a super user: remove the user from --super-users"
             } else if !is_wildcard && acl.name.contains('*') {
                 "takes * for an ordinary character: use a prefix without it"
-            } else if needs_alias && !image.supports(IDENTITY_LEVEL) {
-                "has no effect on nodes of 0.4.0 or earlier: until all are upgraded, also create it for the topic that `quipu topic list` shows"
             } else if needs_alias && !has_alias() {
                 "matches no topic, stream or replicated queue: correct the name, unless it is that of a volatile queue, or of a queue or stream to come"
             } else if is_other_topic

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::future::BoxFuture;
 use quipu_health::checks::{ClusterHealth, check_cluster, most_severe_problem};
-use quipu_metadata::{BrokerError, Quota, QuotaChange, USAGE_QUOTAS_LEVEL, validate_change};
+use quipu_metadata::{BrokerError, Quota, QuotaChange, validate_change};
 use quipu_model::{NodeId, PartitionId, TimestampMs, acl::Operation};
 use quipu_node::{ClusterDescription, NodeLoad, RebalancePlan};
 use quipu_proto::{
@@ -267,10 +267,8 @@ impl<'a> ClusterCalls<'a> {
             .session
             .authorize(Operation::AlterConfigs, Resource::Cluster)?
             .node;
-        let image = node.metadata.image();
-        // An older controller would not know the change, so this node names the cause.
-        if validate_only || !image.supports(USAGE_QUOTAS_LEVEL) {
-            return validate_change(&image, change);
+        if validate_only {
+            return validate_change(&node.metadata.image(), change);
         }
         node.controller()?
             .change_and_wait(change, self.session.author())

@@ -5,9 +5,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::future::BoxFuture;
 use quipu_health::{CatchUp, checks::check_resilience};
 use quipu_metadata::{
-    BrokerError, ClusterConfig, ClusterSetting, IDENTITY_LEVEL, LIFECYCLE_LEVEL, METADATA_KEY,
-    Reason, Resilience, UPGRADE_ADVICE, lost_partitions, partitions_to_replicate, shortened_topics,
-    validate_change,
+    BrokerError, ClusterConfig, ClusterSetting, METADATA_KEY, Reason, Resilience, lost_partitions,
+    partitions_to_replicate, shortened_topics, validate_change,
 };
 use quipu_model::{
     LeaderEpoch, NodeId, Offset, PartitionId, TopicName,
@@ -192,12 +191,7 @@ impl<'a> OperationCalls<'a> {
         partition: Option<PartitionId>,
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
-            let Services { node, .. } = self.authorize(Operation::Alter)?;
-            if !node.metadata.image().supports(LIFECYCLE_LEVEL) {
-                let message =
-                    format!("a node runs a version without pinned placements: {UPGRADE_ADVICE}");
-                return Err(BrokerError::new(Reason::UpgradeRequired, message));
-            }
+            self.authorize(Operation::Alter)?;
             let request = ReleasePlacementRequest {
                 topic: topic.to_owned(),
                 partition: partition.map(PartitionId::get),
@@ -218,12 +212,6 @@ impl<'a> OperationCalls<'a> {
     ) -> BoxFuture<'a, Result<usize, BrokerError>> {
         Box::pin(async move {
             let Services { node, .. } = self.authorize(Operation::Alter)?;
-            if !node.metadata.image().supports(IDENTITY_LEVEL) {
-                let message = format!(
-                    "a node runs a version that changes replicas only with `quipu cluster reassign`: {UPGRADE_ADVICE}"
-                );
-                return Err(BrokerError::new(Reason::UpgradeRequired, message));
-            }
             let request = SetReplicationFactorRequest {
                 topic,
                 replication_factor,

@@ -8,8 +8,7 @@ use quipu_coordinator::{
     queue::{Acknowledgement, SessionEnd},
 };
 use quipu_metadata::{
-    BrokerError, GroupConfig, GroupRequestError, GroupSetting, IDENTITY_LEVEL, Topic, check_reader,
-    validate_change,
+    BrokerError, GroupConfig, GroupRequestError, GroupSetting, Topic, check_reader, validate_change,
 };
 use quipu_model::{PartitionId, PartitionKey, TopicId, TopicName, acl::Operation};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
@@ -146,9 +145,7 @@ impl<'a> ShareGroupCalls<'a> {
     async fn add_reader(self, group: &GroupId, topic: TopicId) -> Result<(), BrokerError> {
         let image = self.session.unrestricted().node.metadata.image();
         check_reader(&image, group, topic)?;
-        if image.supports(IDENTITY_LEVEL)
-            && let Some(alter) = image.group_configs.add_reader(group, topic)
-        {
+        if let Some(alter) = image.group_configs.add_reader(group, topic) {
             Box::pin(self.change_readers(alter)).await?;
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Proves that no copy of this cluster writes to the bucket.
 
 use quipu_bucket::{Claims, next_claim};
-use quipu_metadata::{BrokerError, CLAIMS_LEVEL, Reason};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_proto::{internal::v1::BucketClaimed, peer::v1::change_request::Change};
 use quipu_remote::Bucket;
 
@@ -28,7 +28,7 @@ impl Tiering {
     ) -> Result<(), BrokerError> {
         let cluster = self.cluster_id()?;
         let claims = Claims { bucket, cluster };
-        if proof != Proof::NewClaim || !self.node.metadata.image().supports(CLAIMS_LEVEL) {
+        if proof != Proof::NewClaim {
             let lists = proof != Proof::Routine;
             return self.newest_claim(claims, lists).await.map(drop);
         }

@@ -5,8 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use prost::Message;
 use quipu_bucket::{PointName, list_topic_directories};
 use quipu_metadata::{
-    BrokerError, CLAIMS_LEVEL, KEYSPACE_LEVEL, METADATA_KEY, MetadataImage, REDIS_LEVEL,
-    SCHEMAS_LEVEL, contains_credentials, level_of,
+    BrokerError, FLOOR_LEVEL, METADATA_KEY, MetadataImage, contains_credentials, level_of,
 };
 use quipu_model::TimestampMs;
 use quipu_proto::{
@@ -182,12 +181,6 @@ impl Tiering {
             inquiry_latency_ms: self.inquiry_latency_ms(),
             ..self.settings_point(&image)
         };
-        if point.topics.iter().any(|it| !it.unstable.is_empty()) {
-            point.feature_level = point.feature_level.max(CLAIMS_LEVEL);
-        }
-        if image.topic_by_id(MetadataImage::SCHEMAS_TOPIC_ID).is_some() {
-            point.feature_level = point.feature_level.max(SCHEMAS_LEVEL);
-        }
         let previous = previous.map(|it| it.1).unwrap_or_default();
         point.unused_since_ms =
             unused(directories, &name, &point, &image, &previous).map_err(broker_error)?;
@@ -248,15 +241,12 @@ impl Tiering {
                 )
             )
         });
-        // The lowest possible level keeps the point readable after a rollback.
+        // The point stays readable after a return to the previous release, if its records are.
         let levels = records
             .iter()
             .filter_map(|it| it.record.as_ref())
             .map(level_of);
-        let keys = image.topic_by_id(MetadataImage::KEYS_TOPIC_ID);
-        let uses_keyspace = keys.is_some() && image.used_feature_level >= KEYSPACE_LEVEL;
-        let levels = levels.chain(uses_keyspace.then_some(KEYSPACE_LEVEL));
-        let feature_level = levels.fold(REDIS_LEVEL, u32::max);
+        let feature_level = levels.fold(FLOOR_LEVEL, u32::max);
         let mut secrets = Records::default();
         for record in &mut records {
             if let Some(Record::MirrorChanged(changed)) = &mut record.record {

@@ -41,7 +41,7 @@ impl Exchanges {
         &self,
         only: &str,
     ) -> Result<(DescribeAmqpResponse, Vec<Arc<Queue>>), ExchangeError> {
-        self.topology.check_supported()?;
+        self.topology.check_ready()?;
         self.topology.refresh().await?;
         if !only.is_empty() {
             self.topology.open_vhost(only).await?;

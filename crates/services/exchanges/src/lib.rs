@@ -40,6 +40,7 @@ mod sync;
 mod table;
 mod ticket;
 mod topology;
+mod upgrade;
 mod volatile;
 mod volatile_queues;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, SIGNED_USERS_LEVEL};
+use quipu_metadata::{Author, BrokerError};
 use quipu_proto::{
     internal::v1::{AmqpQueue, amqp_entry, amqp_queue::State},
     peer::v1::volatile_call::Operation,
@@ -134,16 +134,11 @@ impl Exchanges {
         let mut queue = self.with_policy(&Queue::new(vhost, stored, 0)?)?;
         let is_plain = queue.options.kind == Kind::Classic && queue.options.shared_topic.is_none();
         // A replicated queue would ignore a limit in bytes.
-        let may_replicate_auto_delete = durable
-            && is_plain
-            && queue.options.max_bytes.is_none()
-            && self.node.metadata.image().supports(AUTO_DELETE_LEVEL);
+        let may_replicate_auto_delete = durable && is_plain && queue.options.max_bytes.is_none();
         if !(exclusive || auto_delete && !may_replicate_auto_delete || declaration.name.is_empty())
         {
             queue.stored.set_state(State::Creating);
-            if self.node.metadata.image().supports(SIGNED_USERS_LEVEL) {
-                queue.stored.user_key = new_key();
-            }
+            queue.stored.user_key = new_key();
             queue.stored.owns_topic = self
                 .node
                 .metadata

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::{BrokerError, SIGNED_USERS_LEVEL};
+use quipu_metadata::BrokerError;
 use quipu_model::TimestampMs;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_entry::Kind};
 
@@ -81,13 +81,12 @@ impl TopologyCopy {
             .as_bytes()
             .last_chunk()
             .map_or(1, |it| u64::from_be_bytes(*it));
-        // No record has a signature with this key before the entry is stored.
-        let user_key = image.supports(SIGNED_USERS_LEVEL).then(new_key);
         let stored = AmqpQueue {
             name: name.to_owned(),
             id,
             durable: true,
-            user_key: user_key.unwrap_or_default(),
+            // No record has a signature with this key before the entry is stored.
+            user_key: new_key(),
             ..AmqpQueue::default()
         };
         Queue::new(vhost, stored, 0).ok().map(Arc::new)

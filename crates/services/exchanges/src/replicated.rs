@@ -10,9 +10,7 @@ use quipu_metadata::{
     AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, Author, BrokerError,
     DeletionScope, MetadataImage, Outcome, Ownership, Provision, Reason, Role,
 };
-use quipu_model::TopicName;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
-use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 use quipu_queues::NewQueue;
 
 use crate::{
@@ -152,41 +150,6 @@ impl Exchanges {
                 .deletion(it.id, &resource.group)
                 .is_some()
         })
-    }
-
-    /// Returns the owners of topics, as the entries name them.
-    ///
-    /// # Errors
-    /// Returns an error if the topology is unavailable.
-    pub async fn owners(&self) -> Result<HashMap<TopicName, Ownership>, BrokerError> {
-        self.topology.refresh().await?;
-        let topology = self.topology.read();
-        let owners = topology.by_group.values().filter(|it| it.owns_topic());
-        Ok(owners
-            .map(|it| (it.resource.topic.clone(), it.ownership()))
-            .collect())
-    }
-
-    /// Returns the changes that give the metadata the names of queues on logs. Nodes of 0.4.0 have
-    /// stored them only in the topology, where the ACLs of other protocols do not find them.
-    pub fn missing_names(&self) -> Vec<Change> {
-        let (image, topology) = (self.node.metadata.image(), self.topology.read());
-        let on_logs = topology.by_group.values().filter(|it| {
-            !it.owns_topic()
-                && it.is_live()
-                && it.options.kind != Kind::Stream
-                && self.is_stored(it)
-        });
-        let changes = on_logs.filter_map(|queue| {
-            let (group, name) = (&queue.resource.group, queue.ownership().name);
-            let stored = image.group_configs.setting(group, AMQP_NAME_LABEL);
-            (stored.is_none() && name != group.as_str()).then(|| AlterGroup {
-                group: group.as_str().to_owned(),
-                set: settings([(AMQP_NAME_LABEL, name)]),
-                reset: Vec::new(),
-            })
-        });
-        changes.map(Change::AlterGroup).collect()
     }
 
     /// Returns the metadata of a queue, with the label that a change must find. The entry still

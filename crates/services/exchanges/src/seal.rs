@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{AUTO_DELETE_LEVEL, Author, BrokerError, Reason, Topic};
+use quipu_metadata::{Author, BrokerError, Reason, Topic};
 use quipu_node::{CATALOG_LEASE, Owner, StoredBatch};
 use quipu_proto::{internal::v1::amqp_queue::State, peer::v1::volatile_call::Operation};
 use tokio::time::timeout;
@@ -144,10 +144,6 @@ impl Exchanges {
             return Ok(self.topology.remove_volatile_entry(queue).await?);
         }
         self.check_empty(queue).await?;
-        // An older node would drop the seal.
-        if !self.node.metadata.image().supports(AUTO_DELETE_LEVEL) {
-            return self.delete_queue(queue, author).await;
-        }
         self.topology.ensure_entry(queue).await?;
         for _ in 0..MAX_ATTEMPTS {
             let current = self.topology.read().queue(&queue.vhost, queue.name());

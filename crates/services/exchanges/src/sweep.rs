@@ -4,7 +4,6 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_coordinator::queue::PendingState;
-use quipu_metadata::IDENTITY_LEVEL;
 use quipu_model::{NodeId, Offset, PartitionId};
 use quipu_proto::internal::v1::{AmqpEntry, amqp_entry::Kind, amqp_queue::State};
 use quipu_proto::peer::v1::TopologyVersion;
@@ -18,7 +17,6 @@ use crate::{
     queue::Queue,
     queue_entries::TOUCHES_PER_EXPIRY,
     seal::SEAL_TIMEOUT,
-    signature::new_key,
 };
 
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -100,7 +98,6 @@ impl Exchanges {
                                 is_missing = true;
                                 Some(INTERVAL)
                             }
-                            () if self.needs_key(&queue) => Some(Duration::ZERO),
                             () if topology.count_consumers(&queue) > 0 => None,
                             () => queue.options.expires.map(|it| it + it / TOUCHES_PER_EXPIRY),
                         }),
@@ -120,29 +117,6 @@ impl Exchanges {
             }
         }
         due
-    }
-
-    /// Returns whether other protocols can forge user ids in a queue of an early version.
-    fn needs_key(&self, queue: &Queue) -> bool {
-        queue.stored.user_key.is_empty()
-            && queue.check_readable().is_ok()
-            && self.node.metadata.image().supports(IDENTITY_LEVEL)
-    }
-
-    /// The stored messages keep their user ids, unless one offset cannot mark their end.
-    async fn add_key(&self, queue: &Queue) -> Result<(), ExchangeError> {
-        let (name, mut end) = (&queue.resource, Offset::ZERO);
-        if self.queues.queue_topic(name)?.assignments.len() == 1 {
-            end = self
-                .queues
-                .list_finished(name, PartitionId::new(0))
-                .await?
-                .high_watermark;
-        }
-        let storing = self.topology.store_entry(queue, |it| {
-            (it.user_key, it.unsigned_end) = (new_key(), end.get())
-        });
-        Ok(storing.await.map(drop)?)
     }
 
     /// A queue whose dead letters cannot leave stays usable instead of blocking its name.
@@ -209,7 +183,6 @@ impl Exchanges {
                     self.topology.change(removal).await?;
                 }
             }
-            State::Live if self.needs_key(&queue) => self.add_key(&queue).await?,
             State::Live => {
                 // The condition of the change protects a queue that was used a moment ago.
                 let is_unused = queue.options.expires.is_some()

@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::RwLockReadGuard;
-use quipu_metadata::{AMQP_LEVEL, BrokerError, Reason, UPGRADE_ADVICE};
+use quipu_metadata::BrokerError;
 use quipu_node::{CATALOG_LEASE, CatalogCopy, Node, Versioned};
 use quipu_proto::peer::v1::{RefreshRequest, TopologyChange, exchanges_client::ExchangesClient};
 use tokio::{
@@ -54,22 +54,15 @@ impl TopologyCopy {
     }
 
     /// # Errors
-    /// Returns an error if the node is starting, or if a node of the cluster lacks AMQP.
-    pub fn check_supported(&self) -> Result<(), BrokerError> {
-        self.node.check_ready()?;
-        match self.node.metadata.image().supports(AMQP_LEVEL) {
-            true => Ok(()),
-            false => Err(BrokerError::new(
-                Reason::UpgradeRequired,
-                format!("a node runs a version without AMQP: {UPGRADE_ADVICE}"),
-            )),
-        }
+    /// Returns an error if the node is starting.
+    pub fn check_ready(&self) -> Result<(), BrokerError> {
+        self.node.check_ready()
     }
 
     /// # Errors
-    /// Returns an error if the vhost does not exist, or if the cluster cannot serve AMQP.
+    /// Returns an error if the vhost does not exist, or if the topology is unavailable.
     pub async fn open_vhost(&self, name: &str) -> Result<(), ExchangeError> {
-        self.check_supported()?;
+        self.check_ready()?;
         let exists = || self.read().vhost(name).is_some();
         if !exists() {
             self.refresh().await?;

@@ -168,9 +168,7 @@ impl ClusterConfig {
 
     /// Returns the lowest feature level that knows a setting.
     pub(crate) fn level_of(key: &str) -> u32 {
-        let own = SETTINGS.iter().find(|it| it.name == key).map(|it| it.level);
-        let stored = || stored::find(key).map(|it| it.1.level);
-        own.or_else(stored).unwrap_or(0)
+        table::level_of(key)
     }
 
     /// Returns the settings that were set.
@@ -191,7 +189,6 @@ impl ClusterConfig {
     }
 
     /// Returns the valid values of a setting that is stored as given, or `None` for any other key.
-    /// Nodes below feature level 9 do not know these settings.
     pub fn stored_values(key: &str) -> Option<SettingValues> {
         stored::find(key).map(|(_, setting)| setting.values)
     }
@@ -340,34 +337,30 @@ mod tests {
     }
 
     #[test]
-    fn stored_settings_wait_for_the_upgrade_of_all_nodes() {
-        for key in [
-            "min.insync.replicas",
-            "node.1.leader.replication.throttled.rate",
-        ] {
+    fn only_new_settings_wait_for_the_upgrade_of_all_nodes() {
+        let level = |key| {
             let config = given(&[(BucketConfig::URL, "file:///bucket"), (key, "1")]);
-            let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
-            assert_eq!(crate::level_of(&record), 9);
-        }
+            crate::level_of(&Record::ClusterConfigChanged(ClusterConfigChanged {
+                config,
+            }))
+        };
+        assert_eq!(level("offsets.retention.minutes"), 13);
+        assert_eq!(level("quipu.kafka.leader.acks.enable"), 13);
+        assert!(level("min.insync.replicas") <= crate::FLOOR_LEVEL);
     }
 
     #[test]
-    fn the_expiry_of_producers_reaches_each_topic_from_level_12() {
+    fn the_expiry_of_producers_reaches_each_topic() {
         let config = given(&[(ClusterConfig::PRODUCER_EXPIRY, "3600000")]);
         let expiry_ms = |cluster: ClusterConfig| {
             let topic =
                 cluster.topic_config(&TopicName::new("orders").unwrap(), None, &HashMap::new());
             topic.unwrap().producer_expiry_ms
         };
-        assert_eq!(
-            expiry_ms(ClusterConfig::new(config.clone()).unwrap()),
-            3_600_000
-        );
+        assert_eq!(expiry_ms(ClusterConfig::new(config).unwrap()), 3_600_000);
         let default = TopicConfig::default().producer_expiry_ms;
         assert_eq!(expiry_ms(ClusterConfig::default()), default);
         assert!(ClusterConfig::new(given(&[(ClusterConfig::PRODUCER_EXPIRY, "0")])).is_err());
-        let record = Record::ClusterConfigChanged(ClusterConfigChanged { config });
-        assert_eq!(crate::level_of(&record), 12);
     }
 
     #[test]

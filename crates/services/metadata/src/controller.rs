@@ -32,7 +32,6 @@ use crate::{
     Metadata, MetadataImage, Topic,
     decide::{decide_avoiding, find_mutable_topic},
     error::{BrokerError, NodeAddress, Outcome, Reason},
-    features::REDIS_LEVEL,
     new_topic::placement,
     quorum::QuorumLost,
     quotas::{Quota, QuotaChange},
@@ -228,18 +227,8 @@ impl Controller {
 
     /// Waits until all changes that were made before this call are effective on this node.
     pub async fn catch_up(&self) -> Result<(), BrokerError> {
-        if self.metadata.image().supports(REDIS_LEVEL) {
-            let confirm = Change::ConfirmMetadata(ConfirmMetadata {});
-            return self.change_and_wait(confirm, None).await;
-        }
-        // A write proves that its controller was not deposed. Every release knows this one, and
-        // it costs only an unused id.
-        let reserve = ReserveProducerIds {
-            node_id: self.node.get(),
-            count: 1,
-        };
-        self.change_and_wait(Change::ReserveProducerIds(reserve), None)
-            .await
+        let confirm = Change::ConfirmMetadata(ConfirmMetadata {});
+        self.change_and_wait(confirm, None).await
     }
 
     /// Returns the metadata offset up to which the replicas of this node match the image.

@@ -30,7 +30,7 @@ use uuid::Uuid;
 
 use self::cluster_settings::alter_cluster_config;
 pub use self::cluster_settings::shortened_topics;
-pub(crate) use self::deletion::Removal;
+use self::deletion::Removal;
 pub use self::groups::check_reader;
 pub use self::missed::with_missed;
 use self::moves::{begin_reassignment, finish_reassignment, release_placement};
@@ -41,7 +41,6 @@ use crate::{
     assignment::node_ids,
     cluster_config::{MAX_PARTITIONS, MAX_REPLICATION_FACTOR},
     error::{BrokerError, Reason},
-    image::check_name_is_free,
     placement::Placement,
     registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
@@ -73,10 +72,6 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::CreateTopic(new) => create_topic(image, new, TopicId::new(Uuid::new_v4()), down),
         Change::AlterTopic(alter) => alter_topic(image, alter),
         Change::DeleteTopic(delete) => delete_topic(image, delete.name),
-        Change::DeleteTopicById(delete) => match image.topic_by_id(parse_id(&delete.topic_id)) {
-            Some(topic) => delete_topic(image, topic.name.to_string()),
-            None => Ok(Vec::new()),
-        },
         Change::ProvideTopic(wanted) => provision::provide_topic(image, wanted, down),
         Change::CloseUnclaimed(close) => Ok(provision::close_unclaimed(image, &close)),
         Change::BeginDeletion(_) | Change::EndDeletion(_) | Change::DeleteOwnedTopic(_) => {
@@ -395,7 +390,6 @@ fn create_coordinator_topic(
     }
     check_formed(image, name, Reason::CoordinatorLoading)?;
     missed::check_recovered(image)?;
-    check_name_is_free(image, name)?;
     let mut placement = Placement::new(image, down);
     let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
     let config = match id == MetadataImage::KEYS_TOPIC_ID {

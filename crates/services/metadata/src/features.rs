@@ -15,10 +15,6 @@ pub const FEATURE_LEVEL: u32 = 13;
 
 /// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
-/// The level of the setting `producer.id.expiration.ms`.
-pub(crate) const PRODUCER_EXPIRY_LEVEL: u32 = 12;
-/// The level of the setting `schema.validate.new.schemas`.
-pub(crate) const LAX_SCHEMAS_LEVEL: u32 = 12;
 /// The level at which mirrors have pins and tokens, change their selection, reserve names, and
 /// fetch late records.
 pub const CUTOVER_LEVEL: u32 = 12;
@@ -32,26 +28,13 @@ pub const KEYSPACE_LEVEL: u32 = 11;
 pub const SCHEMAS_LEVEL: u32 = 11;
 /// The level of mirrors. An older node would not understand Kafka's markers.
 pub const MIRROR_LEVEL: u32 = 11;
-/// The level of the records and rules that check an id or an owner in place of a name.
-pub const IDENTITY_LEVEL: u32 = 11;
-/// The level of batches of dead letters with different targets. An older node would repeat such a
-/// batch to the targets of its first letter.
-pub const MIXED_LETTERS_LEVEL: u32 = 10;
-/// The level from which a node has the service `quipu.peer.v1.Records`.
-pub const RECORDS_LEVEL: u32 = 10;
 /// The level of the roles of topics, and of the changes that create and delete queues.
 pub const ROLES_LEVEL: u32 = 10;
 /// The level of claims on the bucket, of unstable objects, of recoveries from the bucket, and of
 /// restores that lack nodes or objects.
 pub const CLAIMS_LEVEL: u32 = 10;
-/// The level from which new AMQP queues sign the user ids of their messages.
-pub const SIGNED_USERS_LEVEL: u32 = 10;
 /// The level of streams with an expiry. An older node would forget it.
 pub const STREAM_EXPIRY_LEVEL: u32 = 10;
-/// The level from which durable auto-delete queues are replicated. An older node would keep them.
-pub const AUTO_DELETE_LEVEL: u32 = 10;
-/// The level from which users' topics with reserved names have other names.
-pub(crate) const RENAMED_LEVEL: u32 = 10;
 /// The level of cancelled drains, returning nodes, pinned placements and Kafka's stored settings.
 pub const LIFECYCLE_LEVEL: u32 = 9;
 /// The level of the state of Redis streams, and of the key store.

@@ -26,14 +26,10 @@ use quipu_proto::internal::v1::{
 };
 use uuid::Uuid;
 
-pub(crate) use self::roles::{enables_stream, role_record};
+pub(crate) use self::roles::{enables_stream, resembles_amqp, role_record};
 use self::topics::Topics;
-pub(crate) use self::{error::ImageError, renamed::check_name_is_free, topics::Held};
-pub use self::{
-    nodes::RegisteredNode,
-    renamed::renaming_note,
-    roles::{redis_stream, resembles_amqp},
-};
+pub(crate) use self::{error::ImageError, topics::Held};
+pub use self::{nodes::RegisteredNode, renamed::renaming_note, roles::redis_stream};
 use crate::{
     access,
     assignment::{self, Assignment},

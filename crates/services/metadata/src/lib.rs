@@ -53,11 +53,9 @@ pub use decide::{
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
 pub use features::{
-    AMQP_LEVEL, AUTO_DELETE_LEVEL, CLAIMS_LEVEL, CUTOVER_LEVEL, FEATURE_LEVEL, IDENTITY_LEVEL,
-    KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, LIFECYCLE_LEVEL, MIRROR_LEVEL, MIXED_LETTERS_LEVEL,
-    OPERATIONS_LEVEL, PARKING_LEVEL, RECORDS_LEVEL, REDIS_LEVEL, ROLES_LEVEL, SCHEMAS_LEVEL,
-    SIGNED_USERS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
-    USAGE_QUOTAS_LEVEL,
+    AMQP_LEVEL, CLAIMS_LEVEL, CUTOVER_LEVEL, FEATURE_LEVEL, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL,
+    LIFECYCLE_LEVEL, MIRROR_LEVEL, OPERATIONS_LEVEL, PARKING_LEVEL, REDIS_LEVEL, ROLES_LEVEL,
+    SCHEMAS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE, USAGE_QUOTAS_LEVEL,
 };
 pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
@@ -69,9 +67,7 @@ pub use group_configs::{
     queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
-pub use image::{
-    METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note, resembles_amqp,
-};
+pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note};
 pub use migration::{ambiguity_note, lacks_role, plan_roles};
 pub use mirrors::{detach_from_source, is_followed_setting, reconfigured};
 pub use new_topic::NewTopic;

@@ -7,7 +7,6 @@ use quipu_proto::internal::v1::metadata_record::Record;
 
 use crate::{
     MetadataImage, Topic,
-    features::ROLES_LEVEL,
     group_configs::default_dead_letter_topic,
     image::role_record,
     role::{Ownership, Role},
@@ -21,9 +20,6 @@ pub fn lacks_role(image: &MetadataImage, topic: &Topic) -> bool {
 /// Returns the records of the migration. `declared` has the owners that the AMQP topology names.
 /// An ambiguous topic gets no record, so that a change of its settings can resolve it.
 pub fn plan_roles(image: &MetadataImage, declared: &HashMap<TopicName, Ownership>) -> Vec<Record> {
-    if !image.supports(ROLES_LEVEL) {
-        return Vec::new();
-    }
     let (mut owners, log) = (Vec::new(), Ownership::LOG);
     for topic in image.topics() {
         let inferred = image.owner_of(topic);

@@ -79,7 +79,7 @@ pub(crate) fn from_batch(batch: &RecordBatch) -> Result<Vec<StoredRecord>, Decod
             })
         })
         .collect::<Result<Vec<_>, DecodeError>>()?;
-    // Up to feature level 8, only its author shows that a move is an operator's choice.
+    // In an old record, only its author shows that a move is an operator's choice.
     if let Some(first) = records.first_mut().filter(|it| !it.principal.is_empty())
         && let Some(Record::ReassignmentBegun(begun)) = &mut first.message.record
     {

@@ -11,8 +11,8 @@ use std::{
 use quipu_model::{NodeId, PartitionKey};
 
 use crate::{
-    Assignment, METADATA_KEY, MetadataImage, Topic, features::LIFECYCLE_LEVEL,
-    node_state::NodeState, registration::REJOIN_STEP, target_voters,
+    Assignment, METADATA_KEY, MetadataImage, Topic, node_state::NodeState,
+    registration::REJOIN_STEP, target_voters,
 };
 
 /// With fewer zones or voters, one of them always has half of the votes.
@@ -382,9 +382,7 @@ impl<'a> Group<'a> {
             key if self.topic.name.is_internal() => image.wanted_replicas(key, self.assignment),
             _ => 0,
         };
-        self.sets.iter().any(|set| set.len() < MIN_SPREAD)
-            && image.supports(LIFECYCLE_LEVEL)
-            && wanted() >= MIN_SPREAD
+        self.sets.iter().any(|set| set.len() < MIN_SPREAD) && wanted() >= MIN_SPREAD
     }
 
     /// Explains why the group does not survive the failure of some voter.
@@ -396,12 +394,8 @@ impl<'a> Group<'a> {
                 format!("cannot count on node {node}, which is down, behind or has a problem")
             }
             _ if self.key == METADATA_KEY => {
-                let nodes = match image.supports(crate::OPERATIONS_LEVEL) {
-                    true => "nodes",
-                    false => "upgraded nodes",
-                };
                 format!(
-                    "has {fewest} voter(s): it gets {MIN_SPREAD} as soon as {MIN_SPREAD} {nodes} run"
+                    "has {fewest} voter(s): it gets {MIN_SPREAD} as soon as {MIN_SPREAD} nodes run"
                 )
             }
             _ => format!(

@@ -23,9 +23,7 @@ use quipu_proto::internal::v1::{NodeStateChanged, metadata_record::Record};
 use quipu_replication::CopyLimit;
 
 use self::layout::Layout;
-use crate::{
-    Assignment, MetadataImage, features::OPERATIONS_LEVEL, state_topics::with_state_topics,
-};
+use crate::{Assignment, MetadataImage, state_topics::with_state_topics};
 
 /// What a node knows about the other nodes.
 #[derive(Clone, Debug, Default)]
@@ -142,9 +140,6 @@ impl UpkeepPlan {
 /// it as moves end.
 pub fn plan_upkeep(image: &MetadataImage, seen: &Observations) -> UpkeepPlan {
     let mut plan = UpkeepPlan::default();
-    if !image.supports(OPERATIONS_LEVEL) {
-        return plan;
-    }
     recover::plan(image, seen, &mut plan);
     if !plan.records.is_empty() {
         return plan;

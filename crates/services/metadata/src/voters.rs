@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quipu_model::NodeId;
 
-use crate::{MetadataImage, features::LIFECYCLE_LEVEL, node_state::NodeState};
+use crate::{MetadataImage, node_state::NodeState};
 
 /// The number of voters to which a cluster grows. One that was formed with more keeps them.
 const VOTERS: usize = 3;
@@ -42,15 +42,12 @@ pub fn target_voters(
         .into_iter()
         .filter_map(|it| Some((it, standing(it)?)))
         .collect();
-    // Two voters tolerate fewer failures than one. An older node that has formed its cluster alone
-    // cannot start as one of several voters.
+    // Two voters tolerate fewer failures than one.
     let good = candidates
         .iter()
         .filter(|it| it.1 == Standing::Good)
         .count();
-    let may_grow =
-        good >= VOTERS && (image.supports(LIFECYCLE_LEVEL) || !image.removed_nodes.is_empty());
-    let count = if may_grow {
+    let count = if good >= VOTERS {
         wanted
     } else {
         wanted.min(current.len())

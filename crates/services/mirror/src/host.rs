@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_metadata::{Author, BrokerError, METADATA_KEY, Reason, reconfigured, validate_change};
+use quipu_metadata::{Author, BrokerError, METADATA_KEY, Reason, reconfigured};
 use quipu_model::{PartitionId, PartitionKey, TopicId};
 use quipu_node::{Groups, MemoryBudget, MemoryPermit, Node};
 use quipu_proto::{
@@ -224,15 +224,6 @@ impl Host {
             self.parts.schemas.set_following(false).await?;
         }
         Ok(())
-    }
-
-    /// An older node would not know the request that follows.
-    pub(crate) fn check_level(&self, level: u32) -> Result<(), BrokerError> {
-        let image = self.node.metadata.image();
-        match image.supports(level) {
-            true => Ok(()),
-            false => validate_change(&image, Change::UseFeatureLevel(level)),
-        }
     }
 
     pub(crate) fn catch_up(&self) -> BoxFuture<'_, Result<(), BrokerError>> {

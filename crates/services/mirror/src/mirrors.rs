@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::future::{BoxFuture, join_all};
 use prometheus_client::registry::Registry;
-use quipu_metadata::{Author, BrokerError, CUTOVER_LEVEL, validate_change};
+use quipu_metadata::{Author, BrokerError, validate_change};
 use quipu_model::TopicName;
 use quipu_proto::{
     internal::v1::Mirror,
@@ -264,7 +264,6 @@ impl Mirrors {
         Box::pin(async move {
             let host = &*self.0;
             host.catch_up().await?;
-            host.check_level(CUTOVER_LEVEL)?;
             let mirror = host.mirror(&request.name)?;
             if let Some(source) = &mut request.source {
                 keep_registry(source, &mirror)?;
@@ -320,7 +319,6 @@ impl Mirrors {
         request: FetchLateRecordsRequest,
     ) -> BoxFuture<'_, Result<FetchLateRecordsResponse, BrokerError>> {
         Box::pin(async move {
-            self.0.check_level(CUTOVER_LEVEL)?;
             let key = self
                 .0
                 .node

@@ -2,9 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_metadata::{
-    BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes, resembles_amqp,
-};
+use quipu_metadata::{BrokerError, MetadataImage, is_followed_setting, is_short_of_nodes};
 use quipu_model::{IgnoredSetting, Offset, RemoteConfig, SchemaRules, TopicConfig, TopicName};
 use quipu_proto::{
     peer::v1::{FollowTopics, FollowedTopic, alter_mirror::Step},
@@ -139,22 +137,9 @@ fn ages_by_timestamps(settings: &[Setting]) -> bool {
     settings.iter().any(is_own_clock) || !settings.iter().any(is_not_kafka)
 }
 
-/// Release 0.4.0 does not name the owner of a topic, so its settings must tell.
 fn has_amqp_owner(settings: &[Setting]) -> bool {
-    let all = settings
-        .iter()
-        .map(|it| (it.name.clone(), it.value.clone()));
-    let all: HashMap<_, _> = all.collect();
-    match all.get(HAS_QUEUES_SETTING) {
-        Some(value) => value == AMQP_OWNER,
-        None => {
-            // The topic of an AMQP stream has no such setting.
-            let is_queue = settings
-                .iter()
-                .any(|it| it.is_own && it.name == "segment.ms");
-            is_queue && all.contains_key(QUIPU_SETTING) && resembles_amqp(&all)
-        }
-    }
+    let names_owner = |it: &Setting| it.name == HAS_QUEUES_SETTING && it.value == AMQP_OWNER;
+    settings.iter().any(names_owner)
 }
 
 /// `is_usable` selects further settings, which only a new topic gets.
@@ -164,7 +149,7 @@ fn translate_settings(
     is_usable: impl Fn(&str) -> bool,
 ) -> (HashMap<String, String>, Vec<String>) {
     // The limits would delete the waiting messages of a queue as soon as its topic is a plain log.
-    // Release 0.4.0 does not tell which topics have queues.
+    // A source that does not tell may have queues on any topic.
     let value_of = |name: &str| {
         settings
             .iter()
@@ -246,23 +231,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_amqp_queue_is_recognized_in_each_release() {
-        let of = |more: &[(&str, &str)]| {
-            let common = [
-                ("message.timestamp.type", "LogAppendTime"),
-                ("max.message.bytes", "17825792"),
-            ];
-            let settings = common.iter().chain(more).map(|it| Setting {
-                name: it.0.to_owned(),
-                value: it.1.to_owned(),
+    fn the_source_names_the_topic_of_an_amqp_queue() {
+        let of = |value: &str| {
+            has_amqp_owner(&[Setting {
+                name: HAS_QUEUES_SETTING.to_owned(),
+                value: value.to_owned(),
                 is_own: true,
-            });
-            has_amqp_owner(&Vec::from_iter(settings))
+            }])
         };
-        let (quipu, of_queue) = ((QUIPU_SETTING, "-1"), ("segment.ms", "5"));
-        assert!(of(&[quipu, (HAS_QUEUES_SETTING, AMQP_OWNER)]) && of(&[quipu, of_queue]));
-        assert!(!of(&[quipu, of_queue, (HAS_QUEUES_SETTING, "true")]));
-        assert!(!of(&[quipu]) && !of(&[of_queue]));
+        assert!(of(AMQP_OWNER) && !of("true") && !has_amqp_owner(&[]));
     }
 
     #[test]

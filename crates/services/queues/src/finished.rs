@@ -23,7 +23,6 @@ impl Queues {
         partition: PartitionId,
     ) -> BoxFuture<'a, Result<Finished, BrokerError>> {
         Box::pin(async move {
-            self.check_leaders_can("list finished messages")?;
             let group = &name.group;
             self.on_leader_of(&name.topic, partition, ListFinished { group })
                 .await
@@ -38,7 +37,6 @@ impl Queues {
         ranges: &'a [OffsetRange],
     ) -> BoxFuture<'a, Result<u64, BrokerError>> {
         Box::pin(async move {
-            self.check_leaders_can("remove single messages")?;
             if ranges.len() > MAX_RANGES || ranges.iter().any(|it| it.is_empty()) {
                 let message = format!(
                     "the ranges are invalid: give at most {MAX_RANGES}, each with a message"

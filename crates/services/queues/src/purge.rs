@@ -8,7 +8,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, OffsetRange, QueueCoordinator, QueueError},
 };
-use quipu_metadata::{BrokerError, IDENTITY_LEVEL, Reason};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Isolation, Offset, PartitionId};
 use tokio::time::Instant;
 
@@ -61,8 +61,6 @@ impl LedQueue<'_> {
         let readable = end.min(self.readable_end(group));
         self.check_undelayed(group, OffsetRange::new(readable, end))
             .await?;
-        // An older node would take an incomplete purge for a complete one.
-        let may_pause = self.queues.node.metadata.image().supports(IDENTITY_LEVEL);
         let deadline = Instant::now() + STEP_TIMEOUT;
         loop {
             let is_scanned = self.catch_up_to(group, readable).await?;
@@ -71,7 +69,7 @@ impl LedQueue<'_> {
             });
             if purging.await? == 0 && is_scanned {
                 break;
-            } else if may_pause && Instant::now() >= deadline {
+            } else if Instant::now() >= deadline {
                 return Ok(Some(end));
             }
         }

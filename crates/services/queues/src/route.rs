@@ -7,7 +7,7 @@ use quipu_coordinator::{
     group::MemberId,
     queue::{PendingRecords, QueueError, Settlement, Stamp},
 };
-use quipu_metadata::{BrokerError, IDENTITY_LEVEL, Reason, UPGRADE_ADVICE};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicName};
 use tokio::time::Instant;
 
@@ -45,17 +45,6 @@ impl Queues {
     ) -> BoxFuture<'a, Result<O::Reply, BrokerError>> {
         let key = self.node.partition_key(topic.as_str(), partition.get());
         Box::pin(async move { self.on_leader(key?, operation).await })
-    }
-
-    /// Checks that each leader knows the operations of [`IDENTITY_LEVEL`].
-    pub(crate) fn check_leaders_can(&self, action: &str) -> Result<(), BrokerError> {
-        match self.node.metadata.image().supports(IDENTITY_LEVEL) {
-            true => Ok(()),
-            false => Err(BrokerError::new(
-                Reason::UpgradeRequired,
-                format!("a node runs a version that cannot {action}: {UPGRADE_ADVICE}"),
-            )),
-        }
     }
 
     /// Returns the partition that has issued a receipt, unless another topic has taken its name.

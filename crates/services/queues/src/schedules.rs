@@ -123,7 +123,6 @@ impl Queues {
         let Some((queue, store)) = self.schedule_queue(self.id_of(topic)?)? else {
             return Ok(Vec::new());
         };
-        self.check_leaders_can("list one-time schedules")?;
         let from = match after.map(|id| scheduled::offset_of(store.id, id)) {
             None => Offset::ZERO,
             Some(Some(last)) => last.plus(1),
@@ -163,7 +162,6 @@ impl Queues {
         if let Some((queue, store)) = self.schedule_queue(target)?
             && let Some(offset) = scheduled::offset_of(store.id, name)
         {
-            self.check_leaders_can("delete one-time schedules")?;
             let (key, group) = (store.key(scheduled::ONCE_PARTITION), &queue.group);
             let removed = self
                 .on_leader(key, CancelScheduled { group, offset })

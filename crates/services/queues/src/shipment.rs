@@ -9,8 +9,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_coordinator::{group::GroupId, queue::Outgoing};
 use quipu_metadata::{
-    BrokerError, MIXED_LETTERS_LEVEL, Ownership, Provision, Reason, Role, Topic,
-    default_dead_letter_topic,
+    BrokerError, Ownership, Provision, Reason, Role, Topic, default_dead_letter_topic,
 };
 use quipu_model::{
     Offset, PartitionId, PartitionKey, TimestampMs, batch::Record, headers, partition_for_key,
@@ -145,15 +144,6 @@ impl LedQueue<'_> {
         }
         let grouping = match resent {
             Some(label) if !is_mixed(label) => Grouping::Repeated,
-            None if !self
-                .queues
-                .node
-                .metadata
-                .image()
-                .supports(MIXED_LETTERS_LEVEL) =>
-            {
-                Grouping::Alike
-            }
             _ => Grouping::Mixed,
         };
         let router = self.queues.router.get().and_then(Weak::upgrade);

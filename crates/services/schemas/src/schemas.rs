@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, Reason, SCHEMAS_LEVEL, UPGRADE_ADVICE};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_node::{CatalogCopy, CatalogRequest, Node, RunningReplica};
 use quipu_proto::{
     internal::v1::StoredVersion,
@@ -123,13 +123,6 @@ impl Schemas {
             };
             if !is_needed()? {
                 return Ok(false);
-            }
-            // An older controller could only say that it does not know the change.
-            if !self.node.metadata.image().supports(SCHEMAS_LEVEL) {
-                let message = format!(
-                    "the schema registry needs feature level {SCHEMAS_LEVEL}: {UPGRADE_ADVICE}"
-                );
-                return Err(BrokerError::new(Reason::UpgradeRequired, message).into());
             }
             let kind = Some(command.clone());
             let is_applied = self.copy.execute(SchemaCommand { kind }).await?;

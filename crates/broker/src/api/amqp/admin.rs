@@ -64,7 +64,7 @@ impl<'a> AmqpCalls<'a> {
         Box::pin(async move {
             self.session
                 .check(Operation::AlterConfigs, Resource::Cluster)?;
-            self.exchanges().topology.check_supported()?;
+            self.exchanges().topology.check_ready()?;
             let default = if self.vhost.is_empty() {
                 DEFAULT_VHOST
             } else {

@@ -212,7 +212,7 @@ pub struct Mirror {
     pub is_restored: bool,
     #[prost(message, optional, tag = "8")]
     pub access: ::core::option::Option<super::super::v1::MirrorAccess>,
-    /// Whether the selection leaves out the topics of brokers. Release 0.5 copies them.
+    /// Whether the selection leaves out the topics of brokers. Older mirrors copy them.
     #[prost(bool, tag = "9")]
     pub skips_broker_topics: bool,
     /// The selected topics that do not exist here yet, sorted. No client can create them.
@@ -267,7 +267,6 @@ pub struct MirroredPartition {
     /// The end of the source when the topic was created here. The first copy lasts until there.
     #[prost(uint64, tag = "5")]
     pub first_end: u64,
-    /// From feature level 12.
     #[prost(message, optional, tag = "6")]
     pub late: ::core::option::Option<LateFetch>,
 }

@@ -17,7 +17,7 @@ pub mod mirror_call {
         /// For the coordinator of the groups.
         #[prost(message, tag = "3")]
         Store(super::CopiedGroups),
-        /// For the leader of the partition. It needs feature level 12.
+        /// For the leader of the partition.
         #[prost(message, tag = "4")]
         FetchLate(super::super::super::v1::FetchLateRecordsRequest),
     }
@@ -117,7 +117,6 @@ pub mod alter_mirror {
         Progress(super::MirrorProgress),
         #[prost(message, tag = "7")]
         Acls(super::super::super::internal::v1::AclsChanged),
-        /// These three need feature level 12.
         #[prost(message, tag = "8")]
         Reconfigure(super::Reconfiguration),
         #[prost(message, tag = "9")]
@@ -1350,7 +1349,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60, 61"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60, 61"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -1392,7 +1391,7 @@ pub mod change_request {
         DeleteUser(super::super::super::v1::DeleteUserRequest),
         #[prost(message, tag = "20")]
         AlterAcls(super::super::super::internal::v1::AclsChanged),
-        /// An older controller would ignore the user in `alter_quota`.
+        /// `alter_quota` is for quotas without a user.
         #[prost(message, tag = "21")]
         AlterUserQuota(super::super::super::v1::AlterQuotaRequest),
         #[prost(message, tag = "22")]
@@ -1411,8 +1410,6 @@ pub mod change_request {
         RestoreTopics(super::RestoreTopics),
         #[prost(message, tag = "29")]
         CreateAmqpTopic(super::CreateAmqpTopic),
-        #[prost(message, tag = "30")]
-        DeleteTopicById(super::DeleteTopicById),
         #[prost(message, tag = "31")]
         CreateStreamState(super::CreateStreamState),
         #[prost(message, tag = "32")]
@@ -1442,7 +1439,7 @@ pub mod change_request {
         SetReplicationFactor(super::super::super::v1::SetReplicationFactorRequest),
         #[prost(message, tag = "60")]
         AlterMirror(super::AlterMirror),
-        /// Refuses nodes below this level from then on. It needs feature level 12.
+        /// Refuses nodes below this level from then on.
         #[prost(uint32, tag = "61")]
         UseFeatureLevel(u32),
     }
@@ -1591,13 +1588,6 @@ pub struct AlterTopic {
 pub struct DeleteTopic {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-}
-/// Deletes a topic unless it is gone. It cannot affect a later topic with the same name.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteTopicById {
-    /// 16 bytes.
-    #[prost(bytes = "bytes", tag = "1")]
-    pub topic_id: ::prost::bytes::Bytes,
 }
 /// Creates the topic with the AMQP topology, unless it exists.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2261,7 +2251,7 @@ pub struct TopologyRequest {
     pub waits: bool,
     #[prost(message, optional, tag = "3")]
     pub change: ::core::option::Option<TopologyChange>,
-    /// The sender, which takes the response as a lease. Earlier versions do not set it.
+    /// The sender, which takes the response as a lease.
     #[prost(uint64, optional, tag = "4")]
     pub node: ::core::option::Option<u64>,
 }
@@ -3981,7 +3971,7 @@ pub struct QueueCall {
     pub queue: ::core::option::Option<super::super::v1::QueueName>,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
-    /// 16 bytes. Earlier versions neither set nor read it, and use the name of the topic.
+    /// 16 bytes.
     #[prost(bytes = "bytes", tag = "13")]
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(
@@ -4117,7 +4107,7 @@ pub struct QueueReply {
     pub finished: ::prost::alloc::vec::Vec<super::super::v1::MessageRange>,
     #[prost(uint64, tag = "13")]
     pub removed: u64,
-    /// The hashes of the records of `schedules`, by name. Earlier versions send none.
+    /// The hashes of the records of `schedules`, by name.
     #[prost(map = "string, fixed64", tag = "14")]
     pub schedule_digests: ::std::collections::HashMap<
         ::prost::alloc::string::String,

@@ -5023,7 +5023,7 @@ pub struct MirrorSecrets {
     #[prost(string, tag = "3")]
     pub registry_password: ::prost::alloc::string::String,
 }
-/// The parts of a login that MirrorSource has no field for. It needs feature level 12.
+/// The parts of a login that MirrorSource has no field for.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MirrorAccess {
     /// The SHA-256 fingerprints, in hex, of broker certificates that are trusted without other checks.
@@ -5307,7 +5307,7 @@ pub mod change_mirror_request {
     }
 }
 /// Changes what a mirror copies, or its login. An unset field keeps its value. The response is the
-/// MirrorStatus after the change. It needs feature level 12.
+/// MirrorStatus after the change.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReconfigureMirrorRequest {
     #[prost(string, tag = "1")]
@@ -5364,7 +5364,7 @@ pub struct PromotionConcern {
     pub blocks: bool,
 }
 /// Appends the committed records that the source has taken after the end of the copy, each once. A
-/// client repeats the request until it is done. It needs feature level 12.
+/// client repeats the request until it is done.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchLateRecordsRequest {
     #[prost(string, tag = "1")]
@@ -10591,8 +10591,7 @@ pub mod schemas_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Any broker accepts these calls, also one without a listener for the registry's REST API. A
-    /// subject has the rights of the topic `subject:NAME`. Below feature level 11, the registry is
-    /// empty, and changes fail with UPGRADE_REQUIRED.
+    /// subject has the rights of the topic `subject:NAME`.
     ///
     /// Formats are AVRO (also if empty), JSON and PROTOBUF.
     #[derive(Debug, Clone)]
@@ -10887,8 +10886,7 @@ pub mod schemas_server {
         >;
     }
     /// Any broker accepts these calls, also one without a listener for the registry's REST API. A
-    /// subject has the rights of the topic `subject:NAME`. Below feature level 11, the registry is
-    /// empty, and changes fail with UPGRADE_REQUIRED.
+    /// subject has the rights of the topic `subject:NAME`.
     ///
     /// Formats are AVRO (also if empty), JSON and PROTOBUF.
     #[derive(Debug)]

@@ -4,8 +4,6 @@ use std::sync::Arc;
 
 use quipu_broker::{BrokerError, Reason};
 use quipu_model::{NodeId, TransactionalId, acl::Operation};
-use quipu_transport::LogLimit;
-use tokio::time::Instant;
 
 use super::{
     api_error,
@@ -30,9 +28,6 @@ const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 /// The first version in which a request can contain several keys.
 const BATCH_MIN_VERSION: i16 = 4;
-
-/// Clients retry until the cluster is upgraded, so the log is limited.
-static UPGRADE_WARNINGS: LogLimit = LogLimit::new();
 
 pub(crate) async fn find_coordinator(
     client: &Arc<Client>,
@@ -89,12 +84,7 @@ async fn find_transaction_coordinator(client: &Client, id: &str) -> Result<Endpo
     {
         Ok(node) => endpoint(client, node.id),
         Err(error) if error.reason == Reason::TransactionalIdForbidden => Err(api_error(error)),
-        Err(error) => {
-            if error.reason == Reason::UpgradeRequired && UPGRADE_WARNINGS.allows(Instant::now()) {
-                tracing::warn!(peer = %client.peer, %error, "a transactional producer cannot start");
-            }
-            Err((ErrorCode::CoordinatorNotAvailable, error.message))
-        }
+        Err(error) => Err((ErrorCode::CoordinatorNotAvailable, error.message)),
     }
 }
 

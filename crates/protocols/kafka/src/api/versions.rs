@@ -29,9 +29,12 @@ const UNSUPPORTED_VERSION_MARKER: &str = "\0";
 
 /// The features and levels that announce support for groups in which the coordinator assigns the
 /// partitions, and for share groups.
-const FEATURES: [(&str, i16); 2] = [("group.version", 1), ("share.version", 2)];
-/// The feature that makes clients use a new epoch for each transaction (KIP-890).
-const TRANSACTION_FEATURE: (&str, i16) = ("transaction.version", 2);
+const FEATURES: [(&str, i16); 3] = [
+    ("group.version", 1),
+    ("share.version", 2),
+    // Clients use a new epoch for each transaction (KIP-890).
+    ("transaction.version", 2),
+];
 
 /// The request needs no authentication, so the log is limited.
 static WRONG_DESTINATIONS: LogLimit = LogLimit::new();
@@ -109,23 +112,18 @@ pub(crate) fn api_versions(
     ApiVersionsResponse {
         error_code: error.code(),
         api_keys: api_keys.collect(),
-        ..features(api.supports_transactions())
+        ..features()
     }
 }
 
-/// Returns a response that has only the features. Clients take the finalized features from any one
-/// broker, so transactions are finalized only when all nodes support them.
-fn features(supports_transactions: bool) -> ApiVersionsResponse {
-    let supported = FEATURES.into_iter().chain([TRANSACTION_FEATURE]);
-    let supported = supported.map(|(name, level)| SupportedFeatureKey {
+/// Returns a response that has only the features.
+fn features() -> ApiVersionsResponse {
+    let supported = FEATURES.iter().map(|&(name, level)| SupportedFeatureKey {
         name: name.into(),
         min_version: level,
         max_version: level,
     });
-    let finalized = FEATURES
-        .into_iter()
-        .chain(supports_transactions.then_some(TRANSACTION_FEATURE));
-    let finalized = finalized.map(|(name, level)| FinalizedFeatureKey {
+    let finalized = FEATURES.iter().map(|&(name, level)| FinalizedFeatureKey {
         name: name.into(),
         max_version_level: level,
         min_version_level: level,
@@ -133,26 +131,8 @@ fn features(supports_transactions: bool) -> ApiVersionsResponse {
     ApiVersionsResponse {
         supported_features: supported.collect(),
         // Java ignores changed features unless their epoch has grown.
-        finalized_features_epoch: supports_transactions.into(),
+        finalized_features_epoch: 1,
         finalized_features: finalized.collect(),
         ..ApiVersionsResponse::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::features;
-
-    #[test]
-    fn transactions_are_finalized_in_a_later_epoch() {
-        let found = [false, true].map(features).map(|response| {
-            let mut finalized = response.finalized_features.iter();
-            let feature = finalized.find(|it| &*it.name == "transaction.version");
-            (
-                response.finalized_features_epoch,
-                feature.map(|it| it.max_version_level),
-            )
-        });
-        assert_eq!(found, [(0, None), (1, Some(2))]);
     }
 }

@@ -1,13 +1,9 @@
-//! The table of the cluster's own settings. Their parsing, listing and feature levels derive from
-//! it.
+//! The table of the cluster's own settings. Their parsing and listing derive from it.
 
 use std::{collections::HashMap, num::NonZeroU64, ops::RangeInclusive, time::Duration};
 
 use super::{BucketConfig, ClusterConfig, MAX_PARTITIONS, MAX_REPLICATION_FACTOR};
-use crate::features::{
-    BUCKET_LEVEL, CLAIMS_LEVEL, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, LAX_SCHEMAS_LEVEL,
-    OPERATIONS_LEVEL, PRODUCER_EXPIRY_LEVEL, SAFE_DEFAULTS_LEVEL,
-};
+use crate::features::SAFE_DEFAULTS_LEVEL;
 
 const I64_MAX: u64 = i64::MAX as u64;
 const FACTORS: RangeInclusive<u64> = 1..=MAX_REPLICATION_FACTOR as u64;
@@ -26,8 +22,6 @@ pub(super) struct Setting {
     pub(super) name: &'static str,
     /// Empty if it depends on the node or on the cluster.
     default: &'static str,
-    /// The lowest feature level that knows the setting.
-    pub(super) level: u32,
     pub(super) set: fn(&mut ClusterConfig, &str) -> Parsed<()>,
 }
 
@@ -39,17 +33,24 @@ impl Setting {
     }
 }
 
+/// Returns the feature level of a setting that the previous release does not know, or else 0.
+pub(super) fn level_of(name: &str) -> u32 {
+    match name {
+        "offsets.retention.minutes" | "quipu.kafka.leader.acks.enable" => SAFE_DEFAULTS_LEVEL,
+        _ => 0,
+    }
+}
+
+/// A new setting also needs a line in [`level_of`].
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "auto.create.topics.enable",
         default: "",
-        level: OPERATIONS_LEVEL,
         set: |it, text| switch(text).map(|value| it.auto_create_topics = Some(value)),
     },
     Setting {
         name: "default.replication.factor",
         default: "",
-        level: OPERATIONS_LEVEL,
         set: |it, text| {
             number(text, FACTORS).map(|value| it.replication_factor = Some(value as u32))
         },
@@ -57,25 +58,21 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "delete.topic.enable",
         default: "true",
-        level: OPERATIONS_LEVEL,
         set: |it, text| switch(text).map(|value| it.may_delete_topics = value),
     },
     Setting {
         name: "num.partitions",
         default: "",
-        level: OPERATIONS_LEVEL,
         set: |it, text| number(text, PARTITIONS).map(|value| it.partitions = Some(value as u32)),
     },
     Setting {
         name: "offsets.retention.minutes",
         default: "-1",
-        level: SAFE_DEFAULTS_LEVEL,
         set: |it, text| minutes_or_never(text).map(|value| it.offsets_retention = value),
     },
     Setting {
         name: ClusterConfig::PRODUCER_EXPIRY,
         default: "604800000",
-        level: PRODUCER_EXPIRY_LEVEL,
         set: |it, text| {
             number(text, PRODUCER_EXPIRY_MS)
                 .map(|value| it.topic_defaults.producer_expiry_ms = value)
@@ -84,19 +81,16 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "quipu.balance.enable",
         default: "true",
-        level: OPERATIONS_LEVEL,
         set: |it, text| switch(text).map(|value| it.balances = value),
     },
     Setting {
         name: "quipu.balance.interval.ms",
         default: "60000",
-        level: OPERATIONS_LEVEL,
         set: |it, text| delay(text).map(|value| it.balance_interval = value),
     },
     Setting {
         name: "quipu.catch.up.rate.bytes",
         default: "",
-        level: OPERATIONS_LEVEL,
         set: |it, text| {
             number(text, 1024..=I64_MAX).map(|value| it.catch_up_rate = NonZeroU64::new(value))
         },
@@ -104,49 +98,41 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: "quipu.compaction.rate.bytes",
         default: "",
-        level: OPERATIONS_LEVEL,
         set: |it, text| number(text, 0..=I64_MAX).map(|value| it.compaction_rate = Some(value)),
     },
     Setting {
         name: "quipu.disk.limit.percent",
         default: "80",
-        level: OPERATIONS_LEVEL,
         set: |it, text| number(text, 10..=100).map(|value| it.disk_limit_percent = value),
     },
     Setting {
         name: "quipu.healing.delay.ms",
         default: "900000",
-        level: OPERATIONS_LEVEL,
         set: |it, text| delay_or_never(text).map(|value| it.healing_delay = value),
     },
     Setting {
         name: "quipu.kafka.leader.acks.enable",
         default: "false",
-        level: SAFE_DEFAULTS_LEVEL,
         set: |it, text| switch(text).map(|value| it.allows_leader_acks = value),
     },
     Setting {
         name: ClusterConfig::KEYSPACE_BYTES,
         default: "",
-        level: KEYSPACE_LEVEL,
         set: |it, text| number(text, KEYSPACE_BYTES).map(|value| it.keyspace_bytes = Some(value)),
     },
     Setting {
         name: "quipu.keyspace.max.value.bytes",
         default: "16777216",
-        level: LARGE_STEPS_LEVEL,
         set: |it, text| number(text, VALUE_BYTES).map(|value| it.value_bytes = value),
     },
     Setting {
         name: "schema.validate.new.schemas",
         default: "true",
-        level: LAX_SCHEMAS_LEVEL,
         set: |it, text| switch(text).map(|value| it.validates_schemas = value),
     },
     Setting {
         name: BucketConfig::URL,
         default: "",
-        level: BUCKET_LEVEL,
         set: |it, text| {
             it.bucket.url = (!text.is_empty()).then(|| text.to_owned());
             Ok(())
@@ -155,31 +141,26 @@ pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: BucketConfig::READ_ONLY,
         default: "false",
-        level: BUCKET_LEVEL,
         set: |it, text| switch(text).map(|value| it.bucket.is_read_only = value),
     },
     Setting {
         name: BucketConfig::POINT_INTERVAL,
         default: "300000",
-        level: BUCKET_LEVEL,
         set: |it, text| delay(text).map(|value| it.bucket.point_interval = value),
     },
     Setting {
         name: "quipu.restore.window.ms",
         default: "86400000",
-        level: BUCKET_LEVEL,
         set: |it, text| delay(text).map(|value| it.bucket.restore_window = value),
     },
     Setting {
         name: BucketConfig::SKIP_MISSING,
         default: "false",
-        level: CLAIMS_LEVEL,
         set: |it, text| switch(text).map(|value| it.bucket.skips_missing = value),
     },
     Setting {
         name: BucketConfig::DELIVERY_PAUSED,
         default: "false",
-        level: BUCKET_LEVEL,
         set: |it, text| switch(text).map(|value| it.bucket.is_delivery_paused = value),
     },
 ];

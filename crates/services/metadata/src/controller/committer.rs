@@ -113,7 +113,6 @@ fn may_share(change: &Change) -> bool {
             | Change::ProvideTopic(_)
             | Change::AlterTopic(_)
             | Change::DeleteTopic(_)
-            | Change::DeleteTopicById(_)
             | Change::DeleteOwnedTopic(_)
             | Change::CreateQueueState(_)
             | Change::CreateStreamState(_)

@@ -24,15 +24,15 @@ use crate::{
 
 /// The effects of one step of a deletion.
 #[derive(Debug, Default)]
-pub(crate) struct Removal {
-    pub(crate) topics: Vec<Arc<Topic>>,
-    pub(crate) group: Option<AlterGroup>,
+pub(super) struct Removal {
+    topics: Vec<Arc<Topic>>,
+    group: Option<AlterGroup>,
     owner: Option<(TopicId, Ownership)>,
 }
 
 impl Removal {
     /// Decides a change. Any change that is not a step of a deletion has no effects.
-    pub(crate) fn of(image: &MetadataImage, change: &Change) -> Result<Self, BrokerError> {
+    pub(super) fn of(image: &MetadataImage, change: &Change) -> Result<Self, BrokerError> {
         match change {
             Change::BeginDeletion(begin) => begin_deletion(image, begin),
             Change::EndDeletion(end) => end_deletion(image, end),

@@ -12,7 +12,6 @@ use quipu_proto::{
 use crate::{
     MetadataImage, Topic,
     error::{BrokerError, Reason},
-    features::ROLES_LEVEL,
     group_configs::{is_reserved_label, queue_setting},
     image::{enables_stream, redis_stream, resembles_amqp, role_record},
     role::{Ownership, Role},
@@ -59,7 +58,6 @@ pub(super) fn role_by_settings(
     let before = known.map_or(Role::Log, |it| image.owner_of(it).role);
     let is_stored = known.is_some_and(|it| it.stored_owner().is_some());
     let mut owner = match (before, enables_stream(settings)) {
-        _ if !image.supports(ROLES_LEVEL) => return None,
         (Role::Ambiguous, _) | (Role::RedisStream, true) => return None,
         (_, true) => redis_stream(name),
         (Role::RedisStream, false) => Ownership::LOG,
@@ -92,19 +90,12 @@ pub(super) fn check_growth(image: &MetadataImage, topic: &Topic) -> Result<(), B
     owner.check_growth(&topic.name)
 }
 
-/// Nodes without roles delete the topics of their queues and streams as a client would.
 pub(super) fn check_deletion(image: &MetadataImage, topic: &Topic) -> Result<(), BrokerError> {
-    match image.supports(ROLES_LEVEL) {
-        true => image.owner_of(topic).check_deletion(&topic.name),
-        false => Ok(()),
-    }
+    image.owner_of(topic).check_deletion(&topic.name)
 }
 
 /// Checks that a change of a group's settings leaves those of the life cycle alone.
 pub(super) fn check_group(image: &MetadataImage, alter: &AlterGroup) -> Result<(), BrokerError> {
-    if !image.supports(ROLES_LEVEL) {
-        return Ok(());
-    }
     let group = GroupId::new(&alter.group)?;
     let topic = TopicName::new(&alter.group).ok();
     let owned = topic.and_then(|it| image.topic(&it));

@@ -12,10 +12,9 @@ use quipu_proto::{
 
 use super::{Decided, id_of, numbers, refused};
 use crate::{
-    MetadataImage, RegisteredNode,
+    MetadataImage,
     balance::plan_moves,
     error::{BrokerError, Reason},
-    features::{OPERATIONS_LEVEL, UPGRADE_ADVICE},
     node_state::{NodeEvent, NodeState, Transition},
     placement::Placement,
     registration::REJOIN_STEP,
@@ -199,14 +198,6 @@ pub(super) fn set_maintenance(image: &MetadataImage, request: SetMaintenanceRequ
 
 /// Removes nodes with their replicas. The upkeep then recovers and moves their partitions.
 pub(super) fn declare_lost(image: &MetadataImage, lost: &[NodeId]) -> Decided {
-    let is_older = |(id, node): &(&NodeId, &RegisteredNode)| {
-        node.feature_level < OPERATIONS_LEVEL && !lost.contains(id)
-    };
-    if let Some((node, _)) = image.nodes.iter().find(is_older) {
-        let message =
-            format!("node {node} runs a version without forced recovery: {UPGRADE_ADVICE}");
-        return Err(refused(Reason::UpgradeRequired, message));
-    }
     let is_new = |node: &NodeId| {
         image
             .node_state(*node)

@@ -13,8 +13,8 @@ use quipu_proto::{
 
 use super::{Decided, check_formed, check_partitions, create_coordinator_topic, place, refused};
 use crate::{
-    BrokerError, CLAIMS_LEVEL, MetadataImage, ROLES_LEVEL, Reason, SCHEMAS_LEVEL,
-    placement::Placement, settings::StoredSettings, state_data_key,
+    BrokerError, MetadataImage, Reason, placement::Placement, settings::StoredSettings,
+    state_data_key,
 };
 
 pub(super) fn restore_topics(
@@ -44,7 +44,7 @@ pub(super) fn restore_topics(
             .min(placement.node_count())
             .max(1);
         // Healing adds the other replicas when the cluster grows.
-        let is_short = factor < topic.replication_factor as usize && image.supports(CLAIMS_LEVEL);
+        let is_short = factor < topic.replication_factor as usize;
         if let Some(restore) = topic.restore.as_mut().filter(|_| is_short) {
             restore.replication_factor = topic.replication_factor;
         }
@@ -58,7 +58,7 @@ pub(super) fn restore_topics(
         placed.insert(id, partitions.clone());
         let StoredSettings { config, as_given } = StoredSettings::new(topic.settings)?;
         let topic_id = topic.topic_id;
-        if topic.role.is_some() && image.supports(ROLES_LEVEL) {
+        if topic.role.is_some() {
             roles.push(Record::TopicRoleChanged(TopicRoleChanged {
                 topic_id: topic_id.clone(),
                 role: topic.role,
@@ -98,9 +98,7 @@ pub(super) fn restore_topics(
 /// therefore counts as restored, which makes it skip them.
 fn empty_registry(image: &MetadataImage, topics: &[RestoredTopic], down: &[NodeId]) -> Decided {
     let id = MetadataImage::SCHEMAS_TOPIC_ID;
-    if !image.supports(SCHEMAS_LEVEL)
-        || topics.iter().any(|it| it.topic_id[..] == id.as_bytes()[..])
-    {
+    if topics.iter().any(|it| it.topic_id[..] == id.as_bytes()[..]) {
         return Ok(Vec::new());
     }
     let mut records = create_coordinator_topic(image, MetadataImage::SCHEMAS_TOPIC, id, 1, down)?;

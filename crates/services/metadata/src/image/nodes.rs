@@ -6,9 +6,11 @@ use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{NodeRegistered, NodeStateChanged};
 
 use super::{ImageError, MetadataImage, id_bytes};
-use crate::{Assignment, FLOOR_LEVEL, features, node_state::NodeState};
+use crate::{Assignment, FLOOR_LEVEL, node_state::NodeState};
 
 const INTERNAL_REPLICAS: usize = 3;
+/// A stored registration with a lower level is from before the balance, and starts no moves.
+const FIRST_FILLED: u32 = 4;
 
 /// A registered node. [`MetadataImage::node_state`] combines its flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -141,9 +143,7 @@ impl MetadataImage {
         }
         let directory_id = id_bytes(&node.directory_id, "NodeRegistered", "directory_id")?;
         let known = self.nodes.get(&id);
-        // Nodes that joined with an earlier release keep the replicas that they have.
-        let joins_late =
-            || node.feature_level >= features::OPERATIONS_LEVEL && self.topics.len() > 1;
+        let joins_late = || node.feature_level >= FIRST_FILLED && self.topics.len() > 1;
         let registered = RegisteredNode {
             address: node.address.clone(),
             kafka_address: node.kafka_address.clone(),

@@ -1,16 +1,12 @@
 //! Topics that users created before their names were reserved.
 //!
 //! All services recognize an internal topic by its name. The image therefore gives such a topic
-//! another name, under which it is an ordinary topic. The log keeps the old name, so that a node
-//! can return to the release that wrote it.
+//! another name, under which it is an ordinary topic. The log keeps the old name.
 
 use quipu_model::{InvalidTopicName, TopicId, TopicName};
 
 use super::{MetadataImage, Topic};
-use crate::{
-    error::{BrokerError, Reason},
-    features::{RENAMED_LEVEL, is_client_topic},
-};
+use crate::features::is_client_topic;
 
 /// The leading underscores keep the topic away from the ACLs for the prefixes of other topics.
 const PREFIX: &str = "__renamed-";
@@ -56,27 +52,11 @@ pub(super) fn name_in_image(
     id: TopicId,
 ) -> Result<TopicName, InvalidTopicName> {
     let name = TopicName::new(stored)?;
-    // A controller of an older release does not know that a new name is in use.
+    // The controller that wrote the record may not have known that a new name is in use.
     let is_taken = || image.topic(&name).is_some_and(|it| is_renamed(it));
     match is_client_topic(id.as_bytes()) && (was_reserved_later(stored) || is_taken()) {
         true => TopicName::new(&new_name(stored, id)),
         false => Ok(name),
-    }
-}
-
-/// Checks that all nodes can apply the creation of an internal topic. An older node stops at a
-/// second topic with the same name.
-pub(crate) fn check_name_is_free(image: &MetadataImage, name: &str) -> Result<(), BrokerError> {
-    let had_name = |it: &Topic| is_renamed(it) && it.name.as_str() == new_name(name, it.id);
-    match image.topics().find(|it| had_name(it)) {
-        Some(topic) if !image.supports(RENAMED_LEVEL) => Err(BrokerError::new(
-            Reason::UpgradeRequired,
-            format!(
-                "older releases know topic {} as {name}, which the cluster needs for itself: finish the upgrade, or delete that topic if nobody needs its records",
-                topic.name
-            ),
-        )),
-        _ => Ok(()),
     }
 }
 

@@ -11,7 +11,6 @@ use quipu_proto::internal::v1::{TopicRoleChanged, metadata_record::Record};
 
 use super::{ImageError, MetadataImage, Topic, topic_id};
 use crate::{
-    features::ROLES_LEVEL,
     group_configs::{AMQP_TOPIC_LABEL, SQS_TOPIC_LABEL},
     role::{Ownership, Phase, Role},
     stream_names::key_of,
@@ -30,7 +29,7 @@ pub(crate) fn enables_stream(settings: &Settings) -> bool {
 }
 
 /// Returns whether the settings have the two that AMQP gives each of its topics.
-pub fn resembles_amqp(settings: &Settings) -> bool {
+pub(crate) fn resembles_amqp(settings: &Settings) -> bool {
     has(settings, "message.timestamp.type", "LogAppendTime")
         && has(settings, "max.message.bytes", "17825792")
 }
@@ -103,9 +102,7 @@ impl MetadataImage {
 
     /// Returns whether a queue or a stream may claim a topic if it is empty.
     pub fn is_unclaimed(&self, topic: &Topic) -> bool {
-        topic.is_automatic
-            && self.owner_of(topic).role == Role::Unclaimed
-            && self.supports(ROLES_LEVEL)
+        topic.is_automatic && self.owner_of(topic).role == Role::Unclaimed
     }
 
     /// Returns whether a new owner with this role takes over a topic, provided that an unclaimed

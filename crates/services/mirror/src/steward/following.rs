@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use quipu_metadata::{BrokerError, CUTOVER_LEVEL, decode_acl, encode_acl};
+use quipu_metadata::{BrokerError, decode_acl, encode_acl};
 use quipu_model::TopicName;
 use quipu_proto::{
     internal::v1::AclsChanged,
@@ -83,7 +83,7 @@ pub(super) async fn reserve_names(round: &Round<'_>) -> Result<(), BrokerError> 
         .into_iter();
     let names = listed.map(|it| it.name.to_string()).filter(is_missing);
     let names: Vec<_> = names.take(MAX_AWAITED_TOPICS).collect();
-    if names == stored.awaited || !image.supports(CUTOVER_LEVEL) {
+    if names == stored.awaited {
         return Ok(());
     }
     host.alter(mirror, Step::Expect(AwaitedTopics { names }), None)

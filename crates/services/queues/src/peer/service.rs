@@ -52,14 +52,10 @@ pub struct QueuesService {
 impl QueuesService {
     async fn perform(&self, call: v1::QueueCall) -> Result<v1::QueueReply, BrokerError> {
         let QueueName { topic, group } = &call.queue.unwrap_or_default().try_into()?;
-        let at = match key_of(&call.topic_id, call.partition) {
-            Some(key) => key,
-            // Earlier versions send only the name.
-            None => self
-                .queues
-                .node
-                .partition_key(topic.as_str(), call.partition)?,
-        };
+        let at = key_of(&call.topic_id, call.partition).ok_or_else(|| {
+            let message = format!("the call for topic {topic} lacks the id of that topic");
+            BrokerError::new(Reason::InvalidRequest, message)
+        })?;
         match call.operation.ok_or_else(unknown_action_error)? {
             Call::Open(open) => {
                 let start = open.start_offset.map(Offset::new);

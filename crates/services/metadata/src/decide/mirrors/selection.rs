@@ -8,7 +8,7 @@ use quipu_proto::{
 };
 
 use super::{Decided, id_of, invalid, mirror_record, refused};
-use crate::{BrokerError, CUTOVER_LEVEL, MetadataImage, Reason, decide::parse_id, reconfigured};
+use crate::{BrokerError, MetadataImage, Reason, decide::parse_id, reconfigured};
 
 pub(super) fn reconfigure(
     image: &MetadataImage,
@@ -94,14 +94,13 @@ pub(crate) fn check_unawaited(image: &MetadataImage, topic: &TopicName) -> Resul
                 .binary_search_by(|it| it.as_str().cmp(topic.as_str()))
                 .is_ok()
     };
-    // An older controller would never release the name.
     match image.mirrors.iter().find(|it| awaits(it.1)) {
-        Some((name, _)) if image.supports(CUTOVER_LEVEL) => Err(refused(
+        Some((name, _)) => Err(refused(
             Reason::TopicAlreadyExists,
             format!(
                 "topic {topic} already exists in the source of mirror {name:?}, which is about to copy it: wait for that, or leave it out with `quipu mirror resume {name} --exclude-topics`"
             ),
         )),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
