@@ -1,7 +1,6 @@
 //! `quipu cluster status`.
 
 use std::{
-    collections::BTreeSet,
     io::{Write, stderr, stdout},
     time::Duration,
 };
@@ -160,7 +159,7 @@ fn to_json(health: &ClusterHealth) -> Value {
             "message": problem.message,
         })
     });
-    let mut object = json!({
+    json!({
         "healthy": count_faults(health) == 0,
         "cluster_id": health.cluster_id,
         "metadata_leader": (health.metadata_leader > 0).then_some(health.metadata_leader),
@@ -169,9 +168,7 @@ fn to_json(health: &ClusterHealth) -> Value {
         "problems": problems.collect::<Value>(),
         "uneven_replicas": health.uneven_replicas,
         "uneven_leaders": health.uneven_leaders,
-    });
-    add_deprecated_fields(&mut object, health);
-    object
+    })
 }
 
 fn activity_to_json(activity: &Activity) -> Value {
@@ -212,27 +209,6 @@ fn print_activity(out: &mut impl Write, activity: &Activity) -> Result<()> {
         )?;
     }
     Ok(())
-}
-
-/// Adds the fields that `metadata_leader` and `problems` replace. Scripts still read them.
-fn add_deprecated_fields(object: &mut Value, health: &ClusterHealth) {
-    let mut unreachable = BTreeSet::new();
-    let mut of_nodes = Vec::new();
-    let mut of_partitions = Vec::new();
-    for problem in &health.problems {
-        let HealthProblem { topic, message, .. } = problem;
-        if problem.kind() == ProblemKind::NodeUnreachable {
-            unreachable.insert(problem.node);
-        } else if topic.is_empty() {
-            of_nodes.push(json!({"node": problem.node, "trouble": message}));
-        }
-        let entry = |number| json!({"topic": topic, "partition": number, "trouble": message});
-        of_partitions.extend(problem.partitions.iter().map(entry));
-    }
-    object["controller"] = json!(health.metadata_leader);
-    object["nodes_not_reached"] = json!(unreachable);
-    object["node_troubles"] = json!(of_nodes);
-    object["troubles"] = json!(of_partitions);
 }
 
 fn print(
@@ -348,35 +324,6 @@ mod tests {
             text.ends_with("\n5 more problem(s): --json lists all\n"),
             "{text}"
         );
-    }
-
-    #[test]
-    fn json_repeats_the_problems_in_the_deprecated_fields() {
-        let problem = |kind: ProblemKind, node, topic: &str, partitions| HealthProblem {
-            kind: kind.into(),
-            node,
-            topic: topic.to_owned(),
-            partitions,
-            message: "m".to_owned(),
-        };
-        let object = super::to_json(&ClusterHealth {
-            metadata_leader: 2,
-            problems: vec![
-                problem(ProblemKind::NodeUnreachable, 3, "", vec![]),
-                problem(ProblemKind::NodeDiskFull, 1, "", vec![]),
-                problem(ProblemKind::ReplicaBehind, 3, "t", vec![4]),
-            ],
-            ..ClusterHealth::default()
-        });
-        let expected = serde_json::json!({
-            "controller": 2,
-            "nodes_not_reached": [3],
-            "node_troubles": [{"node": 1, "trouble": "m"}],
-            "troubles": [{"topic": "t", "partition": 4, "trouble": "m"}],
-        });
-        for (name, value) in expected.as_object().unwrap() {
-            assert_eq!(&object[name], value, "{name}");
-        }
     }
 
     #[test]

@@ -87,17 +87,3 @@ fn metrics_only_grow() -> Result<()> {
         thread::sleep(POLL_INTERVAL);
     }
 }
-
-#[test]
-fn a_deprecated_metric_keeps_its_label_values_and_names_its_successor() -> Result<()> {
-    let dir = scratch()?;
-    let metrics = Node::start(&dir.path().join("secure"))?.scrape_after_traffic()?;
-    for expected in [
-        "quipu_produce_failures_total{reason=\"DISK_FULL\"} 0",
-        "quipu_append_failures_total{reason=\"DiskFull\"} 0",
-        "# HELP quipu_append_failures Deprecated: use quipu_produce_failures.",
-    ] {
-        assert!(metrics.lines().any(|it| it == expected), "{metrics}");
-    }
-    Ok(())
-}

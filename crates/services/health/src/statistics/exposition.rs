@@ -15,7 +15,6 @@ use quipu_node::OTHER;
 use rustix::process::{Resource, getrlimit};
 
 use super::{
-    deprecated::with_aliases,
     lags::{GroupKind, GroupLag, age_seconds},
     machine::open_files,
     report::VERSION,
@@ -182,9 +181,8 @@ const QUEUE_METRICS: [Definition<GroupValue>; 7] = [
 /// # Errors
 /// Returns an error if a metric cannot be encoded.
 pub fn encode_metrics(registry: &Registry, sample: Sample) -> Result<String, fmt::Error> {
-    let mut registered = String::new();
-    text::encode_registry(&mut registered, registry)?;
-    let mut body = with_aliases(&registered)?;
+    let mut body = String::new();
+    text::encode_registry(&mut body, registry)?;
     // The metrics of the process have no prefix, so the sample needs a registry of its own.
     let mut sampled = Registry::default();
     sampled.register_collector(Box::new(sample));

@@ -4,7 +4,6 @@
 //! [`NodeStatistics`] adds the rates since an earlier sample, and the [`History`] stores one such
 //! report every ten seconds. The module `sampler` takes the samples.
 
-mod deprecated;
 mod exposition;
 mod history;
 mod lags;
