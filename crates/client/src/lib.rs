@@ -106,6 +106,7 @@
 //! | `protobuf` | the methods `protobuf`, for messages of prost 0.14 |
 //! | `schemas` | `SchemaWriter` and `SchemaReader`, for values that name a registered schema |
 //! | `otel` | OpenTelemetry spans |
+//! | `utf16` | files of certificates, keys and tokens in UTF-16 |
 //!
 //! # Testing
 //!
