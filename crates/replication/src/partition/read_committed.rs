@@ -1,6 +1,6 @@
 //! The state of transactions in a partition, and reads that respect it.
 
-use quipu_model::{Offset, ProducerId};
+use quipu_model::{Offset, ProducerId, TimestampMs};
 use quipu_storage::{AbortedTransaction, PartitionLog, ProducerEntry, ReadBatches, ReadError};
 
 use crate::partition::Partition;
@@ -51,6 +51,11 @@ impl Partition {
     /// count.
     pub fn producers(&self) -> Vec<(ProducerId, ProducerEntry)> {
         self.log().producers()
+    }
+
+    /// See [`PartitionLog::may_have_forgotten`].
+    pub fn may_have_forgotten(&self, id: ProducerId) -> Option<TimestampMs> {
+        self.log().may_have_forgotten(id)
     }
 
     /// Returns the producers that have an open transaction, oldest transaction first. Uncommitted

@@ -1,15 +1,14 @@
 //! Appends the batch of one call to one partition, on its leader.
 
-use std::cmp::Ordering;
+use std::{cmp::Ordering, time::Duration};
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{
-    Offset, PartitionKey, RecordBatch, Sequence,
+    Offset, PartitionKey, ProducerId, RecordBatch, Sequence, TimestampMs,
     batch::{BatchHeader, Record, split_batches},
 };
 use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
-use quipu_proto::peer::v1::records_call::Operation;
 use quipu_storage::ReadError;
 
 use crate::{Plain, peer};
@@ -18,10 +17,17 @@ use crate::{Plain, peer};
 pub(crate) const STORE: Sequence = Sequence::new(0);
 /// The first sequence of a batch that the leader only looks up. No stored batch starts there.
 pub(crate) const LOOK_UP: Sequence = Sequence::new(1);
+/// The time by which the node that issues a token can be ahead of a leader.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// Appends a batch that has its own producer epoch, and starts at [`STORE`] or [`LOOK_UP`]. This
 /// node has reserved memory for it.
-pub(crate) struct Append<'a>(pub(crate) &'a Plain, pub(crate) RecordBatch);
+pub(crate) struct Append<'a> {
+    pub(crate) plain: &'a Plain,
+    pub(crate) batch: RecordBatch,
+    /// The time of the batch's token. No attempt is older.
+    pub(crate) issued_at: TimestampMs,
+}
 
 /// The place of a batch.
 #[derive(Clone, Copy, Debug)]
@@ -34,11 +40,13 @@ impl LeaderCall for Append<'_> {
     type Reply = Stored;
 
     async fn perform(&self, key: PartitionKey) -> Result<Stored, BrokerError> {
-        append_here(self.0, key, self.1.bytes().clone(), Payload::Reserved).await
+        let (batch, issued_at) = (self.batch.bytes().clone(), Some(self.issued_at));
+        append_here(self.plain, key, batch, issued_at, Payload::Reserved).await
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<Stored> {
-        let reply = peer::send(key, Operation::Append(self.1.bytes().clone()), channel).await?;
+        let reply =
+            peer::send_append(key, self.batch.bytes().clone(), self.issued_at, channel).await?;
         Ok(reply.map(|it| Stored {
             base: Offset::new(it.offset),
             is_duplicate: it.duplicate,
@@ -67,10 +75,14 @@ pub(crate) async fn append_here(
     plain: &Plain,
     key: PartitionKey,
     batch: Bytes,
+    issued_at: Option<TimestampMs>,
     payload: fn(Bytes) -> Payload,
 ) -> Result<Stored, BrokerError> {
     let (appender, admission) = (&plain.appender, &*plain.admission);
     let header = BatchHeader::parse(&batch)?;
+    if let Some(issued_at) = issued_at {
+        check_remembered(plain, key, header.producer_id, issued_at)?;
+    }
     let appended = match header.base_sequence == LOOK_UP {
         true => {
             let message = format!("partition {key} does not have the batch");
@@ -110,6 +122,28 @@ pub(crate) async fn append_here(
         }),
         false => Err(used_token_error(key)),
     }
+}
+
+/// Refuses a token if the partition may have stored its batch, and has forgotten its producer.
+fn check_remembered(
+    plain: &Plain,
+    key: PartitionKey,
+    producer: ProducerId,
+    issued_at: TimestampMs,
+) -> Result<(), BrokerError> {
+    let found = plain.node.find_by_id(key)?;
+    let topic = &found.topic.topic;
+    // A new token must pass, however short the expiry is.
+    let skew = MAX_CLOCK_SKEW.min(Duration::from_millis(topic.config.producer_expiry_ms / 2));
+    let forgotten = found.running.partition.may_have_forgotten(producer);
+    if forgotten.is_some_and(|until| issued_at <= until.plus(skew)) {
+        let message = format!(
+            "partition {} of {} has forgotten the producers that are as old as this token, so it cannot recognize a repetition: open a new producer",
+            key.partition, topic.name
+        );
+        return Err(BrokerError::indefinite(Reason::ProducerFenced, message));
+    }
+    Ok(())
 }
 
 pub(crate) fn indefinite(error: BrokerError) -> BrokerError {

@@ -23,8 +23,8 @@ use crate::{
     find_topic,
 };
 
-/// A partition remembers a producer for seven days. No attempt is older than its token, so a
-/// partition still knows the earlier attempts of a token of this age.
+/// No attempt is older than its token. A partition remembers a producer for seven days, or else
+/// that it has forgotten producers early. Its leader then refuses the tokens of that age.
 const MAX_TOKEN_AGE: Duration = Duration::from_secs(6 * 24 * 60 * 60);
 /// The ids from here on are random, and the controller's ids never get here. The answer to a
 /// repetition shows whether it equals the stored batch. A client that could name the id of another
@@ -180,7 +180,12 @@ impl Plain {
             let mut appends = Vec::new();
             for (partition, batch) in &batches {
                 let (to, writer) = ((topic.key(*partition), producer), &self.writer);
-                appends.push(writer.append(to, batch, |it| Append(self, it), deadline));
+                let call = |batch| Append {
+                    plain: self,
+                    batch,
+                    issued_at: token.issued_at,
+                };
+                appends.push(writer.append(to, batch, call, deadline));
             }
             let stored = all_stored(join_all(appends).await, refusal)?;
             let stored: BTreeMap<_, _> = batches.into_keys().zip(stored).collect();

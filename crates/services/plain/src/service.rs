@@ -10,7 +10,12 @@ use quipu_replication::Opaque;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Plain, append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop,
+    Plain,
+    append::append_here,
+    member::SyncMember,
+    peer::{issued_at, topic_id},
+    read::Read,
+    until_stop,
 };
 
 /// Performs the operations that other nodes send.
@@ -18,7 +23,8 @@ use crate::{
 pub struct RecordsService(pub Opaque<Plain>);
 
 impl RecordsService {
-    async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
+    async fn perform(&self, request: Request<RecordsCall>) -> Result<RecordsReply, BrokerError> {
+        let (issued_at, call) = (issued_at(&request), request.into_inner());
         let plain = &*self.0;
         let key = PartitionKey {
             topic: topic_id(&call.topic_id)?,
@@ -27,7 +33,7 @@ impl RecordsService {
         let mut reply = RecordsReply::default();
         match call.operation {
             Some(Operation::Append(batch)) => {
-                let stored = append_here(plain, key, batch, Payload::Encoded).await?;
+                let stored = append_here(plain, key, batch, issued_at, Payload::Encoded).await?;
                 (reply.offset, reply.duplicate) = (stored.base.get(), stored.is_duplicate);
             }
             Some(Operation::Read(read)) => {
@@ -57,7 +63,7 @@ fn unknown_operation_error() -> BrokerError {
 
 impl Records for RecordsService {
     async fn call(&self, request: Request<RecordsCall>) -> Result<Response<RecordsReply>, Status> {
-        let performed = self.perform(request.into_inner()).await;
+        let performed = self.perform(request).await;
         Ok(Response::new(performed.unwrap_or_else(|error| {
             RecordsReply {
                 error: Some(error.into()),

@@ -76,7 +76,9 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_model::{LogId, Offset, PartitionKey, ProducerId, RaftIndex, TopicConfig, Vote};
+use quipu_model::{
+    LogId, Offset, PartitionKey, ProducerId, RaftIndex, TimestampMs, TopicConfig, Vote,
+};
 
 use self::{
     checkpoint::SealedHook,
@@ -274,6 +276,15 @@ impl PartitionLog {
     /// Returns the log's state of an idempotent producer.
     pub fn producer_entry(&self, id: ProducerId) -> Option<ProducerEntry> {
         self.inner.lock().core.producers.entry(id)
+    }
+
+    /// Returns the last time at which a producer can have written, if the log does not know it and
+    /// has forgotten producers before the default expiry.
+    pub fn may_have_forgotten(&self, id: ProducerId) -> Option<TimestampMs> {
+        let table = &self.inner.lock().core.producers;
+        table
+            .forgotten_until()
+            .filter(|_| table.entry(id).is_none())
     }
 
     /// Returns the producers that the log remembers, ordered by their ids.

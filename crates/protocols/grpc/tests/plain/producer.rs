@@ -1,6 +1,6 @@
 //! `OpenProducer` and `Append`.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use quipu_model::{headers::MESSAGE_ID, partition_for_key};
@@ -157,6 +157,36 @@ async fn a_token_expires_before_the_partitions_forget_its_producer() {
     assert_eq!((expired.reason(), expired.outcome()), expected);
     client.append(&aged(5), &["ada:2"]).await.unwrap();
     assert_eq!(client.stored("orders").await, ["2"]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_token_is_refused_when_its_partition_has_forgotten_the_producer() {
+    let (node, client, producer) = start(&[("segment.bytes", "65536")]).await;
+    let expiry = Duration::from_secs(1);
+    let setting = (
+        "producer.id.expiration.ms".into(),
+        expiry.as_millis().to_string(),
+    );
+    let alter = v1::AlterClusterConfigRequest {
+        set: [setting].into(),
+        ..Default::default()
+    };
+    let mut operations = v1::operations_client::OperationsClient::new(node.channel().await);
+    operations.alter_cluster_config(alter).await.unwrap();
+    client.append(&producer, &["ada:1"]).await.unwrap();
+    tokio::time::sleep(2 * expiry).await;
+    // A partition removes the expired producers when it closes a segment.
+    let large = format!("ada:{}", "x".repeat(40_000));
+    for _ in 0..3 {
+        client.fill("orders", &[&large]).await;
+    }
+    let refused = client.append(&producer, &["ada:1"]).await.unwrap_err();
+    let expected = (ErrorReason::ProducerFenced, Outcome::Indefinite);
+    assert_eq!((refused.reason(), refused.outcome()), expected);
+    let new = client.producer("orders").await;
+    let appended = client.append(&new, &["ada:2"]).await.unwrap();
+    assert_eq!(places(&appended), [(5, 4, false)]);
     node.stop().await;
 }
 

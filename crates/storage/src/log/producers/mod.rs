@@ -7,6 +7,7 @@ mod state;
 use std::{
     borrow::Cow,
     collections::{HashMap, HashSet},
+    time::Duration,
 };
 
 use bytes::{Buf, BufMut, Bytes};
@@ -39,6 +40,10 @@ pub const MAX_PRODUCERS: usize = 200_000;
 
 /// The default expiry of a table that is nearly full. It is Kafka's default.
 const CROWDED_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// The entry that stands for the producers that a table has forgotten before the default expiry. It
+/// has the time of their last batch. No batch has a negative id.
+const FORGOTTEN: ProducerId = ProducerId::new(-2);
 
 /// The maximum number of open transactions. Their producers are never removed, so they must leave
 /// room for others.
@@ -250,7 +255,7 @@ impl ProducerTable {
 
     /// Returns all producers, ordered by their ids.
     pub(crate) fn entries(&self) -> Vec<(ProducerId, ProducerEntry)> {
-        let all = self.sorted().into_iter();
+        let all = self.sorted().into_iter().filter(|it| it.0 != FORGOTTEN);
         all.map(|(id, state)| (id, state.entry())).collect()
     }
 
@@ -282,8 +287,26 @@ impl ProducerTable {
             oldest = self.expired_at.get().saturating_sub_unsigned(expiry_ms);
         }
         let mut all = self.sorted();
-        all.retain(|(_, state)| state.is_open() || state.last_timestamp.get() >= oldest);
+        self.retain(&mut all, |it| {
+            it.is_open() || it.last_timestamp.get() >= oldest
+        });
         self.keep_newest(all, MAX_TABLE_BYTES);
+    }
+
+    /// Removes the producers that do not stay, and notes the newest of them as [`FORGOTTEN`].
+    fn retain(&self, all: &mut Sorted, mut stays: impl FnMut(&ProducerState) -> bool) {
+        let removed = all.extract_if(.., |it| it.0 == FORGOTTEN || !stays(&it.1));
+        let newest = removed.map(|it| it.1.last_timestamp).max();
+        let usual = Duration::from_millis(TopicConfig::default().producer_expiry_ms);
+        if let Some(time) = newest.filter(|it| self.last_append_time.since(*it) < usual) {
+            all.insert(0, (FORGOTTEN, ProducerState::new(time)));
+        }
+    }
+
+    /// Returns the last time at which a producer has written that the table has forgotten before
+    /// the default expiry.
+    pub(super) fn forgotten_until(&self) -> Option<TimestampMs> {
+        self.state(FORGOTTEN).map(|it| it.last_timestamp)
     }
 
     /// Replaces the producers by `all`, within a stored size of `max_bytes`. The oldest ones first
@@ -303,7 +326,7 @@ impl ProducerTable {
                 }
             }
             self.has_overflowed |= excess > 0;
-            all.retain(|(_, state)| {
+            self.retain(&mut all, |state| {
                 let stays = excess == 0 || state.is_open();
                 if !stays {
                     excess = excess.saturating_sub(state.encoded_len(is_plain));

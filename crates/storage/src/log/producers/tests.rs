@@ -95,7 +95,10 @@ fn a_full_table_keeps_the_newest_producers_and_the_open_ones() {
     table.keep_newest(table.sorted(), 300 * 59);
     let ids = table.entries().into_iter().map(|it| it.0.get());
     assert!(ids.eq((0..299).chain([999])));
-    assert!(table.encode().len().abs_diff(empty + 300 * 59) <= 4);
+    let mark = ProducerState::new(NOW).encoded_len(false);
+    assert!(table.encode().len().abs_diff(empty + 300 * 59 + mark) <= 4);
+    let last_forgotten = TimestampMs::new(NOW.get() + 700);
+    assert_eq!(table.forgotten_until(), Some(last_forgotten));
     assert!(table.take_overflow());
 }
 
@@ -139,4 +142,23 @@ fn corrupt_packed_producers_are_never_used() {
     flipped[20] ^= 1;
     *bytes = flipped.into();
     table.entry(ProducerId::new(0));
+}
+
+#[test]
+fn a_table_knows_until_when_it_has_forgotten_producers_early() {
+    let (mut table, day) = (ProducerTable::default(), Duration::from_hours(24));
+    for id in 0..300 {
+        table.record_batch(&header_of(id), None, Offset::new(id as u64), NOW);
+    }
+    for days in 1..9 {
+        let (producers, forgotten) = match days {
+            1 => (300, None),
+            2..7 => (0, Some(NOW)),
+            _ => (0, None),
+        };
+        table.expire_if_due(NOW.plus(day * days), CROWDED_EXPIRY_MS);
+        let stored = ProducerTable::decode(&table.encode()).unwrap();
+        assert_eq!(stored.entries().len(), producers, "day {days}");
+        assert_eq!(stored.forgotten_until(), forgotten, "day {days}");
+    }
 }
