@@ -3,4 +3,5 @@
 mod log_calls;
 pub(crate) mod log_store;
 pub(crate) mod replica;
+pub(crate) mod skips;
 pub(crate) mod state_machine;

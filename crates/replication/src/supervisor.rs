@@ -27,7 +27,7 @@ use crate::{
         raft_view::QuiescePoint,
     },
     opaque::Opaque,
-    partition::Inner,
+    partition::{Inner, Partition},
     protocol::type_config::from_raft_vote,
 };
 
@@ -41,6 +41,8 @@ const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
 const ABSTENTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a leader with a damaged log waits for another replica to take over.
 const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The delay before a leader tries again to fill the gap of a recovery.
+const GAP_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The options of a replica.
 #[derive(Clone, Copy, Debug)]
@@ -150,6 +152,8 @@ async fn event_loop(
     let mut transferred_term = inner.network.transferred_term.subscribe();
     let mut trims = Trims::new(inner, trims, catch_up_threshold_bytes);
     let mut quiescing: BackgroundTask = Fuse::terminated();
+    let mut filling: BackgroundTask = Fuse::terminated();
+    let partition = Partition::new(inner.clone());
     let mut learner_wake = tokio::time::interval(LEARNER_WAKE_INTERVAL);
     learner_wake.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pulse = Pulse::new(rest, inner.replica.log.state().end_offset);
@@ -160,12 +164,21 @@ async fn event_loop(
     let (mut settled_term, mut first_entry_due) = (None, None::<Instant>);
     loop {
         let forced = forced_voters.borrow_and_update().clone();
-        if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters)) {
-            quiescing = Fuse::terminated();
+        let replica = &inner.replica;
+        if forced.is_some_and(|forced| forced.replaces(&raft_handle.members().voters))
+            || replica
+                .skips
+                .missing_vote(&replica.log, replica.node)
+                .is_some()
+        {
+            (quiescing, filling) = (Fuse::terminated(), Fuse::terminated());
             trims.cancel();
             let key = inner.replica.log.key();
             tracing::warn!(topic_id = %key.topic, partition = %key.partition, "the replica continues without its lost voters");
             raft_handle = Box::pin(reload_members(inner, factory, &raft_handle)).await?;
+        }
+        if filling.is_terminated() && partition.is_gap_due() {
+            filling = fill_gap(partition.clone()).boxed().fuse();
         }
         let vote = from_raft_vote(&raft_handle.vote());
         let lacks_entry = inner
@@ -198,16 +211,17 @@ async fn event_loop(
         let beats = raft_handle.leads_others()
             && quiescing.is_terminated()
             && !phase.borrow_watched().is_quiet();
-        let is_busy = is_waking || trims.is_busy() || !quiescing.is_terminated();
+        let is_busy =
+            is_waking || trims.is_busy() || !quiescing.is_terminated() || !filling.is_terminated();
         let may_sleep = !is_busy && sleep::is_quiet(inner, &raft_handle);
         let is_learner = !inner.handle.phase().has_had_leader() && raft_handle.is_learner();
         tokio::select! {
             changed = raft_handle.view.server.changed() => if changed.is_err() {
-                quiescing = Fuse::terminated();
+                (quiescing, filling) = (Fuse::terminated(), Fuse::terminated());
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
             _ = damage.changed() => if inner.replica.log.damage().is_some() {
-                quiescing = Fuse::terminated();
+                (quiescing, filling) = (Fuse::terminated(), Fuse::terminated());
                 trims.cancel();
                 raft_handle = Box::pin(restart(inner, factory, Some(&raft_handle))).await?;
             },
@@ -239,6 +253,7 @@ async fn event_loop(
                 beat_timer.as_mut().reset(pulse.next_beat(inner));
             }
             () = &mut quiescing, if !quiescing.is_terminated() => {}
+            () = &mut filling, if !filling.is_terminated() => {}
             () = &mut sleep_timer, if may_sleep => {
                 if drowsiness.is_due(inner, &raft_handle)
                     && drowsiness.fall_asleep(inner, &raft_handle).await
@@ -250,6 +265,14 @@ async fn event_loop(
             _ = learner_wake.tick(), if is_learner => inner.handle.wake_voters(),
             () = trims.advance(&raft_handle.raft) => {}
         }
+    }
+}
+
+async fn fill_gap(partition: Partition) {
+    if let Err(error) = partition.fill_gap().await {
+        let key = partition.key();
+        tracing::warn!(topic_id = %key.topic, partition = %key.partition, %error, "a recovered partition could not skip its lost offsets yet");
+        tokio::time::sleep(GAP_BACKOFF).await;
     }
 }
 

@@ -166,6 +166,8 @@ pub(crate) enum Mutant {
     ForgetsSurvivors,
     /// A forced recovery assumes that no record is lost.
     OverstatesEnds,
+    /// A forced recovery skips no offsets and no terms.
+    ReusesOffsets,
     /// Routed dead letters for another node count as stored without being sent.
     DropsRoutedLetters,
     /// Routed dead letters for another node are sent twice, with different producer ids.
@@ -326,6 +328,7 @@ impl Mutant {
                 | Self::HidesUsage
                 | Self::ForgetsSurvivors
                 | Self::OverstatesEnds
+                | Self::ReusesOffsets
         ) || self.needs_bucket()
             || self.front().is_some()
             || self.workload().is_some()

@@ -8,6 +8,7 @@
 pub mod acl;
 mod backoff;
 pub mod batch;
+mod gaps;
 pub mod headers;
 mod ids;
 mod ignored_settings;
@@ -29,6 +30,7 @@ pub mod units;
 
 pub use backoff::Backoff;
 pub use batch::RecordBatch;
+pub use gaps::{OffsetGap, OffsetGaps};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
 };

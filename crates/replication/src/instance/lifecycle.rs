@@ -234,7 +234,7 @@ impl Lifecycle {
             };
             return Leadership {
                 leader: now.leader.filter(|leader| !is_outdated(leader)),
-                ready: now.ready && !self.replica.is_restoring(),
+                ready: now.ready && !self.replica.is_incomplete(),
                 ..now
             };
         }

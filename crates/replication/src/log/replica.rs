@@ -17,6 +17,7 @@ use tokio::{
 
 use crate::{
     blocking::blocking,
+    log::skips::Skips,
     producers::sequencer::Sequencer,
     protocol::{
         members::ForcedVoters,
@@ -86,6 +87,7 @@ pub(crate) struct Replica {
     pub(crate) refill_end: AtomicU64,
     /// The offset at which a recovered partition's records of a term end, if this log has more.
     pub(crate) term_ends: Mutex<Box<[(Term, Offset)]>>,
+    pub(crate) skips: Skips,
     high_watermark: watch::Sender<Offset>,
 }
 
@@ -172,6 +174,7 @@ impl Replica {
             awaits_restore: AtomicBool::new(false),
             refill_end: AtomicU64::new(0),
             term_ends: Mutex::default(),
+            skips: Skips::default(),
             high_watermark: watch::Sender::new(high_watermark),
         }
     }
@@ -180,6 +183,11 @@ impl Replica {
     /// because it was sending those entries.
     pub(crate) async fn prepare_restart(self: &Arc<Self>) -> Result<(), String> {
         self.finish_purge().map_err(|e| e.to_string())?;
+        if let Some(vote) = self.skips.missing_vote(&self.log, self.node) {
+            let saving = self.log.save_vote(vote, Box::new(drop));
+            saving.map_err(|e| e.to_string())?;
+            self.flush().await?;
+        }
         let snapshot = self.snapshots.lock().current.as_ref().map(|it| it.last);
         let lacks_snapshot = snapshot < self.log.state().last_purged.map(to_raft_id);
         // An ordinary wake reads nothing, and needs no other thread.
@@ -292,6 +300,11 @@ impl Replica {
         self.lacks_list() || self.refill_end.load(Relaxed) > 0
     }
 
+    /// Returns whether a leader must add to its log before it serves.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.is_restoring() || self.skips.awaited_end().is_some()
+    }
+
     fn lacks_list(&self) -> bool {
         self.awaits_restore.load(Relaxed) && !self.log.remote().is_restored()
     }
@@ -356,6 +369,10 @@ impl Replica {
             further
         });
         self.end_refill_at(to);
+        if self.skips.pass(to) {
+            // The supervisor then reports the leader as ready.
+            self.applied_term.notify();
+        }
         if cfg!(debug_assertions) {
             self.assert_positions();
         }

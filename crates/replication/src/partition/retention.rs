@@ -26,7 +26,19 @@ const TRIM_TIMEOUT: Duration = Duration::from_secs(60);
 impl Partition {
     /// Returns `false` if [`Partition::enforce_retention`] has nothing to do. Does not block.
     pub fn may_need_retention(&self, policy: RetentionPolicy, now: TimestampMs) -> bool {
-        self.log().may_need_retention(policy, now)
+        self.log().may_need_retention(self.with_gaps(policy), now)
+    }
+
+    /// The log counts offsets, so the limit grows by the gaps among the records that it keeps.
+    fn with_gaps(&self, policy: RetentionPolicy) -> RetentionPolicy {
+        let offsets = |records: u64| {
+            let end = self.end_offset();
+            records.max(end.since(self.gaps().before(end, records)))
+        };
+        RetentionPolicy {
+            max_records: policy.max_records.map(offsets),
+            ..policy
+        }
     }
 
     /// Deletes the records that the retention policy no longer keeps. The deletion is a Raft entry,
@@ -59,7 +71,7 @@ impl Partition {
         (keep_from, keeps_all): (Option<Offset>, bool),
     ) -> BoxFuture<'_, Result<Offset, AppendError>> {
         Box::pin(async move {
-            let term = self.leading()?;
+            let (term, policy) = (self.leading()?, self.with_gaps(policy));
             let log = Arc::clone(self.log());
             log.set_committed(self.inner().replica.high_watermark());
             let start = self.start_offset();

@@ -6,6 +6,7 @@
 
 mod adoption;
 mod eviction;
+mod gaps;
 mod hold;
 mod lookup;
 mod pacing;
@@ -57,9 +58,13 @@ impl Partition {
         self.log().is_evicted(from)
     }
 
-    /// Returns whether the partition waits for [`Partition::restore`].
+    /// Returns whether the partition waits for [`Partition::restore`], or leads and has yet to
+    /// [skip](Partition::skip) the offsets of lost records.
     pub fn is_restoring(&self) -> bool {
-        self.inner().replica.is_restoring()
+        let (replica, leads) = (&self.inner().replica, || {
+            self.view().is_ok_and(|it| it.leading().is_ok())
+        });
+        replica.is_restoring() || replica.skips.awaited_end().is_some() && leads()
     }
 
     fn place(&self) -> Result<Place, BucketError> {

@@ -60,7 +60,7 @@ impl std::fmt::Debug for RestoreMethod<'_> {
 }
 
 /// Appends batches at given offsets.
-struct Filler<'a> {
+pub(super) struct Filler<'a> {
     partition: &'a Partition,
     leading: Term,
     /// The offset after `batches`.
@@ -100,15 +100,10 @@ impl Partition {
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let (_awake, leading) = self.wake_in(leading).await?;
             self.change_list(leading, &Change::BARRIER).await?;
-            if !self.is_restoring() {
+            if !self.inner().replica.is_restoring() {
                 return Ok(());
             }
-            let mut filler = Filler {
-                partition: self,
-                leading,
-                end: self.end_offset(),
-                batches: Vec::new(),
-            };
+            let mut filler = Filler::new(self, leading);
             let list = match method {
                 RestoreMethod::Adopt => source.clone(),
                 RestoreMethod::Copy => {
@@ -181,7 +176,17 @@ async fn copy_objects(
     Ok(source.with_copies(copies))
 }
 
-impl Filler<'_> {
+impl<'a> Filler<'a> {
+    /// All earlier proposals must be decided.
+    pub(super) fn new(partition: &'a Partition, leading: Term) -> Self {
+        Self {
+            partition,
+            leading,
+            end: partition.end_offset(),
+            batches: Vec::new(),
+        }
+    }
+
     /// With `rewrite`, leaves out markers and aborted batches, and removes the producers from the
     /// others. The markers of some transactions are beyond the restore point.
     async fn download(
@@ -241,13 +246,13 @@ impl Filler<'_> {
         self.batches.push(batch);
     }
 
-    fn skip_to(&mut self, offset: Offset) {
+    pub(super) fn skip_to(&mut self, offset: Offset) {
         while self.end < offset {
             self.push(RecordBatch::gap(self.end, offset));
         }
     }
 
-    async fn flush(&mut self) -> Result<(), AppendError> {
+    pub(super) async fn flush(&mut self) -> Result<(), AppendError> {
         let (partition, term) = (self.partition, self.leading);
         let bytes = self.batches.iter().map(|it| it.bytes().len() as u64).sum();
         let Some(last) = self.batches.pop() else {

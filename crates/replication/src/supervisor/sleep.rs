@@ -51,7 +51,7 @@ fn activity(inner: &Inner, view: &RaftView) -> Option<Activity> {
     };
     let replica = &inner.replica;
     let is_idle = is_settled && is_quiet(inner, view) && replica.log.may_vote();
-    (is_idle && !replica.is_restoring() && !view.members().changing).then(|| Activity {
+    (is_idle && !replica.is_incomplete() && !view.members().changing).then(|| Activity {
         vote: view.vote(),
         last_index: last.map(|it| it.index),
         woken_at,

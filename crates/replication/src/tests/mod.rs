@@ -2,6 +2,7 @@
 
 mod cluster;
 mod disk;
+mod gaps;
 mod jobs;
 mod mirrored;
 mod raft_suite;

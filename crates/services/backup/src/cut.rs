@@ -222,6 +222,10 @@ impl Cut {
                 .assignments
                 .first()
                 .map_or(1, |it| it.replication_factor as u32),
+            gaps: (0..)
+                .zip(&*topic.assignments)
+                .filter_map(|(number, it)| Some((number, it.stored_gaps()?)))
+                .collect(),
             ..TopicPoint::default()
         };
         for number in 0..topic.assignments.len() as u32 {

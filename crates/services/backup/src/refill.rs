@@ -88,6 +88,7 @@ impl Backup {
             end: list.end().get(),
             is_whole,
             term_ends,
+            gaps: saved.gaps.get(&number).cloned(),
         };
         (is_usable && is_needed).then(|| (refill, list.end().max(kept)))
     }
@@ -133,7 +134,7 @@ fn may_be_new(image: &MetadataImage, key: PartitionKey) -> bool {
     (is_internal || key.partition.get() > 0) && !is_recovered
 }
 
-/// After an earlier recovery, other records have the offsets of those that it gave up.
+/// A list with records that an earlier recovery has given up does not lead to the later ones.
 fn is_current(name: &PointName, list: &RemoteLog, assignment: &Assignment) -> bool {
     let earlier = assignment.recovered_end;
     earlier.is_none_or(|it| it.at < name.needs_since || list.end() <= it.offset)

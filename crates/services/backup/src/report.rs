@@ -193,7 +193,7 @@ impl Tiering {
                 bucket_bytes: tiers.remote.data_bytes(),
                 objects: tiers.remote.objects().len() as u64,
                 pending_bytes: self.upload_lag(topic, partition),
-                evicted_records: tiers.local_start.since(tiers.log_start),
+                evicted_records: partition.gaps().count(tiers.log_start, tiers.local_start),
                 ..TopicTiers::default()
             }),
             is_restoring: partition.is_restoring(),

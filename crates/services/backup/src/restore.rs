@@ -412,6 +412,7 @@ impl Plan {
                 copies,
                 ends: lists.iter().map(|it| it.end().get()).collect(),
                 time_ms: self.now.get(),
+                gaps: topic.gaps.clone(),
                 ..TopicRestore::default()
             }),
         });

@@ -31,8 +31,8 @@ impl TopicView {
     }
 }
 
-/// The end of a partition at its forced recovery. Later records reuse the offsets of lost ones, so
-/// a position that was past the end at that time would skip them.
+/// The end of a partition at its forced recovery or its restore. A position that was past the end
+/// at that time names a lost record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveredEnd {
     pub offset: Offset,

@@ -1,9 +1,11 @@
 //! The assignment of a partition to nodes, and its reassignment.
 
+pub(crate) mod gaps;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use quipu_coordinator::RecoveredEnd;
-use quipu_model::{NodeId, Offset, RaftIndex, Term, TimestampMs, Vote};
+use quipu_model::{NodeId, Offset, OffsetGaps, RaftIndex, Term, TimestampMs, Vote};
 use quipu_proto::internal::v1::{self as stored, PartitionAssignment, ReassignmentDone, Refill};
 use quipu_replication::{ForcedVoters, StableMembership};
 
@@ -32,6 +34,10 @@ pub struct Assignment {
     pub recovered_end: Option<RecoveredEnd>,
     /// Set if the partition has taken records from the bucket at such a loss, or is taking them.
     pub refill: Option<Arc<Refill>>,
+    /// The offsets that the partition has skipped after such losses.
+    pub gaps: OffsetGaps,
+    /// The leaders since the last such loss have later terms than this one.
+    pub skipped_term: Term,
     /// Whether an operator has chosen the replicas. They then move only if they must.
     pub is_pinned: bool,
 }
@@ -48,6 +54,8 @@ impl Assignment {
             forced_voters: None,
             recovered_end: None,
             refill: None,
+            gaps: OffsetGaps::default(),
+            skipped_term: Term::default(),
             is_pinned: false,
             replicas,
             leaving: Box::default(),
@@ -103,6 +111,8 @@ impl Assignment {
         if survivors.is_empty() {
             *self = Self {
                 replication_factor: self.replication_factor,
+                gaps: self.gaps.clone(),
+                skipped_term: self.skipped_term,
                 ..Self::new(new_replica.into_iter().collect())
             };
             return;

@@ -379,6 +379,7 @@ impl MetadataImage {
         let new_replica = (recovered.new_replica > 0).then(|| NodeId::new(recovered.new_replica));
         self.change_assignment(id, recovered.partition, |assignment, removed| {
             assignment.recover(survivors, new_replica, removed);
+            assignment.skip(recovered);
             assignment.recovered_end = recovered.end.map(assignment::recovered_end);
             // A partition that has started without a survivor may still wait for its list.
             let unfinished = assignment.refill.take().filter(|it| it.is_whole);

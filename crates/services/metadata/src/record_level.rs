@@ -4,6 +4,7 @@ use quipu_model::{IgnoredSetting, TopicName};
 use quipu_proto::internal::v1::metadata_record::Record;
 
 use crate::{
+    assignment::gaps::GAPS_LEVEL,
     cluster_config::{AMQP_TOPIC, ClusterConfig, KEYS_TOPIC, SCHEMAS_TOPIC, TRANSACTIONS_TOPIC},
     features::*,
     group_configs::is_push_setting,
@@ -64,6 +65,10 @@ fn level_of_kind(record: &Record) -> u32 {
             }
         }
         Record::FeatureLevelUsed(level) => *level,
+        Record::PartitionRecovered(it) if it.skipped_term > 0 => GAPS_LEVEL,
+        Record::TopicRestoreChanged(it) if it.restore.iter().any(|it| !it.gaps.is_empty()) => {
+            GAPS_LEVEL
+        }
         Record::TopicRoleChanged(_) => ROLES_LEVEL,
         Record::NodeReinstated(_) => LIFECYCLE_LEVEL,
         Record::BucketClaimed(_) => CLAIMS_LEVEL,

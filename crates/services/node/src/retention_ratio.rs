@@ -17,8 +17,9 @@ pub fn retention_ratio(
     if !config.cleanup.delete || offset >= end {
         return 0.0;
     }
-    let retained = end.since(partition.start_offset());
-    let records = end.since(offset).min(retained) as f64;
+    let gaps = partition.gaps();
+    let retained = gaps.count(partition.start_offset(), end);
+    let records = gaps.count(offset, end).min(retained) as f64;
     // This assumes that the records have the same size.
     let bytes = partition.size_bytes() as f64 * records / retained.max(1) as f64;
     let age_ms = age.map_or(0.0, |age| age.as_millis() as f64);

@@ -114,7 +114,7 @@ impl QueueLength {
     /// Counts the messages of a group that stops at `end`, without the timestamp of the oldest.
     pub fn of(view: &QueueView, end: Offset) -> Self {
         Self {
-            waiting: view.waiting + end.since(view.next),
+            waiting: view.waiting + view.new_records(end),
             locked: view.locked,
             delayed: view.delayed,
             dead: view.dead,

@@ -211,7 +211,10 @@ impl QueueEvents {
         if image.used_feature_level >= PARKING_LEVEL {
             queues.allow_parking();
         }
-        if let Some(end) = image.assignment(self.data).and_then(|it| it.recovered_end) {
+        if let Some(assignment) = image.assignment(self.data)
+            && let Some(end) = assignment.recovered_end
+        {
+            queues.gaps_changed(&assignment.gaps, effects);
             queues.rewind(now, end, effects);
         }
     }

@@ -65,12 +65,14 @@ impl Streams {
             );
             return Err(BrokerError::new(Reason::CoordinatorLoading, message));
         };
+        let assignment = image.assignment(key);
         let led = Led {
             log: Log {
+                gaps: assignment.map(|it| it.gaps.clone()).unwrap_or_default(),
                 partition,
                 has_times: topic.config.timestamp_type == TimestampType::LogAppendTime,
             },
-            recovered: image.assignment(key).and_then(|it| it.recovered_end),
+            recovered: assignment.and_then(|it| it.recovered_end),
             topic: Arc::clone(topic),
             epoch: leadership.since,
             state,
@@ -90,9 +92,9 @@ impl Led {
         &self,
         event: impl FnOnce(&mut Ledger, i64, &mut Effects) -> T + Send + 'static,
     ) -> impl Future<Output = Result<T, BrokerError>> {
-        let (start, recovered) = (self.log.start(), self.recovered);
+        let (start, recovered, gaps) = (self.log.start(), self.recovered, self.log.gaps.clone());
         self.state.ledger.handle.call(move |ledger, now, effects| {
-            ledger.follow_log(start, recovered, effects);
+            ledger.follow_log(start, recovered, gaps, effects);
             event(ledger, now.wall.get(), effects)
         })
     }
@@ -102,13 +104,13 @@ impl Led {
         &self,
         event: impl FnOnce(&mut Ledger, i64, &mut Effects) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        let (start, recovered) = (self.log.start(), self.recovered);
+        let (start, recovered, gaps) = (self.log.start(), self.recovered, self.log.gaps.clone());
         let calling = self
             .state
             .ledger
             .handle
             .call_confirmed(move |ledger, now, effects| {
-                ledger.follow_log(start, recovered, effects);
+                ledger.follow_log(start, recovered, gaps, effects);
                 event(ledger, now.wall.get(), effects)
             });
         calling.await
@@ -132,13 +134,13 @@ impl Led {
         &self,
         read: impl FnOnce(&mut Ledger) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        let (start, recovered) = (self.log.start(), self.recovered);
+        let (start, recovered, gaps) = (self.log.start(), self.recovered, self.log.gaps.clone());
         let reading = self
             .state
             .ledger
             .handle
             .call_unstored(move |ledger, _, effects| {
-                ledger.follow_log(start, recovered, effects);
+                ledger.follow_log(start, recovered, gaps, effects);
                 read(ledger)
             });
         reading.await
@@ -146,6 +148,7 @@ impl Led {
 
     /// Returns the id of the last entry below `end`, even if it was removed.
     pub(crate) async fn last_id(&self, end: u64) -> Result<EntryId, BrokerError> {
+        let end = self.log.end_of_records(end);
         let logged = self.log.last_id(end, 0).await?;
         if end == 0 || end > self.log.start() {
             return Ok(logged);
@@ -159,10 +162,10 @@ impl Led {
     async fn prepare(&self) -> Result<(), BrokerError> {
         self.state.ledger.running.partition.request_election();
         self.state.ledger.handle.read(|_| ()).await?;
-        // A forced recovery can have given the offsets to other records.
+        // A forced recovery can have removed the records that were inspected.
         *self.state.hidden.lock().await = Default::default();
         let end = self.log.partition.high_watermark().borrow().get();
-        let time = match self.log.last_evicted_time(end) {
+        let time = match self.log.last_evicted_time(self.log.end_of_records(end)) {
             Some(time) => time,
             None => TimestampMs::new(self.last_id(end).await?.ms as i64),
         };

@@ -24,6 +24,7 @@ use quipu_coordinator::{
     DecodeError, EffectsOf, Now, RecoveredEnd, StateMachine, StoredRecord, TopicsView,
 };
 use quipu_metadata::{BrokerError, Reason};
+use quipu_model::OffsetGaps;
 use quipu_proto::internal::v1::{
     DeletedEntries, EntryId, StreamGroupChange, StreamHead, StreamRecord, stream_record::Change,
 };
@@ -92,6 +93,8 @@ pub(crate) struct Ledger {
     head: StreamHead,
     /// Readers keep a copy while they read the log.
     extent: Arc<Extent>,
+    /// The gaps of the log, which the extent has among its deleted entries.
+    gaps: OffsetGaps,
     groups: BTreeMap<Bytes, Group>,
     group_bytes: usize,
     tallies: BTreeMap<Bytes, Tally>,
@@ -113,6 +116,7 @@ impl Ledger {
         Self {
             head: StreamHead::default(),
             extent: Arc::default(),
+            gaps: OffsetGaps::default(),
             groups: BTreeMap::new(),
             group_bytes: 0,
             tallies: BTreeMap::new(),
@@ -208,10 +212,17 @@ impl Ledger {
         &mut self,
         start: u64,
         recovered: Option<RecoveredEnd>,
+        gaps: OffsetGaps,
         effects: &mut Effects,
     ) {
+        self.gaps = gaps;
         if let Some(end) = recovered.filter(|it| it.at.get() != self.head.recovered_at_ms) {
             self.write(Change::RewoundTo(end.offset.get()), effects);
+            if !self.gaps.is_empty() {
+                let bounds = self.gaps.iter().flat_map(|it| [it.start, it.end]);
+                let bounds = bounds.map(|it| it.get()).collect();
+                self.write(Change::Deleted(DeletedEntries { bounds }), effects);
+            }
             let head = StreamHead {
                 recovered_at_ms: end.at.get(),
                 ..self.head()

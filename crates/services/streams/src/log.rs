@@ -1,7 +1,7 @@
 //! Converts between the ids of a stream and the offsets of its partition.
 
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, TimestampMs, batch::BatchHeader};
+use quipu_model::{Offset, OffsetGaps, TimestampMs, batch::BatchHeader};
 use quipu_proto::internal::v1::EntryId;
 use quipu_replication::Partition;
 
@@ -11,6 +11,7 @@ use crate::id::{IdExt, id_at};
 #[derive(Clone, Debug)]
 pub(crate) struct Log {
     pub(crate) partition: Partition,
+    pub(crate) gaps: OffsetGaps,
     /// Whether the topic has `LogAppendTime`.
     pub(crate) has_times: bool,
 }
@@ -37,6 +38,12 @@ impl Log {
     /// Returns the offset below which all transactions have ended.
     pub(crate) fn end(&self) -> u64 {
         self.partition.last_stable_offset().get()
+    }
+
+    /// Moves an end down past the gaps of forced recoveries.
+    pub(crate) fn end_of_records(&self, end: u64) -> u64 {
+        let count = self.gaps.count(Offset::ZERO, Offset::new(end));
+        self.gaps.after(Offset::ZERO, count).get()
     }
 
     /// Returns the time of the batch that has an offset.

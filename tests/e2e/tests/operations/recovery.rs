@@ -1,6 +1,7 @@
 use std::fs;
 
 use quipu_tests::{Cluster, scratch};
+use serde_json::Value;
 
 use super::{
     assert_refused, consume, is_healthy_and_still, ok, produce, replica_counts, start, until, with,
@@ -147,9 +148,6 @@ fn single_partitions_recover_while_the_cluster_runs() {
         );
         produce(&cluster, topic, 0..50);
     }
-    let (reset, file) = ("group reset-offsets g", dir.path().join("offsets"));
-    ok(&cluster, &format!("{reset} --topic gone --to 5"));
-    ok(&cluster, &format!("{reset} --to-file {}", file.display()));
     until(&cluster, "cluster status", is_healthy_and_still);
     let command = "cluster recover --lost 4,5 --yes";
     assert_refused(cluster.client(&words(command), b""), "node 4 is running");
@@ -179,8 +177,13 @@ fn single_partitions_recover_while_the_cluster_runs() {
     }
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..60));
     assert_eq!(consume(&cluster, "gone"), Vec::from_iter(50..60));
-    let stale = format!("{reset} --from-file {}", file.display());
-    assert_refused(cluster.client(&words(&stale), b""), "older than a recovery");
+    for (partition, kept) in [("orders --partition 0", 50), ("gone", 0)] {
+        let lines = ok(&cluster, &format!("consume {partition} --format json"));
+        let records = lines.lines().map(|it| it.parse::<Value>().unwrap());
+        let offsets = Vec::from_iter(records.map(|it| it["offset"].as_u64().unwrap()));
+        assert_eq!(offsets[..kept], Vec::from_iter(0..kept as u64));
+        assert!(offsets[kept] > 1 << 38, "{partition}: {offsets:?}");
+    }
 }
 
 #[test]
@@ -217,7 +220,7 @@ fn restarted_survivor_serves_its_records_and_names_the_recovery() {
 }
 
 #[test]
-fn queue_delivers_the_new_messages_at_reused_offsets() {
+fn queue_delivers_the_messages_that_follow_lost_ones() {
     let dir = scratch().unwrap();
     let mut cluster = start(&dir, 3);
     ok(&cluster, "queue create jobs");

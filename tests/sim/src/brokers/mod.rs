@@ -17,7 +17,8 @@
 //! | `assignment` | Each reassignment ends, with the voters that were requested |
 //! | `healed` | The partitions of a node that stays down get three replicas on other nodes |
 //! | `recovered` | After a forced recovery, a partition has each record that a survivor had |
-//! | `rewound` | No group or queue skips the records that reuse the offsets of lost ones |
+//! | `rewound` | No group or queue skips the records that follow lost ones, or counts the gap |
+//! | `unique` | No record after a forced recovery has the offset or the epoch of an earlier one |
 //! | `fenced` | A lost node that returns serves no client |
 //!
 //! [`bucket`] lists the checks that a bucket adds. [`fronts`] has other clients instead of these.

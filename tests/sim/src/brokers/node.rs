@@ -21,6 +21,7 @@ use tonic::service::Routes;
 use super::{bucket::Access, calls::SimDialer, sockets};
 use crate::{
     cluster::Cluster,
+    mutants::Mutant,
     network::Link,
     sizes::Sizes,
     trace::{Trace, note},
@@ -48,7 +49,7 @@ pub(crate) fn node_at(address: &str) -> Option<NodeId> {
     Some(NodeId::new(address.split_once(':')?.0.parse().ok()?))
 }
 
-fn config(node: NodeId) -> BrokerConfig {
+fn config(node: NodeId, mutant: Option<Mutant>) -> BrokerConfig {
     let unused = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let voters = (1..=INITIAL_VOTERS).map(NodeId::new);
     let voters = voters.map(|id| NodeAddress {
@@ -56,6 +57,9 @@ fn config(node: NodeId) -> BrokerConfig {
         address: address_of(id),
     });
     let mut config = BrokerConfig::new(node, "simulated".into(), unused, unused);
+    if mutant == Some(Mutant::ReusesOffsets) {
+        config.feature_level = 12;
+    }
     config.retention_interval = Duration::from_secs(10);
     config.membership = if node.get() <= INITIAL_VOTERS {
         Membership::Voters(voters.collect())
@@ -93,7 +97,7 @@ impl Broker {
             dialer: Arc::new(dialer),
             security: None,
         };
-        let mut config = config(node);
+        let mut config = config(node, cluster.mutant);
         // A large step needs three times its size.
         if cluster.uses_bucket && cluster.sizes != Sizes::WIDE {
             config.memory_bytes = BUCKET_MEMORY_BYTES;

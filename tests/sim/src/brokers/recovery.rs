@@ -12,7 +12,7 @@ use quipu_broker::{
     },
     assembly::DirectoryNotes,
 };
-use quipu_model::{NodeId, Offset, PartitionId, PartitionKey, batch::Record};
+use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, batch::Record};
 use tokio::time::sleep;
 
 use super::{
@@ -59,6 +59,10 @@ pub(super) async fn check(client: &mut Client) -> Check {
         })
         .await?;
 
+    let before = check_records(client, BEHIND, (0..10).collect()).await?;
+    let epoch = async |it: &mut Client| leader_epoch(it, current);
+    let lost_epoch = client.until("progress", epoch).await?;
+
     note!(client.cluster.trace, "nodes {lost:?} are lost for good");
     lost.iter()
         .for_each(|node| client.cluster.crash(*node, CrashKind::PowerLoss));
@@ -73,13 +77,22 @@ pub(super) async fn check(client: &mut Client) -> Check {
     send(client, current, 10..30).await?;
     check_records(client, COMPLETE, (0..30).collect()).await?;
     let kept = check_records(client, BEHIND, (0..5).chain(10..30).collect()).await?;
-    let first_new = kept
-        .iter()
-        .find(|it| number(it) >= Some(10))
-        .map_or(end, |it| it.offset);
+    let (old, new) = kept.split_at(kept.partition_point(|it| number(it) < Some(10)));
+    let new_epoch = client.until("recovered", epoch).await?;
+    if !before.starts_with(old) || new[0].offset < end || new_epoch <= lost_epoch {
+        let first = new[0].offset;
+        return violated(
+            "unique",
+            format!(
+                "the lost log ends at {end} in epoch {lost_epoch}, and the new records begin at {first} in epoch {new_epoch}"
+            ),
+        );
+    }
+    let kept_end = old[old.len() - 1].offset.plus(1);
     client
         .until("rewound", async |it: &mut Client| {
-            check_position(it, current, first_new).await
+            check_length(it, current, kept.len()).await?;
+            check_position(it, current, kept_end).await
         })
         .await?;
     receive(client, current, 10..30, "rewound").await?;
@@ -233,8 +246,23 @@ async fn commit_end(client: &mut Client, node: NodeId) -> Result<Offset> {
     Ok(end)
 }
 
+fn leader_epoch(client: &Client, node: NodeId) -> Result<LeaderEpoch> {
+    let (_, partitions) = client.session(node)?.topics().describe_topic(BEHIND)?;
+    let led = partitions.iter().find(|it| it.leader.is_some());
+    let epoch = led.map(|it| it.leader_epoch);
+    epoch.ok_or_else(|| error(Outcome::Definite, "no leader"))
+}
+
+async fn check_length(client: &mut Client, node: NodeId, records: usize) -> Result<()> {
+    let (session, queue) = (client.session(node)?, QueueName::new(BEHIND, "")?);
+    match session.queues().queue_length(&queue).await?.waiting {
+        waiting if waiting <= records as u64 => Ok(()),
+        waiting => pending(format!("{waiting} of {records} messages wait")),
+    }
+}
+
 /// The commit itself can be lost with the nodes.
-async fn check_position(client: &mut Client, node: NodeId, first_new: Offset) -> Result<()> {
+async fn check_position(client: &mut Client, node: NodeId, kept_end: Offset) -> Result<()> {
     let (group, coordinator, _) = group(client, node).await?;
     let session = client.session(coordinator)?;
     let fetched = session.groups().fetch_offsets(group, None, None).await;
@@ -242,8 +270,8 @@ async fn check_position(client: &mut Client, node: NodeId, first_new: Offset) ->
         .map_err(|it| error(Outcome::Definite, it))?
         .committed[..]
     {
-        [(_, it)] if it.position != CommittedPosition::At(first_new) => pending(format!(
-            "the group is at {it:?}, and the new records begin at {first_new}"
+        [(_, it)] if it.position != CommittedPosition::At(kept_end) => pending(format!(
+            "the group is at {it:?}, and the kept records end at {kept_end}"
         )),
         _ => Ok(()),
     }

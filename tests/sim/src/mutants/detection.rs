@@ -146,6 +146,7 @@ impl Mutant {
             // A partition that starts empty repeats its terms.
             Self::ForgetsSurvivors => &["recovered", "one-leader"],
             Self::OverstatesEnds => &["rewound"],
+            Self::ReusesOffsets => &["unique"],
             Self::RepeatsProducerIds => &["metadata", "atomic", "dead", "kept"],
             Self::DropsUploads | Self::ConfirmsWritesEarly => &["named"],
             Self::DeletesOtherObject => &["named", "window"],

@@ -6,6 +6,7 @@
 //! | Invariant | Promise |
 //! |---|---|
 //! | `kept` | No acknowledged record and no majority is lost, except with the disks of a disaster |
+//! | `unique` | No offset is acknowledged for two records, whatever is lost in between |
 //! | `survives` | All partitions and the metadata work after a failure that the status allows |
 //! | `healthy` | Without faults, the cluster heals by itself or by the advice of its status |
 //! | `leaders` | Each node of a healthy cluster knows all leaders |

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::site::{Place, Site};
-use crate::{brokers::node::node_at, rng::Rng};
+use crate::{brokers::node::node_at, invariants::violated, rng::Rng};
 
 pub(super) const BUSY: &str = "busy";
 /// Only the checks write to this topic, so nothing else wakes its groups.
@@ -44,6 +44,8 @@ pub(super) struct Records {
     /// Starts a burst of writes.
     pub(super) burst: Notify,
     acknowledged: Mutex<BTreeMap<Log, Contents>>,
+    /// The offsets of all acknowledged records, also of the lost ones.
+    used: Mutex<BTreeSet<(Log, Offset)>>,
 }
 
 impl Records {
@@ -53,6 +55,7 @@ impl Records {
             logs,
             burst: Notify::new(),
             acknowledged: Mutex::default(),
+            used: Mutex::default(),
         }
     }
 
@@ -110,6 +113,10 @@ impl Records {
         };
         let appended = site.on(at, append).await?;
         let offset = appended.base_offset.ok_or("no offset")?;
+        if !self.used.lock().insert((log, offset)) {
+            let detail = format!("{log:?} has given offset {offset} to a second record");
+            site.invariants.note(violated("unique", detail));
+        }
         self.acknowledged
             .lock()
             .entry(log)

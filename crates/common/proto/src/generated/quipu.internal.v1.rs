@@ -794,6 +794,31 @@ pub struct PartitionRecovered {
     /// Set if the bucket has more records than the survivors.
     #[prost(message, optional, tag = "6")]
     pub refill: ::core::option::Option<Refill>,
+    /// The number of offsets that the partition skips after its end, or after its last known gap if
+    /// that is later. 0 lets new records reuse the offsets of lost ones. From feature level 13.
+    #[prost(uint64, tag = "7")]
+    pub skipped_offsets: u64,
+    /// The next leader has a later term than this one. From feature level 13.
+    #[prost(uint64, tag = "8")]
+    pub skipped_term: u64,
+}
+/// Offsets that a forced recovery has skipped, because lost records can have had them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetGap {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// The offset of the first record after the recovery.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// The time of the recovery, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub time_ms: i64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OffsetGaps {
+    /// In ascending order.
+    #[prost(message, repeated, tag = "1")]
+    pub gaps: ::prost::alloc::vec::Vec<OffsetGap>,
 }
 /// The records that a recovered partition takes from a restore point before it serves again.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -811,6 +836,9 @@ pub struct Refill {
     /// a survivor, the offset at which the point continues with a later term.
     #[prost(map = "uint64, uint64", tag = "4")]
     pub term_ends: ::std::collections::HashMap<u64, u64>,
+    /// The gaps that the point has. The survivors can have missed an earlier recovery.
+    #[prost(message, optional, tag = "5")]
+    pub gaps: ::core::option::Option<OffsetGaps>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecoveredEnd {
@@ -871,6 +899,10 @@ pub struct AssignmentSnapshot {
     pub pinned: bool,
     #[prost(message, optional, tag = "12")]
     pub refill: ::core::option::Option<Refill>,
+    #[prost(message, optional, tag = "13")]
+    pub gaps: ::core::option::Option<OffsetGaps>,
+    #[prost(uint64, tag = "14")]
+    pub skipped_term: u64,
 }
 /// The file `metadata-image` of a data directory, followed by its CRC-32.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -888,7 +920,7 @@ pub struct ImageFile {
 }
 /// Begins or ends the restore of a topic. Its partitions serve nothing until they have their
 /// records.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicRestoreChanged {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
@@ -896,7 +928,7 @@ pub struct TopicRestoreChanged {
     #[prost(message, optional, tag = "2")]
     pub restore: ::core::option::Option<TopicRestore>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicRestore {
     /// The path of the restore point in the bucket.
     #[prost(string, tag = "1")]
@@ -913,6 +945,9 @@ pub struct TopicRestore {
     /// The time of the restore, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "5")]
     pub time_ms: i64,
+    /// By partition. From feature level 13.
+    #[prost(map = "uint32, message", tag = "6")]
+    pub gaps: ::std::collections::HashMap<u32, OffsetGaps>,
     /// The number of replicas that the topic should have, if the cluster has too few nodes for it.
     #[prost(uint32, tag = "40")]
     pub replication_factor: u32,
@@ -989,6 +1024,9 @@ pub struct TopicPoint {
     /// By partition. A forced recovery compares them with the logs of the survivors.
     #[prost(map = "uint32, message", tag = "7")]
     pub epochs: ::std::collections::HashMap<u32, EpochStarts>,
+    /// By partition. From feature level 13.
+    #[prost(map = "uint32, message", tag = "8")]
+    pub gaps: ::std::collections::HashMap<u32, OffsetGaps>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EpochStarts {

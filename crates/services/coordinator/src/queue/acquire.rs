@@ -187,12 +187,10 @@ impl QueueCoordinator {
         end: Offset,
     ) -> Result<(), QueueError> {
         let max_locks = self.settings.of(group).max_locks;
+        let new = self.gaps.count(self.find(group)?.next, end);
         let known = self.find_mut(group)?;
         let has_memory = known.account.may_deliver();
-        let (locked, waiting) = (
-            known.locks.records(),
-            known.backlog() + end.since(known.next),
-        );
+        let (locked, waiting) = (known.locks.records(), known.backlog() + new);
         let limit = match (locked >= u64::from(max_locks), has_memory) {
             (true, _) => "share.partition.max.record.locks",
             (false, false) => "--memory",

@@ -1,6 +1,6 @@
 //! Decides when a partition refuses records, because one of its groups is full.
 
-use quipu_model::Offset;
+use quipu_model::{Offset, OffsetGaps};
 
 use super::{
     coordinator::{Effects, QueueCoordinator, QueueNotification},
@@ -11,20 +11,20 @@ use super::{
 };
 
 impl Group {
-    fn full_by_length(&self, settings: &GroupSettings) -> Option<Offset> {
+    fn full_by_length(&self, settings: &GroupSettings, gaps: &OffsetGaps) -> Option<Offset> {
         let max = settings.max_length;
         let max = max.filter(|_| settings.overflow == Overflow::Reject)?;
         let length = self.tracked_records() - self.dead.records();
-        Some(self.next.plus(max.saturating_sub(length)))
+        Some(gaps.after(self.next, max.saturating_sub(length)))
     }
 
-    fn full_by_memory(&self, settings: &GroupSettings) -> Option<Offset> {
+    fn full_by_memory(&self, settings: &GroupSettings, gaps: &OffsetGaps) -> Option<Offset> {
         if settings.scans && !self.account.takes_records() {
             return Some(Offset::ZERO);
         }
         // Producers can outrun the scans. A group that begins behind them must not stop them.
         let ids = (self.account.room_to_scan() / MessageIds::BYTES) as u64;
-        (self.has_caught_up && !self.ids.is_empty()).then(|| self.next.plus(ids))
+        (self.has_caught_up && !self.ids.is_empty()).then(|| gaps.after(self.next, ids))
     }
 }
 
@@ -40,10 +40,10 @@ impl QueueCoordinator {
             let settings = self.settings.of(id);
             [
                 group
-                    .full_by_length(settings)
+                    .full_by_length(settings, &self.gaps)
                     .map(|it| (it, id, Lack::Length)),
                 group
-                    .full_by_memory(settings)
+                    .full_by_memory(settings, &self.gaps)
                     .map(|it| (it, id, Lack::Memory)),
             ]
         });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, OffsetGaps, TimestampMs};
 
 use super::{
     change::Change,
@@ -50,6 +50,7 @@ pub struct QueueCoordinator {
     pub(super) settings: Arc<QueueSettings>,
     /// Boxed, because the map allocates room for eleven, and most partitions have one.
     pub(super) groups: BTreeMap<GroupId, Box<Group>>,
+    pub(super) gaps: OffsetGaps,
     /// Whether all nodes can read the change that parks records.
     pub(super) may_park: bool,
     /// The time from which locks count. A pause of the node postpones it.
@@ -141,6 +142,7 @@ impl QueueCoordinator {
             limits,
             settings,
             groups: BTreeMap::new(),
+            gaps: OffsetGaps::default(),
             may_park: false,
             loaded_at: Duration::ZERO,
             last_time: (Duration::ZERO, TimestampMs::NONE),
@@ -214,6 +216,14 @@ impl QueueCoordinator {
         }
         self.store(now, group, vec![Change::Start(start)], effects);
         Ok(())
+    }
+
+    /// Sets the offsets that forced recoveries have skipped. They count for no length.
+    pub fn gaps_changed(&mut self, gaps: &OffsetGaps, effects: &mut Effects) {
+        if self.gaps != *gaps {
+            self.gaps.clone_from(gaps);
+            self.report_full_at(effects);
+        }
     }
 
     /// Lets the groups that have reached lost records begin again at their first unfinished record,

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quipu_model::OffsetGaps;
 use quipu_model::{Offset, TimestampMs};
 
 use super::{
@@ -32,7 +33,7 @@ impl QueueCoordinator {
         let behind = behind.map(|(id, group)| {
             (
                 id.clone(),
-                group.tracked_records() + log_start.since(group.next),
+                group.tracked_records() + self.gaps.count(group.next, log_start),
             )
         });
         for (id, before) in behind.collect::<Vec<_>>() {
@@ -174,16 +175,18 @@ impl QueueCoordinator {
             true => Offset::ZERO,
             false => high_watermark,
         };
+        let gaps = self.gaps.clone();
         self.settle_with(now, group, effects, |settlement| {
             let known = settlement.group;
-            let new = OffsetRange::new(known.next, end);
-            let mut excess = (known.backlog() + new.len()).saturating_sub(max);
+            let length = known.backlog() + gaps.count(known.next, end);
+            let mut excess = length.saturating_sub(max);
             if excess == 0 {
                 return Ok(());
             }
             let waiting = known.backlog_in(OffsetRange::ALL);
             // Only a record that was scanned can become a dead letter.
-            for run in waiting.chain(Some(new).filter(|_| !follows_amqp)) {
+            let new = without_gaps(OffsetRange::new(known.next, end), &gaps);
+            for run in waiting.chain(new.filter(|_| !follows_amqp)) {
                 if excess == 0 {
                     break;
                 }
@@ -196,4 +199,14 @@ impl QueueCoordinator {
             Ok(())
         })
     }
+}
+
+fn without_gaps(range: OffsetRange, gaps: &OffsetGaps) -> impl Iterator<Item = OffsetRange> {
+    let firsts = [Offset::ZERO]
+        .into_iter()
+        .chain(gaps.iter().map(|it| it.end));
+    let ends = gaps.iter().map(|it| it.start).chain([range.end]);
+    let parts = firsts.zip(ends);
+    let parts = parts.map(move |(first, end)| OffsetRange::new(first, end).intersection(range));
+    parts.filter(|it| !it.is_empty())
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, OffsetGaps, TimestampMs};
 
 use super::{
     coordinator::QueueCoordinator,
@@ -33,18 +33,23 @@ pub struct QueueView {
     /// The first offset that is locked, waiting or new.
     pub oldest: Offset,
     pub first_dead: Option<Offset>,
+    gaps: OffsetGaps,
 }
 
 impl QueueView {
     /// Returns the number of records that are not finished.
     pub fn lag(&self, high_watermark: Offset) -> u64 {
-        high_watermark.since(self.next) + self.locked + self.waiting + self.delayed + self.dead
+        self.new_records(high_watermark) + self.locked + self.waiting + self.delayed + self.dead
     }
-}
 
-impl From<&Group> for QueueView {
-    fn from(group: &Group) -> Self {
+    /// Returns the number of records below `end` that were neither delivered nor scanned.
+    pub fn new_records(&self, end: Offset) -> u64 {
+        self.gaps.count(self.next, end)
+    }
+
+    fn of(group: &Group, gaps: &OffsetGaps) -> Self {
         Self {
+            gaps: gaps.clone(),
             start: group.start(),
             next: group.next,
             locked: group.locks.records(),
@@ -88,7 +93,7 @@ impl QueueCoordinator {
     /// Returns all groups.
     pub fn groups(&self) -> impl Iterator<Item = (&GroupId, QueueView)> {
         let groups = self.groups.iter();
-        groups.map(|(id, group)| (id, group.as_ref().into()))
+        groups.map(|(id, group)| (id, QueueView::of(group, &self.gaps)))
     }
 
     /// Returns the outcomes of a group since they were last taken.
@@ -214,7 +219,7 @@ impl QueueCoordinator {
     /// # Errors
     /// Returns an error if the group does not exist.
     pub fn describe(&self, group: &GroupId) -> Result<QueueView, QueueError> {
-        self.find(group).map(QueueView::from)
+        Ok(QueueView::of(self.find(group)?, &self.gaps))
     }
 
     /// Returns records that were delivered and are not finished, from an offset on, in order. The

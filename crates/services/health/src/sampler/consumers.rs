@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use quipu_coordinator::queue::Outcomes;
-use quipu_model::{NodeId, Offset, RedrivenOffsets, TimestampMs};
+use quipu_model::{NodeId, Offset, OffsetGaps, RedrivenOffsets, TimestampMs};
 use quipu_node::{GroupPartitionPosition, Position};
 use quipu_proto::peer::v1::{Backlog, GroupPosition, MeasureBacklogsRequest, Reader};
 use quipu_queues::{QueueLength, QueueName};
@@ -99,7 +99,9 @@ pub(super) async fn measure(sampler: &Sampler, previous: &Lags) -> Lags {
                 lag.unmeasured_partitions += 1;
                 continue;
             };
-            measured.add_to(&mut lag, backlog);
+            let assignment = image.assignment(measured.commit.key);
+            let gaps = assignment.map(|it| it.gaps.clone()).unwrap_or_default();
+            measured.add_to(&mut lag, backlog, &gaps);
             if let Some(timestamp) = backlog.previous_timestamp_ms
                 && let Position::Committed(_, committed_at) = measured.commit.position
             {
@@ -168,11 +170,10 @@ impl Measured<'_> {
             return (false, self.previous_at, Reverse(0));
         };
         let is_known = before.oldest.is_some() || before.unread_since.is_none();
-        let lag = before.high_watermark.since(before.unread);
         (
             is_known,
             before.unread_since.unwrap_or(self.previous_at),
-            Reverse(lag),
+            Reverse(before.lag),
         )
     }
 
@@ -239,7 +240,7 @@ impl Measured<'_> {
         }
     }
 
-    fn add_to(&self, lag: &mut GroupLag, backlog: &Backlog) {
+    fn add_to(&self, lag: &mut GroupLag, backlog: &Backlog, gaps: &OffsetGaps) {
         let known = self.offset().or(backlog.reader_start.map(Offset::new));
         let mut progress = PartitionProgress {
             partition: self.commit.key.partition,
@@ -251,6 +252,10 @@ impl Measured<'_> {
             unread_since: None,
             retention_ratio: backlog.retention_ratio as f32,
             is_provisional: backlog.provisional || backlog.timestamp_unread,
+            lag: gaps.count(
+                Offset::new(backlog.offset),
+                Offset::new(backlog.high_watermark),
+            ),
             high_watermark: Offset::new(backlog.high_watermark),
         };
         let (mut retention_ratio, mut is_outdated) = (backlog.retention_ratio, false);
@@ -264,14 +269,16 @@ impl Measured<'_> {
             is_outdated = progress.oldest.is_none() || since.elapsed() > MAX_ASSUMED_AGE;
         }
         let outcomes = self.known_before().map(|before| Outcomes {
-            accepted: progress.committed.min(progress.unread).since(before.unread),
-            lost: Offset::new(backlog.log_start_offset)
-                .since(before.unread.max(progress.committed)),
+            accepted: gaps.count(before.unread, progress.committed.min(progress.unread)),
+            lost: gaps.count(
+                before.unread.max(progress.committed),
+                Offset::new(backlog.log_start_offset),
+            ),
             ..Outcomes::default()
         });
         lag.add(&GroupLag {
             length: QueueLength {
-                waiting: progress.high_watermark.since(progress.unread),
+                waiting: progress.lag,
                 oldest: progress.oldest,
                 ..QueueLength::default()
             },

@@ -6,6 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use quipu_model::Offset;
 use quipu_model::{TopicId, TopicName};
 use quipu_node::{Node, TopicPartitions, Transferred};
 use quipu_queues::scheduled;
@@ -59,11 +60,17 @@ impl TopicSampler {
 }
 
 fn read(entry: &Arc<TopicPartitions>) -> Led {
-    let led = entry.led().map(|partition| PartitionSample {
-        partition: partition.key().partition,
-        log_start: partition.start_offset(),
-        high_watermark: *partition.high_watermark().borrow(),
-        size_bytes: partition.size_bytes(),
+    let led = entry.led().map(|partition| {
+        let (log_start, gaps) = (partition.start_offset(), partition.gaps());
+        let high_watermark = *partition.high_watermark().borrow();
+        PartitionSample {
+            partition: partition.key().partition,
+            log_start,
+            high_watermark,
+            records: gaps.count(log_start, high_watermark),
+            appended_records: gaps.count(Offset::ZERO, high_watermark),
+            size_bytes: partition.size_bytes(),
+        }
     });
     (Arc::clone(entry), led.collect())
 }

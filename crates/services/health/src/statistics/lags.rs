@@ -92,6 +92,8 @@ pub struct PartitionProgress {
     pub retention_ratio: f32,
     /// Whether that record may still be aborted or compacted.
     pub is_provisional: bool,
+    /// The number of records from `unread` on.
+    pub lag: u64,
     pub high_watermark: Offset,
 }
 

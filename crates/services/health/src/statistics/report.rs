@@ -205,20 +205,20 @@ impl Window<'_> {
         let all = topic.partitions.iter();
         let partitions = all.clone().filter(|_| self.has_partitions).map(|now| {
             let before = earlier.and_then(|it| it.partition(now.partition));
-            let before = before.unwrap_or(now).high_watermark;
+            let before = before.unwrap_or(now).appended_records;
             PartitionStatistics {
                 partition: now.partition,
                 log_start: now.log_start,
                 high_watermark: now.high_watermark,
                 size_bytes: now.size_bytes,
-                records_per_second: self.rate(now.high_watermark.get(), before.get()),
+                records_per_second: self.rate(now.appended_records, before),
             }
         });
         Some(TopicStatistics {
             topic: name.clone(),
             throughput,
             size_bytes: topic.size_bytes(),
-            records: all.map(|it| it.high_watermark.since(it.log_start)).sum(),
+            records: all.map(|it| it.records).sum(),
             partitions: partitions.collect(),
         })
     }
@@ -231,7 +231,7 @@ impl Window<'_> {
             partition: it.partition,
             committed: it.committed,
             high_watermark: it.high_watermark,
-            lag: it.high_watermark.since(it.unread),
+            lag: it.lag,
             lag_seconds: age_seconds(it.oldest, self.later.now),
         });
         GroupStatistics {

@@ -40,6 +40,9 @@ pub struct PartitionSample {
     pub partition: PartitionId,
     pub log_start: Offset,
     pub high_watermark: Offset,
+    /// The number of records that the partition has, and that it has ever had.
+    pub records: u64,
+    pub appended_records: u64,
     pub size_bytes: u64,
 }
 

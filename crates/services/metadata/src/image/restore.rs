@@ -7,6 +7,7 @@ use quipu_model::{Offset, PartitionId, TimestampMs};
 use quipu_proto::internal::v1::TopicRestoreChanged;
 
 use super::{ImageError, MetadataImage, Topic, topic_id};
+use crate::assignment::gaps::decode_gaps;
 
 impl Topic {
     /// Returns whether a partition takes its first records from a restore point.
@@ -25,11 +26,12 @@ impl MetadataImage {
         let id = topic_id(&changed.topic_id, "TopicRestoreChanged")?;
         let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
         let mut assignments = old.assignments.to_vec();
-        // New records reuse the offsets after the restore point, as after a forced recovery.
+        // A restored topic has a new id, and its new records follow the restore point directly.
         if let Some(restore) = &changed.restore {
-            for (assignment, end) in assignments.iter_mut().zip(&restore.ends) {
+            for ((number, assignment), end) in (0..).zip(&mut assignments).zip(&restore.ends) {
                 let (offset, at) = (Offset::new(*end), TimestampMs::new(restore.time_ms));
                 assignment.recovered_end = Some(RecoveredEnd { offset, at });
+                assignment.gaps = decode_gaps(restore.gaps.get(&number)).below(offset);
                 let intended = restore.replication_factor as usize;
                 assignment.replication_factor = assignment.replication_factor.max(intended);
             }

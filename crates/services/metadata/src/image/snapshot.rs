@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{NodeId, PartitionId, PartitionKey};
+use quipu_model::{NodeId, PartitionId, PartitionKey, Term};
 use quipu_proto::internal::v1::{
     AssignmentSnapshot, ClusterConfigChanged, ClusterFormed, ImageSnapshot, MetadataRecord, Mirror,
     MirrorChanged, NodeDraining, NodeStateChanged, PartitionAssignment, ProducerIdsReserved,
@@ -13,6 +13,7 @@ use quipu_replication::ForcedVoters;
 use super::{ImageError, MetadataImage, RegisteredNode, Topic, id_bytes, role_record, topic_id};
 use crate::{
     access,
+    assignment::gaps::decode_gaps,
     assignment::{self, Assignment, node_ids},
     features::FEATURE_LEVEL,
 };
@@ -186,6 +187,8 @@ fn encode_assignment(key: PartitionKey, assignment: &Assignment) -> AssignmentSn
         partition: key.partition.get(),
         pinned: assignment.is_pinned,
         refill: assignment.refill.as_deref().cloned(),
+        gaps: assignment.stored_gaps(),
+        skipped_term: assignment.skipped_term.get(),
         leaving: numbers(&assignment.leaving),
         joining: numbers(&assignment.joining),
         initial_voters: numbers(&assignment.initial_voters),
@@ -214,6 +217,8 @@ fn decode_assignment(replicas: Box<[NodeId]>, stored: &AssignmentSnapshot) -> As
         replicas,
         is_pinned: stored.pinned,
         refill: stored.refill.clone().map(Arc::new),
+        gaps: decode_gaps(stored.gaps.as_ref()),
+        skipped_term: Term::new(stored.skipped_term),
         leaving: node_ids(&stored.leaving),
         joining: node_ids(&stored.joining),
         initial_voters: node_ids(&stored.initial_voters),

@@ -4,14 +4,18 @@ use quipu_model::{NodeId, PartitionKey};
 use quipu_proto::internal::v1::{PartitionRecovered, RecoveredEnd, metadata_record::Record};
 
 use super::{Observations, ReplicaReport, UpkeepPlan};
-use crate::{Assignment, MetadataImage, state_data_key};
+use crate::{
+    Assignment, MetadataImage,
+    assignment::gaps::{GAPS_LEVEL, offsets_to_skip},
+    state_data_key,
+};
 
 pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut UpkeepPlan) {
     if image.removed_nodes.is_empty() {
         return;
     }
     let (removed, mut waiting) = (&image.removed_nodes, 0);
-    for (_, key, assignment) in image.partitions() {
+    for (topic, key, assignment) in image.partitions() {
         if !seen.lacks_majority(key, assignment, removed) {
             continue;
         }
@@ -38,7 +42,7 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
             .map(|(_, it)| (it.last_term, it.end_offset));
         let logs: Vec<_> = logs.collect();
         // The survivors elect the log with the latest term, which need not be the longest.
-        let end = logs.iter().max().map(|it| it.1);
+        let (term, end) = logs.iter().max().copied().unwrap_or_default();
         let survivors: Vec<_> = survivors.map(|(node, _)| node.get()).collect();
         let new_replica =
             new_replica(image, seen, key, assignment).filter(|_| survivors.is_empty());
@@ -46,6 +50,14 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
             waiting += 1;
             continue;
         }
+        let skipped_term = image
+            .supports(GAPS_LEVEL)
+            .then(|| assignment.term_to_skip(term, seen.now));
+        // No client has a position in an internal topic, and a mirror copies the same records to
+        // the same offsets again.
+        let keeps_offsets = topic.name.is_internal() || topic.check_unmirrored("").is_err();
+        let skips_offsets = skipped_term.is_some() && !keeps_offsets;
+        let skipped_offsets = skips_offsets.then(|| offsets_to_skip(seen.now));
         plan.survivors.insert(key, logs);
         plan.records
             .push(Record::PartitionRecovered(PartitionRecovered {
@@ -54,10 +66,12 @@ pub(super) fn plan(image: &MetadataImage, seen: &Observations, plan: &mut Upkeep
                 survivors,
                 new_replica: new_replica.map_or(0, NodeId::get),
                 end: Some(RecoveredEnd {
-                    offset: end.unwrap_or_default().get(),
+                    offset: end.get(),
                     time_ms: seen.now.get(),
                 }),
                 refill: None,
+                skipped_offsets: skipped_offsets.unwrap_or_default(),
+                skipped_term: skipped_term.unwrap_or_default(),
             }));
     }
     if waiting > 0 {

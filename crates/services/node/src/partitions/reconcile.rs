@@ -277,8 +277,9 @@ impl Reconciler {
 
 fn follow_assignment(partition: &Partition, assignment: &Assignment) {
     partition.set_replica_hints(&assignment.replicas);
-    if let Some(forced) = &assignment.forced_voters {
-        // The survivors must not serve in between.
+    let forced = assignment.forced_voters.as_ref();
+    // The survivors must not serve before the bucket's records and the gap, in this order.
+    if forced.is_some() {
         let refill = assignment.refill.as_ref().filter(|it| !it.is_whole);
         let term_ends = refill.iter().flat_map(|it| &it.term_ends);
         let term_ends = term_ends.map(|(term, end)| (Term::new(*term), Offset::new(*end)));
@@ -286,6 +287,9 @@ fn follow_assignment(partition: &Partition, assignment: &Assignment) {
             Offset::new(refill.map_or(0, |it| it.end)),
             term_ends.collect(),
         );
+    }
+    partition.skip(&assignment.gaps, assignment.skipped_term);
+    if let Some(forced) = forced {
         partition.force_voters(forced);
         if assignment.holders().any(|it| forced.lost.contains(&it)) {
             partition.vote_as_survivor();

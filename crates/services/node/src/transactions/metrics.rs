@@ -88,7 +88,9 @@ impl TransactionMetrics {
         for running in table.snapshot().values().flat_map(|topic| topic.running()) {
             let partition = &running.partition;
             let high_watermark = *partition.high_watermark().borrow();
-            let lag = high_watermark.since(partition.stable_offset(high_watermark));
+            let lag = partition
+                .gaps()
+                .count(partition.stable_offset(high_watermark), high_watermark);
             if lag > 0 && partition.is_leader() {
                 max_lag = lag.max(max_lag);
                 let open = partition.open_transactions().into_iter();

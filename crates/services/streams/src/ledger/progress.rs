@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quipu_coordinator::queue::Outcomes;
+use quipu_model::Offset;
 use quipu_proto::internal::v1::EntryId;
 
 use super::Ledger;
@@ -40,7 +41,9 @@ impl Ledger {
             self.tallies.insert(Bytes::copy_from_slice(name), new);
         }
         let tally = self.tallies.get_mut(name).expect("it was inserted");
-        tally.outcomes.lost += start.saturating_sub(next.max(tally.counted_to));
+        tally.outcomes.lost += self
+            .gaps
+            .count(Offset::new(next.max(tally.counted_to)), Offset::new(start));
         tally.counted_to = start;
         tally
     }

@@ -1,4 +1,4 @@
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, OffsetGap, TimestampMs};
 use quipu_proto::{
     internal::v1::StreamPosition,
     peer::v1::{ClaimTerms, PageSize},
@@ -101,7 +101,7 @@ fn a_group_loses_the_entries_that_a_trim_removes_before_their_delivery() {
         )
     };
     assert_eq!(measure(&mut ledger), (16, Some(ids[3]), 3, 0));
-    ledger.follow_log(10, None, &mut effects);
+    ledger.follow_log(10, None, OffsetGaps::default(), &mut effects);
     assert_eq!(measure(&mut ledger), (10, None, 0, 6));
     assert_eq!(measure(&mut ledger), (10, None, 0, 0));
     let start = StreamPosition::default();
@@ -159,7 +159,12 @@ fn random_event(ledger: &mut Ledger, random: &mut SmallRng, effects: &mut Effect
         }
         27 => {
             let (offset, at) = (Offset::new(next), TimestampMs::new(random.random()));
-            ledger.follow_log(0, Some(RecoveredEnd { offset, at }), effects);
+            ledger.follow_log(
+                0,
+                Some(RecoveredEnd { offset, at }),
+                OffsetGaps::default(),
+                effects,
+            );
             Ok(())
         }
         _ => read(ledger, &reader, 3, effects).map(drop),
@@ -278,13 +283,40 @@ fn new_consumer_replaces_the_oldest_one_without_pending_entries() {
 }
 
 #[test]
+fn the_gap_of_a_recovery_has_no_entries() {
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
+    let (start, end, at) = (Offset::new(4), Offset::new(1 << 38), TimestampMs::new(9));
+    let gaps = OffsetGaps::from_iter([OffsetGap { start, end, at }]);
+    ledger.follow_log(
+        0,
+        Some(RecoveredEnd { offset: start, at }),
+        gaps,
+        &mut effects,
+    );
+    let end = end.get() + 3;
+    assert_eq!(ledger.measure(end)[0].lag, 7);
+    let trim = Trim {
+        kept: Kept::Last(5),
+        is_approximate: false,
+        end,
+        limit: u64::MAX,
+    };
+    assert_eq!(ledger.plan_trim(trim), (2, 2));
+}
+
+#[test]
 fn offsets_that_a_recovery_has_lost_are_delivered_again() {
     let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     read(&mut ledger, &reader(0, 0, 1), 10, &mut effects).unwrap();
     ledger.delete(vec![id_at(1, 5)], &mut effects).unwrap();
     let (offset, at) = (Offset::new(4), TimestampMs::new(9));
     for expected in [4, 5] {
-        ledger.follow_log(0, Some(RecoveredEnd { offset, at }), &mut effects);
+        ledger.follow_log(
+            0,
+            Some(RecoveredEnd { offset, at }),
+            OffsetGaps::default(),
+            &mut effects,
+        );
         assert_eq!(ledger.next_offset(&[0]).unwrap(), expected);
         read(&mut ledger, &reader(0, 0, expected), 1, &mut effects).unwrap();
     }

@@ -4,6 +4,7 @@ mod acknowledge;
 mod acquire;
 mod amqp;
 mod backlogs;
+mod gaps;
 mod harness;
 mod limits;
 mod locks;
