@@ -124,7 +124,10 @@ impl Default for GroupConfigs {
         let mut configs = Self {
             by_topic: HashTrieMapSync::default(),
             by_group: RedBlackTreeMapSync::default(),
-            queues: Arc::default(),
+            queues: Arc::new(QueueSettings {
+                default: GroupConfig::default().queue,
+                ..QueueSettings::default()
+            }),
             subscriptions: HashMap::new(),
             deletions: BTreeMap::new(),
         };

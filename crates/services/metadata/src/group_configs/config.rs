@@ -107,7 +107,7 @@ const RENEWAL: &str = "share.renew.acknowledge.enable";
 /// group, 1 s to 1 h.
 const SESSION_TIMEOUT: &str = "share.session.timeout.ms";
 
-const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
+pub(super) const DEFAULT_DEAD_LETTER_TEMPLATE: &str = "{topic}.{group}.dead";
 
 /// Returns the dead-letter topic of a queue that names none.
 pub fn default_dead_letter_topic(topic: &TopicName, group: &GroupId) -> Option<TopicName> {
@@ -201,17 +201,20 @@ impl Default for GroupConfig {
             session_timeout: Duration::from_secs(45),
             heartbeat_interval: Duration::from_secs(5),
             allows_renewal: true,
-            queue: GroupSettings::default(),
+            queue: GroupSettings {
+                has_dead_letters: true,
+                ..GroupSettings::default()
+            },
             isolation: Isolation::ReadCommitted,
             order: DeliveryOrder::None,
             filter: Filter::default(),
             reads_headers: false,
             retains_unfinished: false,
-            copies_dead_letters: false,
+            copies_dead_letters: true,
             is_sqs_queue: false,
             ttl: None,
             earlier_ttls: Vec::new(),
-            dead_letter_template: String::new(),
+            dead_letter_template: DEFAULT_DEAD_LETTER_TEMPLATE.to_owned(),
         }
     }
 }
@@ -227,7 +230,7 @@ impl GroupConfig {
         defaults
     };
 
-    /// The settings of a new queue. Unlike Kafka's defaults, they never skip or discard a record.
+    /// The settings that a new queue stores. With them, it never skips or discards a record.
     pub const QUEUE_DEFAULTS: [(&'static str, &'static str); 6] = [
         (COPY_RECORD, "true"),
         (DEAD_LETTER_TOPIC, DEFAULT_DEAD_LETTER_TEMPLATE),

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 
 use super::config::{
-    AMQP_QUEUE_LABEL, COPY_RECORD, DEAD_LETTER_TOPIC, DEDUP_WINDOW, GroupConfig, HEADER_FILTER,
-    KEY_FILTER, MAX_FAILURES, MAX_LENGTH, OFFSET_RESET, OVERFLOW, RETAIN, SQS_QUEUE_LABEL,
+    AMQP_QUEUE_LABEL, COPY_RECORD, DEAD_LETTER_TOPIC, DEDUP_WINDOW, DEFAULT_DEAD_LETTER_TEMPLATE,
+    GroupConfig, HEADER_FILTER, KEY_FILTER, MAX_FAILURES, MAX_LENGTH, OFFSET_RESET, OVERFLOW,
+    RETAIN, SQS_QUEUE_LABEL,
 };
 
 const DISCARDS: &str = "the queue discards messages that fail";
@@ -19,9 +20,9 @@ impl GroupConfig {
     /// in `after`, which has all given settings of the group.
     pub fn loss(name: &str, before: &str, after: &HashMap<String, String>) -> Option<&'static str> {
         let (value, default) = (after.get(name)?, Self::default_of(name)?);
-        // The settings without a default are patterns and names, in which the case matters.
+        // The case matters in patterns and names.
         let is_same = match default {
-            "" => before == value,
+            "" | DEFAULT_DEAD_LETTER_TEMPLATE => before == value,
             _ => before.trim().eq_ignore_ascii_case(value.trim()),
         };
         let of = |name: &str| after.get(name).map_or("", |it| it.trim());

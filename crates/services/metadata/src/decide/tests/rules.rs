@@ -109,9 +109,12 @@ fn a_share_group_blocks_only_harmful_queues_until_it_leaves() {
     let seen = &with_topics(1, 1);
     let mut image = seen.clone();
     apply_change(&mut image, reader(seen, "a"));
+    let dropping = queue(seen, "b", "errors.deadletterqueue.topic.name=");
+    let (_, message) = refusal(&image, dropping);
+    assert!(message.contains("can lose messages"), "{message}");
     for (topic, set) in [
         ("b", ""),
-        ("b", "errors.deadletterqueue.topic.name="),
+        ("b", "errors.deadletterqueue.topic.name=failed"),
         ("a", AMQP),
     ] {
         apply_change(&mut image.clone(), queue(seen, topic, set));

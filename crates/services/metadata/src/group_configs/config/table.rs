@@ -15,14 +15,14 @@ pub(super) struct Setting {
 pub(super) const SETTINGS: &[Setting] = &[
     Setting {
         name: COPY_RECORD,
-        default: "false",
+        default: "true",
         set: |it, name, text| {
             choose(name, text, &BOOLEANS).map(|value| it.copies_dead_letters = value)
         },
     },
     Setting {
         name: DEAD_LETTER_TOPIC,
-        default: "",
+        default: DEFAULT_DEAD_LETTER_TEMPLATE,
         set: |it, _, text| {
             expand(text, "topic", "group").map(|_| it.dead_letter_template = text.to_owned())
         },
