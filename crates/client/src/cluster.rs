@@ -20,7 +20,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 
 use crate::{
     ClientConfig,
-    broker_channel::{BrokerChannel, ClusterId},
+    broker_channel::{BrokerChannel, ClusterId, Line},
     connection_events::Reachability,
     dial::{CONNECTION_WINDOW_BYTES, Dial, Link, Patience, Silence},
     duration::bounded,
@@ -178,13 +178,17 @@ impl Cluster {
 
     fn open(&self, address: &str, window_bytes: u32, patience: Patience) -> Result<BrokerChannel> {
         let silence = Arc::clone(self.silences.lock().entry(address.to_owned()).or_default());
-        let link = Link {
-            window_bytes,
-            patience,
-            silence,
+        let (dial, target) = (Arc::clone(&self.dial), address.to_owned());
+        let dial = move || {
+            let link = Link {
+                window_bytes,
+                patience,
+                silence: Arc::clone(&silence),
+            };
+            dial(&target, link)
         };
         Ok(BrokerChannel {
-            channel: (self.dial)(address, link)?,
+            line: Line::open(dial)?,
             address: address.into(),
             reachability: Arc::clone(&self.reachability),
             cluster_id: Arc::clone(&self.cluster_id),

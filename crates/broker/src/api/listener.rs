@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::{BrokerError, Metadata, NodeAddress};
+use quipu_metadata::{BrokerError, Metadata, NodeAddress, RegisteredNode};
 use quipu_node::NodeDescription;
 use quipu_transport::ListenerProtocol;
 
+use super::BrokerApi;
 use crate::config::ListenerConfig;
 
 /// The listener of a client. The default has no name, and leaves all addresses as they are.
@@ -19,6 +20,18 @@ struct Named {
     /// The first listener of a protocol also matches the first one of a node without its name.
     is_first: bool,
     metadata: Arc<Metadata>,
+}
+
+impl BrokerApi {
+    /// Returns whether the metadata gives a gRPC address to another node, and not to this one.
+    pub fn is_address_of_other_node(&self, address: &str) -> bool {
+        let image = self.services.node.metadata.image();
+        let has_it = |node: &RegisteredNode| {
+            node.address == address || node.grpc_listeners.values().any(|it| it == address)
+        };
+        let own = image.nodes.get(&self.node());
+        own.is_some_and(|it| !has_it(it)) && image.nodes.values().any(has_it)
+    }
 }
 
 impl Listener {

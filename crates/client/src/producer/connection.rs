@@ -77,8 +77,14 @@ async fn exchange(
     let failed = |status: tonic::Status| cluster.reachability.on_failure(address, &status);
     let requests = UnboundedReceiverStream::new(requests);
     let requests = cluster.with_client_id(requests);
+    let line = Arc::clone(&channel.line);
     let answer = log_streams::produce(channel, requests).await;
     let mut responses = answer.map_err(failed)?;
+    // This stream would outlast the redirects of all its batches.
+    if line.has_reached_wrong_node() {
+        let message = format_args!("{address} leads to another node than the metadata names");
+        return Err(Error::unreachable(message));
+    }
     while let Some(response) = responses.produced().await.map_err(failed)? {
         respond(response);
     }

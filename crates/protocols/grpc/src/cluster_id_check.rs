@@ -1,8 +1,11 @@
-//! Rejects clients that expect another cluster.
+//! Rejects clients that expect another cluster, and tells those that expect another node.
 //!
 //! Each response contains the cluster id, and a client may send the id that it expects. An address
 //! may lead to another cluster than before, or the data may have been deleted. Without this check,
 //! the client would continue with offsets, groups and producer ids that have another meaning here.
+//!
+//! Nodes can also swap their IP addresses. A client with an outdated answer of the DNS then has a
+//! sound connection to the wrong node, which redirects each call to the address of that connection.
 
 use std::{
     convert::Infallible,
@@ -18,6 +21,8 @@ use tower::Service;
 
 /// The header with the cluster id, in requests and responses.
 const CLUSTER_ID_HEADER: &str = "quipu-cluster-id";
+/// The header with the id of this node, if the client has dialed the address of another one.
+const WRONG_NODE_HEADER: &str = "quipu-wrong-node";
 
 /// Wraps a service and passes on the requests of clients that expect this cluster or send no
 /// cluster id.
@@ -55,10 +60,16 @@ where
             let refused = Status::from(cluster_mismatch_error(&own, requested));
             return Box::pin(ready(Ok(refused.into_http())));
         }
+        let dialed = request.uri().authority();
+        let is_wrong = dialed.is_some_and(|it| self.api.is_address_of_other_node(it.as_str()));
+        let wrong_node = is_wrong.then(|| HeaderValue::from(self.api.node().get()));
         let answer = self.service.call(request);
         Box::pin(async move {
             let mut answer = answer.await?;
             answer.headers_mut().insert(CLUSTER_ID_HEADER, own);
+            if let Some(node) = wrong_node {
+                answer.headers_mut().insert(WRONG_NODE_HEADER, node);
+            }
             Ok(answer)
         })
     }

@@ -14,6 +14,7 @@ mod replacement;
 mod snapshot;
 mod stale_answers;
 mod upgrade;
+mod wrong_node;
 
 use std::{
     process::Output,
