@@ -4,7 +4,11 @@
 //! `SchemaReader`, which use the same bytes as Confluent's serializers.
 
 #[cfg(feature = "schemas")]
+mod avro;
+#[cfg(feature = "schemas")]
 mod codec;
+#[cfg(feature = "schemas")]
+mod messages;
 #[cfg(feature = "schemas")]
 mod reader;
 mod registry;
@@ -21,3 +25,13 @@ pub use self::{
     registry::{SchemaRegistry, SchemaSettings},
     schema::{Schema, SchemaFormat, SchemaReference, SchemaVersion},
 };
+
+/// Compares a name of a schema with one of Rust, where `order_paid` is written `OrderPaid`.
+#[cfg(feature = "schemas")]
+fn is_same_name(one: &str, other: &str) -> bool {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        let letters = name.bytes().filter(|it| *it != b'_');
+        letters.map(|it| it.to_ascii_lowercase())
+    }
+    letters(one).eq(letters(other))
+}

@@ -3,21 +3,27 @@
 use std::{
     collections::HashMap,
     fmt::{self, Display},
+    hash::Hash,
     sync::Arc,
 };
 
-use apache_avro::{Schema as AvroSchema, Uuid, reader::datum::GenericDatumReader, types::Value};
+use apache_avro::Uuid;
 use parking_lot::Mutex;
 use prost::encoding::decode_varint;
 use quipu_model::headers;
 use serde::de::DeserializeOwned;
 
 use super::{
-    codec::Codec,
+    avro::{Avro, History},
+    codec::{Codec, referenced_texts},
     registry::SchemaRegistry,
-    schema::{SchemaFormat, SchemaVersion},
+    schema::{Schema, SchemaFormat, SchemaVersion},
 };
-use crate::{consumer::ConsumerRecord, decode_error::DecodeError, error::Result};
+use crate::{
+    consumer::ConsumerRecord,
+    decode_error::DecodeError,
+    error::{Error, Result},
+};
 
 /// A cache of this size is cleared.
 const MAX_CACHED_SCHEMAS: usize = 1000;
@@ -29,14 +35,55 @@ const MAX_PATH_LENGTH: u32 = 100;
 #[derive(Clone, Debug)]
 pub struct SchemaReader {
     registry: SchemaRegistry,
-    codecs: Arc<Mutex<HashMap<Name, Arc<Codec>>>>,
+    /// The schema of the program's type.
+    expected: Option<Arc<Avro>>,
+    codecs: Arc<Cache<Name, Codec>>,
+    readings: Arc<Cache<Use, Reading>>,
+}
+
+#[derive(Debug)]
+struct Cache<K, V>(Mutex<HashMap<K, Arc<V>>>);
+
+impl<K: Eq + Hash, V> Cache<K, V> {
+    fn new() -> Arc<Self> {
+        Arc::new(Self(Mutex::default()))
+    }
+
+    fn get(&self, key: &K) -> Option<Arc<V>> {
+        self.0.lock().get(key).cloned()
+    }
+
+    fn insert(&self, key: K, value: V) -> Arc<V> {
+        let (mut entries, value) = (self.0.lock(), Arc::new(value));
+        if entries.len() >= MAX_CACHED_SCHEMAS {
+            entries.clear();
+        }
+        entries.insert(key, Arc::clone(&value));
+        value
+    }
+}
+
+/// A schema in the keys or the values of a topic. Several subjects can have one schema.
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct Use {
+    schema: Name,
+    topic: Arc<str>,
+    part: &'static str,
+}
+
+/// All that is needed to read the data of one schema.
+#[derive(Debug)]
+struct Reading {
+    codec: Arc<Codec>,
+    expected: Option<Arc<Avro>>,
+    history: History,
 }
 
 /// A key or a value with its schema.
 #[derive(Debug)]
 pub struct Framed<'a> {
     place: Place<'a>,
-    codec: Arc<Codec>,
+    reading: Arc<Reading>,
     path: Vec<u32>,
     data: &'a [u8],
 }
@@ -93,12 +140,40 @@ impl SchemaRegistry {
     pub fn reader(&self) -> SchemaReader {
         SchemaReader {
             registry: self.clone(),
-            codecs: Arc::default(),
+            expected: None,
+            codecs: Cache::new(),
+            readings: Cache::new(),
         }
     }
 }
 
 impl SchemaReader {
+    /// Returns a reader that resolves Avro records to the schema of the program's type, which need
+    /// not be registered. See [`Framed::avro`].
+    ///
+    /// # Errors
+    /// Returns an error if this is no valid Avro schema, or if a referenced one cannot be read.
+    pub async fn with_schema(&self, schema: &Schema) -> Result<Self> {
+        let invalid = |problem: String| {
+            Error::invalid(format_args!(
+                "a reader needs a valid Avro schema: {problem}"
+            ))
+        };
+        if schema.format != SchemaFormat::Avro {
+            return Err(invalid(format!(
+                "this one has the format {}",
+                schema.format
+            )));
+        }
+        let referenced = referenced_texts(&self.registry, schema).await?;
+        let expected = Avro::parse(&referenced, &schema.text).map_err(invalid)?;
+        Ok(Self {
+            expected: Some(Arc::new(expected)),
+            readings: Cache::new(),
+            ..self.clone()
+        })
+    }
+
     /// Returns the value with the schema that its first bytes or the header `__value_schema_id`
     /// name.
     ///
@@ -131,8 +206,17 @@ impl SchemaReader {
         let named = Name::split(header.unwrap_or(bytes));
         let (name, mut rest) = named.ok_or_else(|| place.error("it names no schema"))?;
         let unknown = || place.error(format_args!("the registry has no schema {name}"));
-        let codec = self.codec(name).await?.ok_or_else(unknown)?;
-        let path = match codec.version.schema.format {
+        let Place(part, record) = place;
+        let key = Use {
+            schema: name,
+            topic: Arc::clone(&record.topic),
+            part,
+        };
+        let reading = match self.readings.get(&key) {
+            Some(known) => known,
+            None => self.prepare(key).await?.ok_or_else(unknown)?,
+        };
+        let path = match reading.codec.version.schema.format {
             SchemaFormat::Protobuf => {
                 read_path(&mut rest).ok_or_else(|| place.error("it names no message"))?
             }
@@ -141,15 +225,51 @@ impl SchemaReader {
         let data = if header.is_some() { bytes } else { rest };
         Ok(Framed {
             place,
-            codec,
+            reading,
             path,
             data,
         })
     }
 
+    async fn prepare(&self, key: Use) -> Result<Option<Arc<Reading>>> {
+        let Some(codec) = self.codec(key.schema).await? else {
+            return Ok(None);
+        };
+        let history = match (codec.avro(), &self.expected) {
+            (Ok(writer), None) => History::new(writer, self.versions(&key, &codec.version).await?),
+            _ => History::default(),
+        };
+        let reading = Reading {
+            codec,
+            expected: self.expected.clone(),
+            history,
+        };
+        Ok(Some(self.readings.insert(key, reading)))
+    }
+
+    /// Returns the Avro schemas of the subject that has the writer's, beginning with the newest.
+    async fn versions(&self, key: &Use, writer: &SchemaVersion) -> Result<Vec<Arc<Avro>>> {
+        let usual = format!("{}-{}", key.topic, key.part);
+        let listed = match self.registry.versions(Some(&usual)).await {
+            Ok(listed) if listed.iter().any(|it| it.id == writer.id) => listed,
+            Err(error) if error.is_retryable() => return Err(error),
+            _ => self.registry.versions(Some(&writer.subject)).await?,
+        };
+        let mut versions = Vec::new();
+        for version in listed.iter().rev() {
+            match self.codec(Name::Id(version.id)).await {
+                Ok(codec) => versions.extend(codec.and_then(|it| it.avro().ok().cloned())),
+                Err(error) if error.is_retryable() => return Err(error),
+                // No program of this client has the types of a version that it cannot use.
+                Err(_) => {}
+            }
+        }
+        Ok(versions)
+    }
+
     async fn codec(&self, name: Name) -> Result<Option<Arc<Codec>>> {
-        if let Some(known) = self.codecs.lock().get(&name) {
-            return Ok(Some(Arc::clone(known)));
+        if let Some(known) = self.codecs.get(&name) {
+            return Ok(Some(known));
         }
         let found = match name {
             Name::Id(id) => self.registry.by_id(id).await?,
@@ -158,13 +278,8 @@ impl SchemaReader {
         let Some(version) = found else {
             return Ok(None);
         };
-        let codec = Arc::new(Codec::load(&self.registry, version).await?);
-        let mut codecs = self.codecs.lock();
-        if codecs.len() >= MAX_CACHED_SCHEMAS {
-            codecs.clear();
-        }
-        codecs.insert(name, Arc::clone(&codec));
-        Ok(Some(codec))
+        let codec = Codec::load(&self.registry, version).await?;
+        Ok(Some(self.codecs.insert(name, codec)))
     }
 }
 
@@ -186,10 +301,16 @@ fn read_path(bytes: &mut &[u8]) -> Option<Vec<u32>> {
 impl<'a> Framed<'a> {
     /// Returns the schema with which the data was written.
     pub fn schema(&self) -> &SchemaVersion {
-        &self.codec.version
+        &self.reading.codec.version
+    }
+
+    /// Returns the full name of a Protobuf message, such as `shop.OrderPaid`.
+    pub fn message_name(&self) -> Option<&str> {
+        self.reading.codec.protobuf().ok()?.name(&self.path)
     }
 
     /// Returns the position of a Protobuf message in its schema. It is empty for other formats.
+    /// Another version of the schema can have the message at another position.
     pub fn message_path(&self) -> &[u32] {
         &self.path
     }
@@ -199,30 +320,19 @@ impl<'a> Framed<'a> {
         self.data
     }
 
-    /// Decodes Avro. Fields are matched by name, so `T` can omit some. A field that older versions
-    /// lack must be an `Option` or have `#[serde(default)]`.
+    /// Decodes Avro. Fields, the branches of unions and symbols are matched by name, so `T` can
+    /// omit fields. Aliases and defaults are those of the [reader's](SchemaReader::with_schema)
+    /// schema, or else of the subject's versions.
     ///
     /// # Errors
     /// Returns an error if the schema has another format, or if the data is not a `T`.
     pub fn avro<T: DeserializeOwned>(&self) -> Result<T, DecodeError> {
-        apache_avro::from_value(&self.avro_value()?).map_err(|it| self.place.error(it))
-    }
-
-    fn avro_value(&self) -> Result<Value, DecodeError> {
-        let (schema, names) = self.codec.avro().map_err(|it| self.place.error(it))?;
-        // Confluent's serializers write such a value without its length.
-        if matches!(schema, AvroSchema::Bytes) {
-            return Ok(Value::Bytes(self.data.into()));
-        }
-        let mut rest = self.data;
-        let reader = GenericDatumReader::builder(schema)
-            .resolved_writer_schemata(names)
-            .build();
-        let value = reader.and_then(|it| it.read_value(&mut rest));
-        match (value.map_err(|it| self.place.error(it))?, rest.len()) {
-            (value, 0) => Ok(value),
-            (_, left) => Err(self.place.error(format_args!("{left} bytes follow it"))),
-        }
+        let reading = &self.reading;
+        let value = reading.codec.avro().and_then(|writer| {
+            let expected = reading.expected.as_ref().unwrap_or(writer);
+            writer.read(self.data, expected, &reading.history)
+        });
+        value.map_err(|it| self.place.error(it))
     }
 
     /// Decodes JSON.
@@ -230,22 +340,22 @@ impl<'a> Framed<'a> {
     /// # Errors
     /// Returns an error if the schema has another format, or if the data is not a `T`.
     pub fn json<T: serde::Deserialize<'a>>(&self) -> Result<T, DecodeError> {
-        self.require(SchemaFormat::Json)?;
+        self.reading
+            .codec
+            .json()
+            .map_err(|it| self.place.error(it))?;
         serde_json::from_slice(self.data).map_err(|it| self.place.error(it))
     }
 
-    /// Decodes a message. If a topic has several types, check the [path](Self::message_path) first.
+    /// Decodes a message. If a topic has several types, check its [name](Self::message_name) first.
     ///
     /// # Errors
-    /// Returns an error if the schema has another format, or if the data is not an `M`.
+    /// Returns an error if the schema has another format, or if the data is not an `M`. That
+    /// includes an `M` with the name of another message of the schema.
     pub fn protobuf<M: prost::Message + Default>(&self) -> Result<M, DecodeError> {
-        self.require(SchemaFormat::Protobuf)?;
+        let messages = self.reading.codec.protobuf();
+        let fits = messages.and_then(|it| it.require::<M>(&self.path));
+        fits.map_err(|it| self.place.error(it))?;
         M::decode(self.data).map_err(|it| self.place.error(it))
-    }
-
-    fn require(&self, format: SchemaFormat) -> Result<(), DecodeError> {
-        self.codec
-            .require(format)
-            .map_err(|it| self.place.error(it))
     }
 }

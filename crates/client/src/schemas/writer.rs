@@ -2,15 +2,10 @@
 
 use std::{fmt::Display, sync::Arc};
 
-use apache_avro::{Schema as AvroSchema, writer::datum::GenericDatumWriter};
-use prost::encoding::{decode_varint, encode_varint};
+use prost::encoding::encode_varint;
 use serde::Serialize;
 
-use super::{
-    codec::Codec,
-    registry::SchemaRegistry,
-    schema::{SchemaFormat, SchemaVersion},
-};
+use super::{codec::Codec, registry::SchemaRegistry, schema::SchemaVersion};
 use crate::error::{Error, Result};
 
 /// Encodes keys or values as a zero byte, the id of their schema and the data. It makes no calls.
@@ -36,22 +31,12 @@ impl SchemaWriter {
     /// Encodes a value with an Avro schema.
     ///
     /// # Errors
-    /// Returns an error if the schema has another format, or if the value does not match it.
+    /// Returns an error if the schema has another format, or if the value does not match it. The
+    /// variants of an enum need the order of their union.
     pub fn avro(&self, value: &impl Serialize) -> Result<Vec<u8>> {
-        let mut bytes = self.prefix(SchemaFormat::Avro)?;
-        let start = bytes.len();
-        let (schema, names) = self.codec.avro().map_err(|it| self.refusal(it))?;
-        let writer = GenericDatumWriter::builder(schema)
-            .resolved_schemata(names)
-            .build();
-        let written = writer.and_then(|it| it.write_ser(&mut bytes, value));
+        let mut bytes = self.prefix();
+        let written = self.codec.avro().and_then(|it| it.write(value, &mut bytes));
         written.map_err(|it| self.refusal(it))?;
-        // Confluent's serializers write such a value without its length.
-        if matches!(schema, AvroSchema::Bytes) {
-            let mut data = &bytes[start..];
-            decode_varint(&mut data).map_err(|it| self.refusal(it))?;
-            return Ok([&bytes[..start], data].concat());
-        }
         Ok(bytes)
     }
 
@@ -60,7 +45,8 @@ impl SchemaWriter {
     /// # Errors
     /// Returns an error if the schema has another format, or if JSON cannot represent the value.
     pub fn json(&self, value: &impl Serialize) -> Result<Vec<u8>> {
-        let mut bytes = self.prefix(SchemaFormat::Json)?;
+        self.codec.json().map_err(|it| self.refusal(it))?;
+        let mut bytes = self.prefix();
         serde_json::to_writer(&mut bytes, value).map_err(|it| self.refusal(it))?;
         Ok(bytes)
     }
@@ -69,9 +55,12 @@ impl SchemaWriter {
     /// message, and `[1, 0]` is the first one that is nested in the second.
     ///
     /// # Errors
-    /// Returns an error if the schema has another format.
-    pub fn protobuf(&self, path: &[u32], message: &impl prost::Message) -> Result<Vec<u8>> {
-        let mut bytes = self.prefix(SchemaFormat::Protobuf)?;
+    /// Returns an error if the schema has another format, or if `M` has the name of another of its
+    /// messages.
+    pub fn protobuf<M: prost::Message>(&self, path: &[u32], message: &M) -> Result<Vec<u8>> {
+        let fits = self.codec.protobuf().and_then(|it| it.require::<M>(path));
+        fits.map_err(|it| self.refusal(it))?;
+        let mut bytes = self.prefix();
         // The first message has the empty path. All numbers are in ZigZag form.
         let path = if path == [0] { &[] } else { path };
         encode_varint(2 * path.len() as u64, &mut bytes);
@@ -82,11 +71,10 @@ impl SchemaWriter {
         Ok(bytes)
     }
 
-    fn prefix(&self, format: SchemaFormat) -> Result<Vec<u8>> {
-        self.codec.require(format).map_err(|it| self.refusal(it))?;
+    fn prefix(&self) -> Vec<u8> {
         let mut bytes = vec![0];
         bytes.extend(self.codec.version.id.to_be_bytes());
-        Ok(bytes)
+        bytes
     }
 
     fn refusal(&self, problem: impl Display) -> Error {

@@ -14,6 +14,9 @@ struct Money {
     cents: i64,
 }
 
+#[derive(Clone, PartialEq, prost::Message)]
+struct First {}
+
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 struct Order {
     id: i32,
@@ -88,6 +91,7 @@ async fn values_have_the_bytes_of_other_serializers_and_are_read_again() -> Resu
     let guid = u128::from_str_radix(&version.guid.replace('-', ""), 16)?;
     let writer = registry.writer(version).await?;
     assert_eq!(writer.protobuf(&[0], &())?, [0, 0, 0, 0, 4, 0]);
+    assert!(writer.protobuf(&[0], &money).is_err());
     let header = [&[1], &guid.to_be_bytes()[..], &[2, 2]].concat();
     let headers = [("__value_schema_id", Some(&header[..]))];
     for record in [
@@ -100,6 +104,9 @@ async fn values_have_the_bytes_of_other_serializers_and_are_read_again() -> Resu
     ] {
         let value = reader.value(&record).await?;
         assert_eq!(value.message_path(), [1]);
+        assert_eq!(value.message_name(), Some("Money"));
+        let error = value.protobuf::<First>().unwrap_err().to_string();
+        assert!(error.contains("names the message Money"), "{error}");
         assert_eq!(value.protobuf::<Money>()?, money);
     }
     assert_eq!(
@@ -112,5 +119,36 @@ async fn values_have_the_bytes_of_other_serializers_and_are_read_again() -> Resu
         .await
         .unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("no schema 99"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn an_old_record_follows_the_aliases_of_the_subject_of_its_topic() -> Result<()> {
+    #[derive(Debug, PartialEq, Deserialize)]
+    struct Amount {
+        #[serde(default)]
+        amount: i64,
+    }
+    let site = Site::start()?;
+    site.ok("topic create t")?;
+    let client = Client::connect(site.broker.grpc()).await?;
+    let registry = client.schemas();
+    let old = Schema::new(SchemaFormat::Avro, MONEY);
+    let renamed = r#"{"type": "record", "name": "Money", "fields": [
+        {"name": "amount", "aliases": ["cents"], "type": "long", "default": 0}]}"#;
+    let new = Schema::new(SchemaFormat::Avro, renamed);
+    registry.register("another", &old).await?;
+    let version = registry.register("t-value", &old).await?;
+    let value = registry.writer(version).await?.avro(&Money { cents: 70 })?;
+    let record = store(&client, Record::new("t").value(value)).await?;
+
+    let early = registry.reader().with_schema(&new).await?;
+    assert_eq!(
+        early.value(&record).await?.avro(),
+        Ok(Amount { amount: 70 })
+    );
+    registry.register("t-value", &new).await?;
+    let read = registry.reader().value(&record).await?.avro();
+    assert_eq!(read, Ok(Amount { amount: 70 }));
     Ok(())
 }
