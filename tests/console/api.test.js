@@ -46,12 +46,13 @@ test("a group continues after its committed cursor, and a reader can wait", asyn
   assert.equal((await node.api("GET", "/topics/polled/records?group=script")).records.length, 1);
 });
 
-test("a group that retention has overtaken continues in every partition", async () => {
+test("a group that retention has overtaken fails, or continues in every partition", async () => {
   await node.api("POST", "/topics", { name: "expired", partitions: 2 });
   await node.produce("expired", range(400, (n) => ({ partition: n % 2, value: `${n}` })));
   await node.api("POST", "/groups/late/offsets", { topic: "expired", to: "1" });
   node.sh("for p in 0 1; do quipu topic delete-records expired --partition $p --before 5; done");
-  let page = await node.api("GET", "/topics/expired/records?group=late&limit=1");
+  await assert.rejects(node.api("GET", "/topics/expired/records?group=late"), /skip_deleted=true/);
+  let page = await node.api("GET", "/topics/expired/records?group=late&limit=1&skip_deleted=true");
   assert.equal(page.records[0].offset, 5);
   // The order of the partitions is random. One of them is left out with a probability of 2^-59.
   for (let poll = 0; poll < 59; poll++) page = await node.api("GET", `/topics/expired/records?limit=1&cursor=${page.cursor}`);

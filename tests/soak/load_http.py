@@ -46,7 +46,7 @@ def consume(worker):
 def consume_late(worker):
     while True:
         # The writer takes five numbers in a second, and the topic has one partition.
-        position = int(cursor.get("cursor", "0:0").partition(":")[2])
+        position = int(cursor.get("cursor", "0:0").partition("@")[0].partition(":")[2])
         if worker.is_ending() or worker.next - position > 5 * EVICTED_AGE + 50:
             with Web(worker.port("http")) as web:
                 read_page(worker, web)

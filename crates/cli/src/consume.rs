@@ -165,6 +165,7 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let rest = rest
         .map(|(partition, end)| Assignment::new(&args.topic, partition, StartOffset::Offset(end)));
     consumer.assign(rest.collect::<Vec<_>>()).await?;
+    args.follow_topic(&mut consumer)?;
     let batches = stream::try_unfold(
         (consumer, selector),
         |(mut consumer, mut selector)| async move {

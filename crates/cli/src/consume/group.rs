@@ -55,13 +55,7 @@ pub(super) async fn run(
     )
     .await;
     let closed = consumer.close().await;
-    read.map_err(|error| match error.downcast_ref::<quipu_client::Error>() {
-        Some(cause) if cause.is(quipu_client::ErrorReason::OffsetOutOfRange) => anyhow::anyhow!(
-            "{cause}: continue at the nearest offset with `quipu group reset-offsets {group} --topic {} --shift-by 0`, or choose one with --to",
-            args.topic
-        ),
-        _ => error,
-    })?;
+    read?;
     Ok(closed?)
 }
 

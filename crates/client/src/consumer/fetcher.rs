@@ -3,6 +3,7 @@
 
 use std::{
     collections::HashMap,
+    convert::Infallible,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -10,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use parking_lot::Mutex;
-use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::BatchHeader};
+use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::BatchHeader, shell_word};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
@@ -48,6 +49,9 @@ const MAX_STALL: Duration = Duration::from_secs(1);
 /// unable to reach the replica in its rack.
 const MAX_ATTEMPTS_IN_RACK: u32 = 5;
 
+/// A stream sends nothing before its first batch. After this time, a lookup gives the lag.
+const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(100);
+
 const TOPIC_ID: &str = "quipu-topic-id";
 
 /// The connections of one consumer. They are not shared with other users of the client, because
@@ -83,9 +87,9 @@ pub(super) struct Fetcher {
     pub(super) position: Offset,
     /// The offset at which to stop.
     pub(super) end: Option<Offset>,
-    /// Whether to wait for a topic or partition that a broker does not know, instead of reporting
-    /// the error.
-    pub(super) awaits_partition: bool,
+    /// The group of a member. It waits for a topic or partition that a broker does not know,
+    /// instead of reporting the error.
+    pub(super) group: Option<Arc<str>>,
     pub(super) outage: Outage,
     pub(super) warnings: Arc<OutageWarnings>,
     pub(super) counters: Arc<FetchCounters>,
@@ -204,7 +208,7 @@ impl Fetcher {
     fn may_appear(&self, error: &Error) -> bool {
         let is_unknown =
             error.is(ErrorReason::UnknownTopic) || error.is(ErrorReason::UnknownPartition);
-        self.awaits_partition && is_unknown
+        self.group.is_some() && is_unknown
     }
 
     fn is_finished(&self) -> bool {
@@ -267,6 +271,7 @@ impl Fetcher {
                     continue;
                 }
                 () = batches.closed() => return Ok(StreamEnd::Finished),
+                never = self.learn_end() => match never {},
             };
             let Some(Fetched {
                 response,
@@ -309,6 +314,29 @@ impl Fetcher {
         }
     }
 
+    /// Looks up the end of a partition whose streams have not told it.
+    async fn learn_end(&self) -> Infallible {
+        let is_known = self.readable_end.lock().is_some();
+        if !is_known {
+            sleep(FIRST_MESSAGE_WAIT).await;
+            let (at, isolation) = (OffsetSpec::Latest, self.config.isolation);
+            let (topic, freshness) = (&*self.topic, Freshness::MayBeStale);
+            let lookup = list_offset(
+                &self.cluster,
+                topic,
+                self.partition,
+                at,
+                isolation,
+                freshness,
+            );
+            // After an error, the next message or the next stream gives the end.
+            if let Ok(found) = lookup.await {
+                *self.readable_end.lock() = Some(found.offset);
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Fails if a stream reads another topic than the one to which the position belongs.
     fn check_topic_id(&self, headers: &HeaderMap) -> Result<()> {
         let header = headers.get(TOPIC_ID).and_then(|it| it.to_str().ok());
@@ -317,7 +345,7 @@ impl Fetcher {
         };
         // A group member takes the id only from its assignment. If it took a wrong one from a
         // stream, it would retry forever.
-        let known = match self.awaits_partition {
+        let known = match self.group.is_some() {
             true => self.topic_id.get(),
             false => Some(self.topic_id.get_or_init(|| id)),
         };
@@ -389,7 +417,7 @@ impl Fetcher {
         error: Error,
     ) -> Result<()> {
         let at = match self.config.offset_reset {
-            OffsetReset::Fail => return Err(error),
+            OffsetReset::Fail => return Err(self.with_advice(error)),
             OffsetReset::Earliest => OffsetSpec::Earliest,
             OffsetReset::Latest => OffsetSpec::Latest,
         };
@@ -422,6 +450,19 @@ impl Fetcher {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Tells a group how to continue after an offset that is out of range.
+    fn with_advice(&self, error: Error) -> Error {
+        let Some(group) = &self.group else {
+            return error;
+        };
+        let message = format!(
+            "{error}: to continue at the nearest offset, stop the group and run `quipu group reset-offsets {} --topic {} --shift-by 0`",
+            shell_word(group),
+            self.topic
+        );
+        Error::refused(ErrorReason::OffsetOutOfRange, message)
     }
 
     fn channel(&self, address: &str) -> Result<Arc<BrokerChannel>> {

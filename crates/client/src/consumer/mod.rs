@@ -5,8 +5,10 @@
 //! processes or to resume after a restart, use [`groups`](crate::groups).
 
 mod buffer;
+mod caught_up;
 mod config;
 mod fetcher;
+mod following;
 mod outage;
 mod partition;
 mod record;
@@ -28,11 +30,16 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use quipu_model::{Offset, TopicId, batch::Record as StoredRecord};
-use tokio::{sync::mpsc, task::coop};
+use tokio::{
+    sync::{mpsc, watch},
+    task::coop,
+};
 
 use self::{
     buffer::Buffer,
+    caught_up::Reached,
     fetcher::{ConnectionPool, Fetcher},
+    following::FollowedTopic,
     outage::Outage,
     partition::{AssignedPartition, FetchTask},
     statistics::FetchCounters,
@@ -105,9 +112,12 @@ pub struct Consumer {
     connections: Arc<ConnectionPool>,
     buffer: Arc<Buffer>,
     config: ConsumerConfig,
-    /// Whether to wait for topics and partitions that a broker does not know.
-    awaits_partitions: bool,
+    /// The group of a member, which waits for topics and partitions that a broker does not know.
+    group: Option<Arc<str>>,
     partitions: Vec<AssignedPartition>,
+    followed: Vec<FollowedTopic>,
+    /// The positions for the futures of [`Consumer::caught_up`].
+    reached: watch::Sender<Reached>,
     topic_ids: TopicIds,
     /// The partition to poll first, so that each gets its turn.
     next_partition: usize,
@@ -139,8 +149,10 @@ impl Consumer {
             connections: Arc::default(),
             buffer: Arc::default(),
             config,
-            awaits_partitions: false,
+            group: None,
             partitions: Vec::new(),
+            followed: Vec::new(),
+            reached: watch::Sender::new(Reached::new()),
             topic_ids: TopicIds::default(),
             next_partition: 0,
             current: None,
@@ -155,9 +167,13 @@ impl Consumer {
     /// Creates a consumer for a group member. The coordinator assigns only partitions that exist,
     /// so a broker that does not know one of them will learn of it, unless the partition was
     /// deleted. In that case, the coordinator removes it from the assignment.
-    pub(crate) fn for_group_member(cluster: Arc<Cluster>, config: ConsumerConfig) -> Self {
+    pub(crate) fn for_group_member(
+        cluster: Arc<Cluster>,
+        group: &str,
+        config: ConsumerConfig,
+    ) -> Self {
         Self {
-            awaits_partitions: true,
+            group: Some(group.into()),
             ..Self::new(cluster, config)
         }
     }
@@ -225,6 +241,7 @@ impl Consumer {
             }
             self.partitions = partitions;
             self.topic_ids = topic_ids;
+            self.followed.clear();
             self.next_partition = 0;
             self.current = None;
             Ok(())
@@ -262,7 +279,7 @@ impl Consumer {
     /// Returns an error if the partition is not assigned or its leader does not respond.
     pub async fn seek(&mut self, topic: &str, partition: u32, start: StartOffset) -> Result<()> {
         let mut topic_id = Arc::clone(&self.assigned(topic, partition)?.topic_id);
-        if !self.awaits_partitions {
+        if self.group.is_none() {
             topic_id = self.topic_ids.get(&self.cluster, topic).await;
         }
         let position = self.resolve_start(topic, partition, start).await?;
@@ -372,6 +389,10 @@ impl Consumer {
         self.remove(&topic, partition);
         let mut assigned = AssignedPartition::new(topic, partition, position, None);
         assigned.topic_id = Arc::new(topic_id.map_or_else(OnceLock::new, OnceLock::from));
+        self.start_reading(assigned);
+    }
+
+    fn start_reading(&mut self, mut assigned: AssignedPartition) {
         self.buffer.set_partitions(self.partitions.len() + 1);
         assigned.fetch_task = self.spawn_fetch_task(&assigned);
         self.partitions.push(assigned);
@@ -393,6 +414,13 @@ impl Consumer {
     }
 
     fn poll_batch(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<CurrentBatch>>> {
+        self.poll_new_partitions(cx);
+        let polled = self.poll_partitions(cx);
+        self.publish_positions();
+        polled
+    }
+
+    fn poll_partitions(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<CurrentBatch>>> {
         let count = self.partitions.len();
         let mut pending = false;
         for step in 0..count {
@@ -460,7 +488,7 @@ impl Consumer {
     /// Starts a task that reads the partition from its position. Returns `None` if the end is
     /// already reached.
     fn spawn_fetch_task(&self, assigned: &AssignedPartition) -> Option<FetchTask> {
-        if assigned.end.is_some_and(|end| assigned.position >= end) {
+        if assigned.is_at_end() {
             return None;
         }
         let fetcher = Fetcher {
@@ -473,7 +501,7 @@ impl Consumer {
             partition: assigned.partition,
             position: assigned.position,
             end: assigned.end,
-            awaits_partition: self.awaits_partitions,
+            group: self.group.clone(),
             outage: Outage::default(),
             warnings: Arc::clone(&self.warnings),
             counters: Arc::clone(&self.counters),

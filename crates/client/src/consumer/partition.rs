@@ -42,6 +42,8 @@ pub(super) struct AssignedPartition {
     pub(super) skipped: Option<Range<Offset>>,
     /// The end of the readable records, as the fetcher has last received it.
     pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
+    /// The error that has stopped the partition.
+    failure: Option<Error>,
 }
 
 #[derive(Debug)]
@@ -76,6 +78,7 @@ impl AssignedPartition {
             fetched_to: position,
             skipped: None,
             readable_end: Arc::default(),
+            failure: None,
         }
     }
 
@@ -83,8 +86,22 @@ impl AssignedPartition {
         (Arc::clone(&self.topic), self.partition)
     }
 
+    /// Returns the position, or `None` at the end of a range.
+    pub(super) fn reached(&self) -> Result<Option<Offset>> {
+        match &self.failure {
+            Some(error) => Err(error.clone()),
+            None => Ok((!self.is_at_end()).then_some(self.position)),
+        }
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.end.is_some_and(|end| self.position >= end)
+    }
+
     pub(super) fn progress(&self) -> PartitionProgress {
-        let end = *self.readable_end.lock();
+        let known = *self.readable_end.lock();
+        // No broker is asked about an empty range.
+        let end = known.or(self.end.filter(|_| self.is_at_end()));
         PartitionProgress {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
@@ -96,6 +113,7 @@ impl AssignedPartition {
     /// Stops the fetcher and discards what it has fetched.
     pub(super) fn stop_fetching(&mut self) {
         self.fetch_task = None;
+        self.failure = None;
         self.batches.clear();
         self.space = None;
         self.fetched_to = self.position;
@@ -130,6 +148,7 @@ impl AssignedPartition {
                     Ok(records) => return Poll::Ready(Some(Ok(records))),
                     Err(error) => {
                         self.stop_fetching();
+                        self.failure = Some(error.clone());
                         return Poll::Ready(Some(Err(error)));
                     }
                 }
@@ -154,6 +173,7 @@ impl AssignedPartition {
                 }
                 Some(Err(error)) => {
                     self.fetch_task = None;
+                    self.failure = Some(error.clone());
                     return Poll::Ready(Some(Err(error)));
                 }
                 None => self.fetch_task = None,

@@ -37,7 +37,7 @@ pub struct PartitionProgress {
     /// The offset at which the consumer continues.
     pub position: Offset,
     /// The number of offsets from the position to the end of the readable records, or `None` until
-    /// a broker has sent a message for the partition.
+    /// a broker has answered. That needs no record, and no read by the application.
     ///
     /// The end is that of the broker's last message. The lag therefore does not grow while the
     /// application reads nothing. [`Monitor`](crate::Monitor) reports the lag of a group as the

@@ -4,7 +4,7 @@ use std::{error, fmt, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 
-use crate::{ConsumerConfig, OffsetReset, Result, StartOffset, error::Error};
+use crate::{ConsumerConfig, Result, StartOffset, error::Error};
 
 /// A topic and the number of a partition.
 pub type TopicPartition = (Arc<str>, u32);
@@ -130,9 +130,8 @@ pub struct GroupConfig {
     /// After this time, the member leaves its partitions to others until the application reads
     /// again. This protects the group from an application that hangs.
     pub max_poll_interval: Duration,
-    /// How records are read. Here, [`offset_reset`](ConsumerConfig::offset_reset) is
-    /// [`OffsetReset::Earliest`] by default: if the next records were deleted, the group continues
-    /// with the first retained one.
+    /// How records are read. If unread ones were deleted, their partition fails, unless
+    /// [`offset_reset`](ConsumerConfig::offset_reset) says otherwise.
     pub consumer: ConsumerConfig,
     /// Receives notifications about assigned and removed partitions. Default: none.
     pub listener: Option<Arc<dyn RebalanceListener>>,
@@ -154,10 +153,7 @@ impl GroupConfig {
             session_timeout: Duration::from_secs(15),
             rebalance_timeout: Duration::from_secs(300),
             max_poll_interval: Duration::from_secs(300),
-            consumer: ConsumerConfig {
-                offset_reset: OffsetReset::Earliest,
-                ..ConsumerConfig::default()
-            },
+            consumer: ConsumerConfig::default(),
             listener: None,
         }
     }

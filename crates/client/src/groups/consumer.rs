@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use futures::{Stream, StreamExt};
+use futures::{Stream, StreamExt, future::BoxFuture};
 use quipu_model::Offset;
 use tokio::{
     sync::mpsc,
@@ -113,7 +113,11 @@ impl GroupConsumer {
         let progress = Arc::new(progress);
         let (event_sender, events) = mpsc::unbounded_channel();
         let (commands, command_receiver) = mpsc::unbounded_channel();
-        let consumer = Consumer::for_group_member(Arc::clone(&cluster), config.consumer.clone());
+        let consumer = Consumer::for_group_member(
+            Arc::clone(&cluster),
+            &config.group,
+            config.consumer.clone(),
+        );
         let config = Arc::new(config);
         tokio::spawn(warn_missing_topics(
             Arc::clone(&cluster),
@@ -174,6 +178,13 @@ impl GroupConsumer {
     /// if the partition is not assigned.
     pub fn position(&self, topic: &str, partition: u32) -> Option<Offset> {
         self.consumer.position(topic, partition)
+    }
+
+    /// Like [`Consumer::caught_up`], once the member has joined. It covers the partitions that the
+    /// group has given this member by then.
+    pub fn caught_up(&self) -> BoxFuture<'static, Result<()>> {
+        self.consumer
+            .caught_up_with(self.progress.granted.subscribe())
     }
 
     /// Returns the counters of this member, and its lag in each assigned partition. This sends no

@@ -1,5 +1,6 @@
 //! Runs the same reads through each protocol.
 
+mod complete;
 mod figures;
 mod protocols;
 mod stalls;

@@ -86,7 +86,7 @@ pub(super) async fn set_offsets(
         topic_id,
     } = parse_body(&body)?;
     let topic = visit.client().operations().resolve_topic(&topic).await?;
-    let targets: Cursor = match (to, cursor) {
+    let targets: Cursor = match (to, cursor.as_deref()) {
         (Some(to), None) => offsets::resolve(&visit, &topic, None, to.parse()?).await?,
         (None, Some(cursor)) => cursor.parse().map_err(Error::invalid)?,
         _ => {
@@ -95,8 +95,12 @@ pub(super) async fn set_offsets(
             ));
         }
     };
-    if let Some(id) = topic_id.as_deref() {
-        Cursor::topic_id(&visit.admin(), &topic, Some(id)).await?;
+    let ids = [
+        cursor.as_deref().and_then(Cursor::id_in),
+        topic_id.as_deref(),
+    ];
+    if ids != [None, None] {
+        Cursor::topic_id(&visit.admin(), &topic, &ids).await?;
     }
     targets.check(&visit.admin(), &topic).await?;
     let plan = offsets::compare(&visit, &group, &topic, &targets).await?;

@@ -35,9 +35,11 @@ const ENCODING_PARAMETERS: [&str; 7] = [
 
 pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let admin = visit.admin();
-    let id = records::Cursor::topic_id(&admin, &topic, visit.params.get("topic_id")).await?;
+    let in_cursor = visit.params.get("cursor").and_then(records::Cursor::id_in);
+    let ids = [in_cursor, visit.params.get("topic_id")];
+    let id = records::Cursor::topic_id(&admin, &topic, &ids).await?;
     let (records, cursor) = records::consume(&visit, &topic).await?;
-    reply(json!({ "records": records, "cursor": cursor.to_string(), "topic_id": id }))
+    reply(json!({ "records": records, "cursor": format!("{cursor}@{id}"), "topic_id": id }))
 }
 
 pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {

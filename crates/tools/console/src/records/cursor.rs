@@ -14,7 +14,7 @@ use crate::{
 const MAX_PARTITIONS: usize = 1000;
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
-/// An offset for each partition. Its text is `0:17,1:4`.
+/// An offset for each partition. Its text is `0:17,1:4`, which `@` and a topic's id can follow.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cursor(pub(crate) BTreeMap<u32, Offset>);
 
@@ -69,7 +69,7 @@ impl Cursor {
     pub(crate) async fn topic_id(
         admin: &Admin,
         topic: &str,
-        expected: Option<&str>,
+        expected: &[Option<&str>],
     ) -> Result<String> {
         let id = admin
             .describe_topic(topic)
@@ -77,12 +77,17 @@ impl Cursor {
             .topic
             .unwrap_or_default()
             .id;
-        if expected.is_some_and(|it| it != id) {
+        if expected.iter().flatten().any(|it| *it != id) {
             return Err(Error::not_found(format_args!(
-                "the topic with this topic_id was deleted, and {topic:?} has the id {id}: start without the cursor"
+                "the topic of this cursor or topic_id was deleted, and {topic:?} has the id {id}: start without the cursor"
             )));
         }
         Ok(id)
+    }
+
+    /// Returns the topic's id in the text of a cursor.
+    pub(crate) fn id_in(text: &str) -> Option<&str> {
+        Some(text.split_once('@')?.1)
     }
 
     pub(crate) fn get(&self, partition: u32) -> Option<Offset> {
@@ -110,6 +115,7 @@ impl FromStr for Cursor {
             let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
             Some((partition.parse().ok()?, Offset::new(offset)))
         };
+        let text = text.split_once('@').map_or(text, |(offsets, _)| offsets);
         let entries: Option<BTreeMap<_, _>> = text.split(',').map(entry).collect();
         let entries = entries.filter(|entries| entries.len() <= MAX_PARTITIONS);
         let expected = || "use the cursor of an earlier response, such as 0:17,1:4".to_owned();

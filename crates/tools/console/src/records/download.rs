@@ -45,7 +45,7 @@ pub(crate) async fn download(
         Filter::new(params)?,
         Cursor::partitions(&visit, &topic).await?,
     );
-    let topic_id = Cursor::topic_id(&admin, &topic, None).await?;
+    let topic_id = Cursor::topic_id(&admin, &topic, &[]).await?;
     let resolve = |position| Cursor::resolve(&admin, &topic, &partitions, position);
     let start = resolve(params.parse("from")?.unwrap_or(StartOffset::Earliest)).await?;
     let before = resolve(params.parse("before")?.unwrap_or(StartOffset::Latest)).await?;
@@ -86,7 +86,7 @@ impl Download {
         };
         let visit = self.visit.clone();
         let _turn = visit.reader().await?;
-        Cursor::topic_id(&visit.admin(), &self.topic, Some(&self.topic_id)).await?;
+        Cursor::topic_id(&visit.admin(), &self.topic, &[Some(self.topic_id.as_str())]).await?;
         run_in_background(Box::pin(self.read(range)))
             .await
             .map(Some)

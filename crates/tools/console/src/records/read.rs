@@ -90,15 +90,12 @@ async fn starting_cursor(visit: &Visit, topic: &str, partitions: &[u32]) -> Resu
             Err(error) if error.is(ErrorReason::UnknownGroup) => Vec::new(),
             committed => committed?,
         };
-        // Like a Kafka consumer, a group continues after records that retention has deleted.
-        let first =
-            Cursor::resolve(&visit.admin(), topic, partitions, StartOffset::Earliest).await?;
         for it in committed.iter().filter(|offset| offset.topic == topic) {
-            let offset = it.offset.max(first.get(it.partition).unwrap_or(it.offset));
-            cursor.0.entry(it.partition).or_insert(offset);
+            cursor.0.entry(it.partition).or_insert(it.offset);
         }
     }
     cursor.0.retain(|number, _| partitions.contains(number));
+    check_deleted(visit, topic, &mut cursor).await?;
     let mut others = partitions.to_vec();
     others.retain(|partition| cursor.get(*partition).is_none());
     let from = visit.params.parse("from")?.unwrap_or(StartOffset::Earliest);
@@ -116,6 +113,24 @@ async fn starting_cursor(visit: &Visit, topic: &str, partitions: &[u32]) -> Resu
     let others = Cursor::resolve(&visit.admin(), topic, &others, from).await?;
     cursor.0.extend(others.0);
     Ok(cursor)
+}
+
+/// Fails if records after the cursor were deleted. With `skip_deleted`, the cursor passes them.
+async fn check_deleted(visit: &Visit, topic: &str, cursor: &mut Cursor) -> Result<()> {
+    let skips = visit.params.flag("skip_deleted")?;
+    let partitions: Vec<u32> = cursor.0.keys().copied().collect();
+    let firsts = Cursor::resolve(&visit.admin(), topic, &partitions, StartOffset::Earliest).await?;
+    for (partition, offset) in &mut cursor.0 {
+        let first = firsts.get(*partition).unwrap_or(*offset);
+        if *offset < first && !skips {
+            return Err(Error::invalid(format_args!(
+                "the offsets {offset} to {} of partition {partition} of topic {topic:?} were deleted before they were read: use skip_deleted=true to continue without them",
+                first.get() - 1
+            )));
+        }
+        *offset = first.max(*offset);
+    }
+    Ok(())
 }
 
 /// Reads one partition after another. Each gets at least an equal share of the remaining records.

@@ -41,12 +41,21 @@ impl ReadArgs {
         })
     }
 
+    /// Lets a read of a whole topic without an end take up the partitions that are added to it.
+    pub fn follow_topic(&self, consumer: &mut Consumer) -> Result<()> {
+        if self.follow && self.to.is_none() && self.partition.is_empty() {
+            consumer.follow(&self.topic)?;
+        }
+        Ok(())
+    }
+
     async fn start(&self, client: &Client, partitions: &[u32]) -> Result<Order<'_>> {
         if !self.merge_by_time {
             let mut consumer = client.consumer(self.consumer_config());
             consumer
                 .assign(self.assignments(&client.admin(), partitions).await?)
                 .await?;
+            self.follow_topic(&mut consumer)?;
             return Ok(Order::Arrival(consumer));
         }
         let share = merge::share(partitions.len());
