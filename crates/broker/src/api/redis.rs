@@ -13,10 +13,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_metadata::{
-    BrokerError, Outcome, Provision, REDIS_LEVEL, Reason, Topic, Traffic, UPGRADE_ADVICE,
-    redis_stream,
-};
+use quipu_metadata::{BrokerError, Outcome, Provision, Reason, Topic, Traffic, redis_stream};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operation as Right};
 use quipu_node::Records;
 pub use quipu_streams::{
@@ -130,17 +127,6 @@ impl<'a> RedisCalls<'a> {
         self.session.unrestricted()
     }
 
-    fn check_supported(self) -> Result<(), BrokerError> {
-        self.services().node.check_ready()?;
-        match self.services().node.metadata.image().supports(REDIS_LEVEL) {
-            true => Ok(()),
-            false => Err(BrokerError::new(
-                Reason::UpgradeRequired,
-                format!("a node runs a version without Redis Streams: {UPGRADE_ADVICE}"),
-            )),
-        }
-    }
-
     fn known_topic(self, name: &TopicName) -> Option<Arc<Topic>> {
         let topic = self.services().node.metadata.image().topic(name).cloned();
         topic.filter(|it| self.only.is_none_or(|only| only.0 == it.id))
@@ -189,7 +175,7 @@ impl<'a> RedisCalls<'a> {
         name: &TopicName,
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
-        self.check_supported()?;
+        self.services().node.check_ready()?;
         let topic = match self.known_topic(name).filter(|it| !self.is_unclaimed(it)) {
             Some(topic) => topic,
             None => Box::pin(self.find_elsewhere(key, name, creates)).await?,

@@ -66,9 +66,8 @@ impl Command {
         Ok(command)
     }
 
-    /// # Errors
-    /// Returns the reply for the client if a word is longer than a value.
-    pub fn check_values(&self, limits: Limits) -> Result<(), Error> {
+    /// Fails if a word is longer than a value.
+    pub(crate) fn check_values(&self, limits: Limits) -> Result<(), Error> {
         let words = self.words.iter().filter(|_| !self.gives_back);
         limits.check_value("has", words.map(Bytes::len).max().unwrap_or(0) as u64)
     }

@@ -30,7 +30,7 @@ impl DueJobs {
         self.0 = self.0.saturating_sub(progress.pushed_elements());
     }
 
-    /// A leader of version 0.5.0 also reads a size, and whether a push may exceed it.
+    /// The format of release 0.6 and of stored outcomes has two more fields, which nothing uses.
     pub(crate) fn pack(self, out: &mut Packer) -> &mut Packer {
         let may_push = self.0 > 0;
         out.number(self.0 as u64).number(0).byte(may_push.into())

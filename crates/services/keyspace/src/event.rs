@@ -12,7 +12,7 @@ use crate::{
     messages::Message,
     record::{Entry, size_of_change},
     reply::Error,
-    store::{Change, Collection, Element, Journal, Key, Kind, Object, Place, Store, Text, Undo},
+    store::{Change, Collection, Element, Journal, Key, Kind, Object, Place, Store, Undo},
 };
 
 /// A unit of work is about one visit of a small element.
@@ -65,8 +65,6 @@ pub(crate) struct Event<'a> {
     pub(crate) store: &'a mut Store,
     pub(crate) host: &'a dyn Host,
     pub(crate) now: Now,
-    /// The token of a request without a number.
-    pub(crate) token: Option<u64>,
     pub(crate) last_message: u64,
     pub(crate) random: Cell<u64>,
     pub(crate) progress: Progress,
@@ -121,7 +119,7 @@ impl Event<'_> {
         let text = self
             .object(key)?
             .map(|it| it.text().ok_or_else(Error::wrong_type));
-        Ok(text.transpose()?.map(|it| it.bytes.clone()))
+        Ok(text.transpose()?.cloned())
     }
 
     /// A missing key has an empty collection.
@@ -201,8 +199,7 @@ impl Event<'_> {
         expires_ms: Option<i64>,
     ) -> Result<(), Error> {
         // A slice would keep the whole request in memory.
-        let (bytes, token) = (Bytes::copy_from_slice(value), self.token.unwrap_or(0));
-        self.change(key, Change::Set(Text { bytes, token }, expires_ms))
+        self.change(key, Change::Set(Bytes::copy_from_slice(value), expires_ms))
     }
 
     /// Sets a string, and keeps its expiry.

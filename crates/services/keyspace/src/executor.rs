@@ -14,7 +14,7 @@ use crate::{
     request::Step,
     scripts::Scripts,
     store::{DATABASES, Key},
-    table::{READS, REPEATS, Run, Spec},
+    table::{READS, Run, Spec},
     unreturned::{set_aside, with_expiry},
     watches::{Watch, Watches},
 };
@@ -23,14 +23,6 @@ use crate::{
 const SCRIPT_WORK: usize = 2000;
 
 pub(crate) struct Abort(pub(crate) Error);
-
-/// Returns the error for a write that version 0.4.0 could not read.
-pub(crate) fn needs_upgrade(name: &str) -> Error {
-    Error(format!(
-        "REFUSED this '{name}' needs feature level 11. Below it, a key is a string of database 0 \
-         and needs an expiry: finish the upgrade of the cluster, or use SET and add EX"
-    ))
-}
 
 pub(crate) struct Executor<'a> {
     pub(crate) event: Event<'a>,
@@ -86,11 +78,7 @@ impl Executor<'_> {
         for need in command.needs() {
             self.event.host.check(need)?;
         }
-        let spec = command.spec();
-        match self.event.token.is_some() && spec.writes() && !spec.has(REPEATS) {
-            true => Err(needs_upgrade(spec.name)),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     fn run(&mut self, command: &Command) -> Result<Reply, Abort> {

@@ -5,7 +5,9 @@ use crate::reply::Error;
 /// The limit for the records of a step with its reply, whatever the settings are.
 pub(crate) const MAX_STEP_BYTES: usize = 1 << 30;
 
-/// The limits that follow from the settings and the feature level of a cluster.
+const VALUE_SETTING: &str = "quipu.keyspace.max.value.bytes";
+
+/// The limits that follow from the settings of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// A string, an element or a message.
@@ -16,17 +18,11 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self::ONE_BATCH
+        Self::new(1 << 20, 0)
     }
 }
 
 impl Limits {
-    /// Version 0.5.0 needs each step in one batch.
-    pub const ONE_BATCH: Self = Self {
-        value_bytes: 1 << 20,
-        step_bytes: 12 << 20,
-    };
-
     /// A step can write all that the keyspace holds, and return it.
     pub fn new(value_bytes: usize, keyspace_bytes: usize) -> Self {
         let bytes = keyspace_bytes.max(2 * value_bytes);
@@ -66,17 +62,10 @@ impl Limits {
     /// words.
     pub fn long_command(self, max_words: usize) -> Error {
         Error::limit(format_args!(
-            "the command exceeds {} MiB or {max_words} arguments: send a smaller one, or {}",
-            self.command_bytes() >> 20,
-            self.advice("quipu.keyspace.max.value.bytes")
+            "the command exceeds {} MiB or {max_words} arguments: send a smaller one, or raise \
+             {VALUE_SETTING}",
+            self.command_bytes() >> 20
         ))
-    }
-
-    fn advice(self, setting: &str) -> String {
-        match self == Self::ONE_BATCH {
-            true => "finish the upgrade to feature level 12".to_owned(),
-            false => format!("raise {setting}"),
-        }
     }
 
     /// `has` is the verb for the error.
@@ -84,9 +73,8 @@ impl Limits {
         match bytes <= self.value_bytes as u64 {
             true => Ok(()),
             false => Err(Error::limit(format_args!(
-                "the value {has} {bytes} bytes: use at most {}, or {}",
-                self.value_bytes,
-                self.advice("quipu.keyspace.max.value.bytes")
+                "the value {has} {bytes} bytes: use at most {}, or raise {VALUE_SETTING}",
+                self.value_bytes
             ))),
         }
     }
@@ -96,9 +84,8 @@ impl Limits {
             true => Ok(()),
             false => Err(Error::limit(format_args!(
                 "the changes and their reply exceed {} MiB, so nothing was changed: use several \
-                 smaller commands, transactions or scripts, or {}",
-                self.step_bytes >> 20,
-                self.advice("quipu.keyspace.max.bytes")
+                 smaller commands, transactions or scripts, or raise quipu.keyspace.max.bytes",
+                self.step_bytes >> 20
             ))),
         }
     }

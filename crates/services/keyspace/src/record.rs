@@ -3,7 +3,7 @@
 //! | Kind | Rest of the key | Value |
 //! |---|---|---|
 //! | `k` | name in database 0 | `StoredKey`, or none for a deletion |
-//! | `s` | database, name | expiry, token, string |
+//! | `s` | database, name | expiry, an unused number, string |
 //! | `d` | database, name | empty: a deletion |
 //! | `e` | database, name | expiry of a collection |
 //! | `p` | database, name | kind and expiry of the collection, elements |
@@ -17,7 +17,7 @@
 //! | `a` | session | first number that is not confirmed |
 //! | `o` | session | first number that is not confirmed, number, outcome |
 //!
-//! Version 0.4.0 knows only `k`. Each change that fits into this kind uses it.
+//! Only releases up to 0.6 have written the kind `k`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -27,7 +27,7 @@ use quipu_proto::internal::v1::StoredKey;
 use crate::{
     messages::Message,
     packing::{Packer, Unpacker},
-    store::{Change, DATABASES, Element, KEY_BYTES, Key, Kind, Place, Text},
+    store::{Change, DATABASES, Element, KEY_BYTES, Key, Kind, Place},
 };
 
 const KINDS: &[u8] = b"ksdepcflumnbao";
@@ -62,11 +62,6 @@ pub(crate) enum Entry {
 }
 
 impl Entry {
-    /// Returns whether version 0.4.0 can read the record.
-    pub(crate) fn is_compatible(&self) -> bool {
-        matches!(self, Self::Key(key, Change::Set(_, Some(_)) | Change::Delete) if key.database == 0)
-    }
-
     /// Returns an upper bound for the bytes in a batch.
     pub(crate) fn size(&self) -> usize {
         let payload = match self {
@@ -95,7 +90,7 @@ impl Entry {
 
 pub(crate) fn size_of_change(change: &Change) -> usize {
     match change {
-        Change::Set(text, _) => text.bytes.len(),
+        Change::Set(text, _) => text.len(),
         Change::Put(_, _, all) => all
             .iter()
             .map(|it| ELEMENT_BYTES + it.payload_bytes())
@@ -139,10 +134,7 @@ fn unpack_element(input: &mut Unpacker<'_>) -> Option<Element> {
 fn pack_change(change: &Change, out: &mut Packer) -> u8 {
     let expiry = |it: &Option<i64>| it.unwrap_or(0) as u64;
     let (kind, _) = match change {
-        Change::Set(text, at) => (
-            b's',
-            out.number(expiry(at)).number(text.token).rest(&text.bytes),
-        ),
+        Change::Set(text, at) => (b's', out.number(expiry(at)).number(0).rest(text)),
         Change::Delete => (b'd', out),
         Change::Expire(at) => (b'e', out.number(expiry(at))),
         Change::Put(kind, at, all) => (
@@ -161,8 +153,8 @@ fn unpack_change(kind: u8, input: &mut Unpacker<'_>) -> Option<Change> {
     let expiry = |it: u64| (it != 0).then_some(it as i64);
     Some(match kind {
         b's' => {
-            let (at, token, bytes) = (input.number()?, input.number()?, input.rest());
-            Change::Set(Text { bytes, token }, expiry(at))
+            let (at, _unused, text) = (input.number()?, input.number()?, input.rest());
+            Change::Set(text, expiry(at))
         }
         b'd' => Change::Delete,
         b'e' => Change::Expire(expiry(input.number()?)),
@@ -209,23 +201,11 @@ fn unpack_entry(kind: u8, mut key: Unpacker<'_>, mut value: Unpacker<'_>) -> Opt
     })
 }
 
-fn encode_compatible(change: &Change) -> Option<Vec<u8>> {
-    let Change::Set(text, Some(expires_ms)) = change else {
-        return None;
-    };
-    let stored = StoredKey {
-        value: text.bytes.clone(),
-        expires_ms: *expires_ms,
-        token: text.token,
-    };
-    Some(stored.encode_to_vec())
-}
-
-fn decode_compatible(value: Option<&[u8]>) -> Result<Change, DecodeError> {
+fn decode_stored_key(value: Option<&[u8]>) -> Result<Change, DecodeError> {
     let stored = value.map(StoredKey::decode).transpose()?;
     Ok(stored.map_or(Change::Delete, |it| {
-        let (bytes, token) = (it.value, it.token);
-        Change::Set(Text { bytes, token }, Some(it.expires_ms))
+        // A rewrite would take an expiry of 0 for none.
+        Change::Set(it.value, Some(it.expires_ms.max(1)))
     }))
 }
 
@@ -233,9 +213,6 @@ impl StoredRecord for Record {
     fn encode(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         let (mut key, mut value) = (Packer::default(), Packer::default());
         match &self.0 {
-            Entry::Key(it, change) if self.0.is_compatible() => {
-                return ([b"k", &*it.name].concat(), encode_compatible(change));
-            }
             Entry::Key(it, change) => key
                 .byte(pack_change(change, &mut value))
                 .byte(it.database)
@@ -277,7 +254,7 @@ impl StoredRecord for Record {
     fn decode(key: Option<&[u8]>, value: Option<&[u8]>) -> Result<Option<Self>, DecodeError> {
         let entry = match key.ok_or(DecodeError::MissingKey)? {
             [] => return Ok(None),
-            [b'k', name @ ..] => Entry::Key(Key::new(0, name), decode_compatible(value)?),
+            [b'k', name @ ..] => Entry::Key(Key::new(0, name), decode_stored_key(value)?),
             [kind, key @ ..] if KINDS.contains(kind) => {
                 unpack_entry(*kind, Unpacker(key), Unpacker(value.unwrap_or_default()))
                     .ok_or(DecodeError::UnknownFormat)?

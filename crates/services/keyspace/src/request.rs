@@ -15,6 +15,8 @@ use crate::{
     watches::Watch,
 };
 
+/// The first byte of a packed request.
+const NUMBERED: u8 = b'n';
 /// Marks a packed command that gives jobs back with an expiry.
 const GIVES_BACK_UNTIL: u8 = 2;
 
@@ -28,23 +30,19 @@ pub enum Step {
 }
 
 /// Lets a request take effect once, although its node sends it several times.
+///
+/// A repeated number gets the stored outcome. A request without steps therefore withdraws the one
+/// with its number: that one has either run, or never will.
 #[derive(Clone, Copy, Debug)]
-pub enum Origin {
-    /// A repeated number gets the stored outcome. A request without steps therefore withdraws the
-    /// one with its number: that one has either run, or never will.
-    Numbered {
-        /// Random for each start of a node.
-        session: u64,
-        number: u64,
-        /// The node will not ask for lower numbers again, and they no longer run.
-        confirmed_below: u64,
-        /// Whether another attempt may still arrive, even at a later leader. The outcome is then
-        /// logged although nothing has changed.
-        is_repeat: bool,
-    },
-    /// A random number, for a cluster that can return to version 0.4.0. The request can write only
-    /// strings with an expiry in database 0. `SET` stores the token, and recognizes its repetition.
-    Token(u64),
+pub struct Origin {
+    /// Random for each start of a node.
+    pub session: u64,
+    pub number: u64,
+    /// The node will not ask for lower numbers again, and they no longer run.
+    pub confirmed_below: u64,
+    /// Whether another attempt may still arrive, even at a later leader. The outcome is then logged
+    /// although nothing has changed.
+    pub is_repeat: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -169,18 +167,12 @@ impl Request {
 
     pub fn pack(&self) -> Bytes {
         let mut out = Packer::default();
-        match self.origin {
-            Origin::Numbered {
-                session,
-                number,
-                confirmed_below,
-                is_repeat,
-            } => {
-                out.byte(b'n').number(session).number(number);
-                out.number(confirmed_below).byte(is_repeat.into())
-            }
-            Origin::Token(token) => out.byte(b't').number(token),
-        };
+        let origin = self.origin;
+        out.byte(NUMBERED)
+            .number(origin.session)
+            .number(origin.number);
+        out.number(origin.confirmed_below)
+            .byte(origin.is_repeat.into());
         self.due.pack(out.byte(self.is_worker.into()));
         out.list(&self.steps, Step::pack).finish()
     }
@@ -188,15 +180,12 @@ impl Request {
     /// Returns `None` if the bytes are invalid, or name a command that this version lacks.
     pub fn unpack(packed: Bytes) -> Option<Self> {
         let mut input = Unpacker(&packed);
-        let origin = match input.byte()? {
-            b'n' => Origin::Numbered {
-                session: input.number()?,
-                number: input.number()?,
-                confirmed_below: input.number()?,
-                is_repeat: input.flag()?,
-            },
-            b't' => Origin::Token(input.number()?),
-            _ => return None,
+        input.byte().filter(|it| *it == NUMBERED)?;
+        let origin = Origin {
+            session: input.number()?,
+            number: input.number()?,
+            confirmed_below: input.number()?,
+            is_repeat: input.flag()?,
         };
         Some(Self {
             origin,

@@ -25,8 +25,6 @@ pub(crate) const STORES: u8 = (1 << 4) | WRITES | SLOW;
 pub(crate) const QUICK: u8 = 1 << 5;
 /// Its work can exceed one pass over its keys.
 pub(crate) const SLOW: u8 = 1 << 6;
-/// A node can repeat this write without a stored reply.
-pub(crate) const REPEATS: u8 = 1 << 7;
 
 /// The words that are keys.
 #[derive(Clone, Copy, Debug)]
@@ -174,15 +172,15 @@ static COMMANDS: &[Spec] = &[
     data("dbsize", 1, NONE, QUICK, server::size),
     data("decr", 2, ONE, UPDATES | QUICK, strings::increment),
     data("decrby", 3, ONE, UPDATES | QUICK, strings::increment),
-    data("del", -2, ALL, WRITES | REPEATS, keys::delete),
+    data("del", -2, ALL, WRITES, keys::delete),
     data("echo", 2, NONE, QUICK, server::echo),
     spec("eval", -3, Counted(2), WRITES | SLOW, Run::Eval),
     spec("eval_ro", -3, Counted(2), WRITES | SLOW, Run::Eval),
     spec("evalsha", -3, Counted(2), WRITES | SLOW, Run::Eval),
     spec("evalsha_ro", -3, Counted(2), WRITES | SLOW, Run::Eval),
     data("exists", -2, ALL, QUICK, keys::exists),
-    data("expire", -3, ONE, WRITES | REPEATS, keys::expire),
-    data("expireat", -3, ONE, WRITES | REPEATS, keys::expire),
+    data("expire", -3, ONE, WRITES, keys::expire),
+    data("expireat", -3, ONE, WRITES, keys::expire),
     data("expiretime", 2, ONE, QUICK, keys::expiry),
     data("flushall", -1, NONE, WRITES | SLOW, server::flush),
     data("flushdb", -1, NONE, WRITES | SLOW, server::flush),
@@ -229,12 +227,12 @@ static COMMANDS: &[Spec] = &[
     data("mget", -2, ALL, READS | QUICK, strings::get_many),
     data("mset", -3, PAIRS, WRITES, strings::set_many),
     data("msetnx", -3, PAIRS, WRITES, strings::set_many),
-    data("persist", 2, ONE, WRITES | REPEATS, keys::persist),
-    data("pexpire", -3, ONE, WRITES | REPEATS, keys::expire),
-    data("pexpireat", -3, ONE, WRITES | REPEATS, keys::expire),
+    data("persist", 2, ONE, WRITES, keys::persist),
+    data("pexpire", -3, ONE, WRITES, keys::expire),
+    data("pexpireat", -3, ONE, WRITES, keys::expire),
     data("pexpiretime", 2, ONE, QUICK, keys::expiry),
     data("ping", -1, NONE, QUICK, server::echo),
-    data("psetex", 4, ONE, WRITES | REPEATS, strings::set),
+    data("psetex", 4, ONE, WRITES, strings::set),
     data("pttl", 2, ONE, QUICK, keys::expiry),
     data("publish", 3, NONE, WRITES | QUICK, server::publish),
     data("randomkey", 1, NONE, SLOW, scans::random_key),
@@ -250,9 +248,9 @@ static COMMANDS: &[Spec] = &[
     spec("script", -2, NONE, WRITES | SLOW, Run::Script),
     data("sdiff", -2, ALL, READS | SLOW, algebra::combine),
     data("sdiffstore", -3, ALL, STORES, algebra::combine),
-    data("set", -3, ONE, WRITES | REPEATS, strings::set),
+    data("set", -3, ONE, WRITES, strings::set),
     data("setbit", 4, ONE, UPDATES, bits::set),
-    data("setex", 4, ONE, WRITES | REPEATS, strings::set),
+    data("setex", 4, ONE, WRITES, strings::set),
     data("setnx", 3, ONE, WRITES | QUICK, strings::set_many),
     data("setrange", 4, ONE, WRITES, strings::set_range),
     data("sinter", -2, ALL, READS | SLOW, algebra::combine),
@@ -274,7 +272,7 @@ static COMMANDS: &[Spec] = &[
     data("touch", -2, ALL, QUICK, keys::exists),
     data("ttl", 2, ONE, QUICK, keys::expiry),
     data("type", 2, ONE, QUICK, keys::type_name),
-    data("unlink", -2, ALL, WRITES | REPEATS, keys::delete),
+    data("unlink", -2, ALL, WRITES, keys::delete),
     spec("watch", -2, ALL, QUICK, Run::Watch),
     data("zadd", -4, ONE, WRITES | QUICK, sorted::add),
     data("zcard", 2, ONE, READS | QUICK, members::count),

@@ -7,7 +7,6 @@ use crate::{
     commands::pops::{split_push, string_of},
     event::Event,
     expiry::Expiry,
-    limits::Limits,
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::{Error, Reply},
@@ -15,6 +14,8 @@ use crate::{
 };
 
 const REPLIES_SUFFIX: &str = ":unreturned-replies";
+/// Without this flag, a node of release 0.6 would split the long strings of a reply.
+const KEEPS_LONG_STRINGS: u8 = 2;
 
 /// A step that has removed elements, and cannot be undone. Its reply can be their only copy.
 #[derive(Clone, Debug, PartialEq)]
@@ -26,8 +27,6 @@ pub struct Removal {
     pub(crate) key: Key,
     /// Whether a script has read values. It can return them as integers or errors.
     pub(crate) has_any_type: bool,
-    /// Whether all nodes take back a string that exceeds [`Limits::ONE_BATCH`].
-    pub(crate) keeps_long_strings: bool,
 }
 
 impl Removal {
@@ -42,14 +41,7 @@ impl Removal {
 
     /// Returns the commands that store the jobs of a reply that the client has not received.
     pub fn keep(&self, reply: &Reply, expiries: &[Expiry]) -> Vec<Command> {
-        let mut values = Vec::new();
-        for mut string in self.jobs(reply) {
-            // A script can build a string that is longer than a value.
-            while !self.keeps_long_strings && string.len() > Limits::ONE_BATCH.value_bytes {
-                values.push(string.split_to(Limits::ONE_BATCH.value_bytes));
-            }
-            values.push(string);
-        }
+        let mut values = Vec::from_iter(self.jobs(reply));
         values.reverse();
         let start = ["lpush".into(), with_suffix(&self.key.name, REPLIES_SUFFIX)];
         let expires_ms = Expiry::of(&self.key, expiries);
@@ -64,7 +56,7 @@ impl Removal {
 
     pub(crate) fn pack<'a>(&self, out: &'a mut Packer) -> &'a mut Packer {
         out.number(self.step as u64).byte(self.key.database);
-        let flags = u8::from(self.has_any_type) | u8::from(self.keeps_long_strings) << 1;
+        let flags = u8::from(self.has_any_type) | KEEPS_LONG_STRINGS;
         out.bytes(&self.key.name).byte(flags)
     }
 
@@ -76,7 +68,6 @@ impl Removal {
             step,
             key,
             has_any_type: flags & 1 != 0,
-            keeps_long_strings: flags & 2 != 0,
         })
     }
 }

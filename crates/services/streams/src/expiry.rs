@@ -4,10 +4,7 @@
 //! does the upkeep. The operation then continues as if `DEL` had come before it.
 
 use futures::future::BoxFuture;
-use quipu_metadata::{
-    BrokerError, KEYSPACE_LEVEL, Outcome, Reason, STREAM_EXPIRY_LEVEL, Topic, UPGRADE_ADVICE,
-    stream_state_key, validate_change,
-};
+use quipu_metadata::{BrokerError, Outcome, Reason, Topic, stream_state_key, validate_change};
 use quipu_node::{Owner, StoredBatch};
 use quipu_proto::{
     internal::v1::{EntryId, topic_role::Kind},
@@ -27,11 +24,6 @@ impl Operation for ExpireStream {
 
     async fn perform(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
         let (led, streams) = (at.confirmed().await?, at.streams);
-        if !streams.node.metadata.image().supports(STREAM_EXPIRY_LEVEL) {
-            let message =
-                format!("a node runs a version in which streams cannot expire: {UPGRADE_ADVICE}");
-            return Err(BrokerError::new(Reason::UpgradeRequired, message));
-        }
         led.check_space()?;
         streams.node.agreed_time()?;
         if self.expiry.is_some() && led.state.deadline.get().is_none() {
@@ -68,7 +60,6 @@ impl Operation for TimeToLive {
         let led = at.led().await?;
         let reading = led.answer(|it, now, _| KeyItem {
             ttl_ms: it.head().expires_ms.map(|at| at.saturating_sub(now).max(0)),
-            ..KeyItem::default()
         });
         Ok(vec![reading.await?])
     }
@@ -151,7 +142,7 @@ impl Streams {
             return Ok(true);
         }
         // Only a ledger can store an end.
-        if !image.supports(KEYSPACE_LEVEL) || image.assignment(ledger).is_none() {
+        if image.assignment(ledger).is_none() {
             return Ok(false);
         }
         match self.call(topic.id, Subject::default(), CheckOpen).await {
@@ -175,8 +166,7 @@ impl Streams {
     /// # Errors
     /// Returns an error if the stream has no leader for 15 seconds. It may have ended.
     pub async fn end_before_deletion(&self, topic: &Topic) -> Result<(), BrokerError> {
-        let is_supported = self.node.metadata.image().supports(STREAM_EXPIRY_LEVEL);
-        if !is_supported || topic.assignments.len() != 1 {
+        if topic.assignments.len() != 1 {
             return Ok(());
         }
         match self.call(topic.id, Subject::default(), End).await {

@@ -186,7 +186,6 @@ replies! {
         => Timed(it.pending, it.now_ms);
     Vec<KeyItem>: items => { keys: items } => it.keys;
     KeyspaceReply: reply => { keyspace: Some(reply) } => it.keyspace?;
-    (u64, Vec<KeyItem>): (cursor, items) => { count: cursor, keys: items } => (it.count, it.keys);
 }
 
 async fn perform<O: Operation>(operation: O, at: Target<'_>) -> Result<O::Reply, BrokerError> {

@@ -84,7 +84,7 @@ impl Streams {
             offset: self.node.metadata.applied().borrow().get(),
         };
         let asking = self.node.on_leader(KEYS, call, Instant::now() + TIMEOUT);
-        Ok(asking.await?.1.iter().any(|it| it.ttl_ms.is_some()))
+        Ok(asking.await?.iter().any(|it| it.ttl_ms.is_some()))
     }
 }
 

@@ -1,12 +1,10 @@
-//! What a node adds to the commands: connections, streams, settings and feature levels.
+//! What a node adds to the commands: connections, streams and settings.
 
 use std::{net::SocketAddr, path::Path};
 
 use quipu_tests::{Broker, Launch, free_address, scratch};
 
 use super::Wire;
-
-const HOLD: &str = "export QUIPU_HOLD_FEATURE_LEVEL=10";
 
 fn start(directory: &Path, prelude: &str) -> (Broker, SocketAddr) {
     let address = free_address().unwrap();
@@ -166,48 +164,6 @@ fn step_of_several_batches_survives_a_kill() {
         &format!("LLEN q; {last}; GET after; STRLEN a"),
         ":3; :8388608; 1; :16777217",
     );
-}
-
-#[test]
-fn held_node_serves_only_the_keys_that_the_previous_release_reads() {
-    let dir = scratch().unwrap();
-    let (broker, address) = start(dir.path(), HOLD);
-    let mut wire = Wire::open(address);
-    wire.expect(
-        "SET a 1 NX EX 999; SET a 2 NX EX 999; SETEX b 999 3; SET a 4 KEEPTTL GET",
-        "+OK; nil; +OK; 1",
-    );
-    wire.expect(
-        "MGET a c b; EXISTS a b c; TYPE a; TTL c; KEYS a*; SCAN 0 MATCH b",
-        "[4 nil 3]; :2; +string; :-2; [a]; [0 [b]]",
-    );
-    wire.expect(
-        "MULTI; EXPIRE a 9 GT; EXPIRE a 9 NX; EXPIRE a 9999; DEL b c; EXEC",
-        "+OK; [:0 :0 :1 :1]",
-    );
-    for command in [
-        "SET c 1",
-        "PERSIST a",
-        "LPUSH c 1",
-        "WATCH a",
-        "SUBSCRIBE c",
-        "SELECT 1; GET a",
-    ] {
-        wire.expect_part(command, "QUIPU_HOLD_FEATURE_LEVEL");
-    }
-    assert!(
-        run(
-            &broker,
-            "cluster config --set quipu.keyspace.max.bytes=8388608"
-        )
-        .is_err()
-    );
-    broker.kill().unwrap();
-    let (broker, address) = start(dir.path(), "true");
-    Wire::open(address).expect("INCR a; PERSIST a; LPUSH b 1", ":5; :1; :1");
-    broker.kill().unwrap();
-    let held = Launch::dev(&dir.path().join("data")).prelude(HOLD).start();
-    assert!(format!("{:#}", held.unwrap_err()).contains("has used feature level 13"));
 }
 
 /// A script on the only thread of the runtime would let at most one entry pass for each run.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
-use quipu_broker::api::redis::keyspace::{Origin, Request};
+use quipu_broker::api::redis::keyspace::Request;
 use quipu_model::{ProducerEpoch, RecordBatch};
 use quipu_proto::internal::v1::schema_entry::Kind;
 use quipu_proto::peer::v1::{
@@ -161,9 +161,7 @@ async fn stream_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<
         ) => {
             server.serve(request).await?;
             let mut again = Request::unpack(it.request.clone()).expect("a node has packed it");
-            if let Origin::Numbered { session, .. } = &mut again.origin {
-                *session ^= 2;
-            }
+            again.origin.session ^= 2;
             it.request = again.pack();
         }
         (Mutant::SkipsMessages, Some(stream_call::Operation::Keyspace(_))) => {

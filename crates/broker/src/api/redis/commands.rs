@@ -31,12 +31,6 @@ fn produced_bytes(step: &Step) -> usize {
 }
 
 impl<'a> RedisCalls<'a> {
-    /// Returns whether all nodes have the keyspace. Until then, there are only strings with an
-    /// expiry in database 0, and no atomic transactions.
-    pub fn supports_keyspace(self) -> bool {
-        self.services().streams.supports_keyspace()
-    }
-
     /// Runs the first steps, at least one, and returns a result for each of those. The caller
     /// passes the others again. Each step is atomic, and takes effect at most once.
     ///
@@ -81,7 +75,7 @@ impl<'a> RedisCalls<'a> {
 
     /// Keeps the steps before the first forbidden one. Returns `None` for a client with all rights.
     fn admit(self, steps: &mut Vec<Step>) -> Result<Option<Arc<dyn KeyUser>>, BrokerError> {
-        self.check_supported()?;
+        self.services().node.check_ready()?;
         let caller = self.session.caller();
         if caller.evaluate(|_| false)? {
             return Ok(None);

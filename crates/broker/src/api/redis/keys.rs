@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_metadata::{BrokerError, Reason, Role, STREAM_EXPIRY_LEVEL, Topic, stream_state_key};
+use quipu_metadata::{BrokerError, Reason, Role, Topic, stream_state_key};
 use quipu_model::{PartitionId, acl::Operation as Right};
 use quipu_streams::{EntryId, IdExt, Threshold, TimeToLive, TrimStream, key_of, topic_of};
 
@@ -55,10 +55,7 @@ impl<'a> RedisCalls<'a> {
             let topic = self.stream_of(key).ok_or(StreamError::NoStream)?;
             let image = self.services().node.metadata.image();
             let has_ledger = image.assignment(stream_state_key(topic.key(PartitionId::new(0))));
-            if has_ledger.is_none()
-                || !topic.enables_stream()
-                || !image.supports(STREAM_EXPIRY_LEVEL)
-            {
+            if has_ledger.is_none() || !topic.enables_stream() {
                 return Ok(None);
             }
             match self.call(key, TimeToLive).await {

@@ -1239,14 +1239,11 @@ pub struct PendingEntry {
     #[prost(uint32, tag = "4")]
     pub bytes: u32,
 }
-/// The value of a record of `__redis_keys`. A record without a value deletes its key.
+/// The value of a record of kind `k` in `__redis_keys`. A record without a value deletes its key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredKey {
     #[prost(bytes = "bytes", tag = "1")]
     pub value: ::prost::bytes::Bytes,
     #[prost(int64, tag = "2")]
     pub expires_ms: i64,
-    /// The request that has set the value.
-    #[prost(fixed64, tag = "3")]
-    pub token: u64,
 }

@@ -5216,10 +5216,10 @@ pub mod stream_call {
         #[prost(message, tag = "16")]
         Keyspace(super::KeyspaceCall),
         /// Like `end`, unless the stream has an entry after this id. The reply counts 1 if the stream
-        /// has ended. From feature level 11.
+        /// has ended.
         #[prost(message, tag = "17")]
         EndAt(super::super::super::internal::v1::EntryId),
-        /// Waits for a running `end_at`, and fails if the stream has ended. From feature level 11.
+        /// Waits for a running `end_at`, and fails if the stream has ended.
         #[prost(bool, tag = "18")]
         CheckOpen(bool),
     }
@@ -5339,7 +5339,7 @@ pub mod stream_group_call {
         #[prost(bool, tag = "15")]
         Wait(bool),
         /// Like `remove_consumer`. A consumer with other pending entries stays, and loses only these.
-        /// From feature level 11.
+        ///
         #[prost(message, tag = "16")]
         RemoveConsumerWith(super::EntryIds),
     }
@@ -5423,30 +5423,22 @@ pub struct ClaimIdle {
     #[prost(message, optional, tag = "2")]
     pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
 }
-/// A command for strings with an expiry, below feature level 11.
+/// Asks whether a value in database 0 has the key of a new stream. The reply has one item.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyCall {
+    /// Exactly one.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    #[prost(oneof = "key_call::Action", tags = "2, 3, 4, 5, 6")]
+    #[prost(oneof = "key_call::Action", tags = "2")]
     pub action: ::core::option::Option<key_call::Action>,
 }
 /// Nested message and enum types in `KeyCall`.
 pub mod key_call {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
-        /// The reply has one item for each key. It has the values if this is set.
+        /// Always false.
         #[prost(bool, tag = "2")]
         Read(bool),
-        /// The reply counts 1 if the value was set, and has the previous item.
-        #[prost(message, tag = "3")]
-        Set(super::SetKey),
-        #[prost(message, tag = "4")]
-        Expire(super::ExpireKey),
-        #[prost(bool, tag = "5")]
-        Remove(bool),
-        #[prost(message, tag = "6")]
-        Scan(super::ScanKeys),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -5455,33 +5447,6 @@ pub struct KeyExpiry {
     pub ms: i64,
     #[prost(bool, tag = "2")]
     pub is_absolute: bool,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct SetKey {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub value: ::prost::bytes::Bytes,
-    /// The key keeps its expiry if this is unset.
-    #[prost(message, optional, tag = "2")]
-    pub expiry: ::core::option::Option<KeyExpiry>,
-    #[prost(bool, optional, tag = "3")]
-    pub if_exists: ::core::option::Option<bool>,
-    #[prost(bool, tag = "4")]
-    pub returns_value: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ExpireKey {
-    #[prost(message, optional, tag = "1")]
-    pub expiry: ::core::option::Option<KeyExpiry>,
-    #[prost(bool, optional, tag = "2")]
-    pub if_later: ::core::option::Option<bool>,
-}
-/// Lists keys in the order of their hashes. The reply counts the next cursor, or 0 at the end.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ScanKeys {
-    #[prost(uint64, tag = "1")]
-    pub cursor: u64,
-    #[prost(uint64, tag = "2")]
-    pub count: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StreamReply {
@@ -5574,15 +5539,11 @@ pub struct PendingSummary {
     #[prost(bytes = "bytes", tag = "2")]
     pub consumer: ::prost::bytes::Bytes,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyItem {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: ::prost::bytes::Bytes,
     /// Unset if the key does not exist.
     #[prost(int64, optional, tag = "2")]
     pub ttl_ms: ::core::option::Option<i64>,
-    #[prost(bytes = "bytes", tag = "3")]
-    pub value: ::prost::bytes::Bytes,
 }
 /// Generated client implementations.
 pub mod streams_client {

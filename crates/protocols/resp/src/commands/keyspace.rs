@@ -43,7 +43,7 @@ pub(crate) async fn perform(context: Context<'_>, run: &[Command]) -> Vec<Reply>
             Err(_) => break,
         }
     }
-    if context.may_block || !context.calls().supports_keyspace() {
+    if context.may_block {
         let steps = commands.into_iter().map(Step::Command).collect();
         let results = context.calls().execute(steps, &context.client.keys).await;
         let pairs = run.iter().zip(results);

@@ -153,10 +153,6 @@ impl Pipeline {
         watches: Vec<Watch>,
     ) -> Result<Option<Vec<Option<Reply>>>, Error> {
         let context = self.client.context(false)?;
-        if watches.is_empty() && !context.calls().supports_keyspace() {
-            self.client.keys.must_finish = true;
-            return Ok(Some(commands.iter().map(|_| None).collect()));
-        }
         // Sidekiq's `UNLINK retry` beside a `ZADD` does not mean a Kafka topic of that name.
         let sees_topics = watches.is_empty()
             && !commands

@@ -90,7 +90,7 @@ pub(crate) fn rename(event: &mut Event<'_>, call: Call<'_>) -> Answer {
     if !stays {
         let expires_ms = object.expires_ms;
         match &object.value {
-            Value::Text(text) => event.set(&to, &text.bytes.clone(), expires_ms)?,
+            Value::Text(text) => event.set(&to, &text.clone(), expires_ms)?,
             Value::Collection(it) => {
                 event.replace(&to, it.kind, it.elements.iter().cloned().collect())?;
                 event.expire(&to, expires_ms)?;

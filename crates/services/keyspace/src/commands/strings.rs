@@ -4,7 +4,6 @@ use crate::{
     call::{Call, NO_FLOAT, NO_INTEGER, parse_float, parse_integer, ranks},
     event::Event,
     reply::{Answer, Error, Reply, require},
-    store::Object,
 };
 
 pub(crate) fn get(event: &mut Event<'_>, call: Call<'_>) -> Answer {
@@ -12,7 +11,7 @@ pub(crate) fn get(event: &mut Event<'_>, call: Call<'_>) -> Answer {
 }
 
 pub(crate) fn get_many(event: &mut Event<'_>, call: Call<'_>) -> Answer {
-    let value = |key| Some(event.get(&key)?.text()?.bytes.clone());
+    let value = |key| Some(event.get(&key)?.text()?.clone());
     Ok(Reply::Array(
         call.keys(1).map(value).map(Reply::optional).collect(),
     ))
@@ -84,12 +83,6 @@ pub(crate) fn set(event: &mut Event<'_>, call: Call<'_>) -> Answer {
     }
     let expires_ms = options.expiry(call, event.now_ms())?;
     let old = event.object(&key)?;
-    if old
-        .and_then(Object::text)
-        .is_some_and(|it| it.token != 0 && Some(it.token) == event.token)
-    {
-        return repeated_set(&options);
-    }
     let applies = options.if_exists.is_none_or(|it| it == old.is_some());
     let reply = match applies {
         _ if options.returns_value => Reply::optional(event.text(&key)?),
@@ -102,17 +95,6 @@ pub(crate) fn set(event: &mut Event<'_>, call: Call<'_>) -> Answer {
         false => {}
     }
     Ok(reply)
-}
-
-/// A repeated `SET NX` must not take its own value for that of another client.
-fn repeated_set(options: &Options) -> Answer {
-    match (options.returns_value, options.if_exists) {
-        (false, _) => Ok(Reply::OK),
-        (true, Some(false)) => Ok(Reply::Null),
-        (true, _) => Err(Error::new(
-            "the command may have taken effect: a failover has lost the previous value of the key",
-        )),
-    }
 }
 
 pub(crate) fn set_many(event: &mut Event<'_>, call: Call<'_>) -> Answer {

@@ -10,10 +10,9 @@ use crate::{
     command::Command,
     due::DueJobs,
     event::{Event, Progress},
-    executor::{Abort, Executor, needs_upgrade},
+    executor::{Abort, Executor},
     expiry::Expiry,
     host::Host,
-    limits::Limits,
     record::Entry,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
@@ -41,7 +40,7 @@ struct Context<'a> {
 /// Returns a removal if the reply of a step can have jobs that no push would return.
 fn removal_of(
     step: &Step,
-    (position, limits): (usize, Limits),
+    position: usize,
     progress: &mut Progress,
     reply: &Reply,
 ) -> Option<Removal> {
@@ -49,7 +48,6 @@ fn removal_of(
         step: position,
         key: progress.removed_from.take()?,
         has_any_type: progress.has_script_read_values,
-        keeps_long_strings: limits != Limits::ONE_BATCH,
     };
     let is_final = step.is_compound() && step.takes() && !step.can_be_undone();
     let has_jobs = is_final && removal.jobs(reply).next().is_some();
@@ -96,15 +94,12 @@ impl Keyspace {
             now,
             stores_replies: !request.only_reads(),
         };
-        let Origin::Numbered {
+        let Origin {
             session,
             number,
             confirmed_below,
             is_repeat,
-        } = request.origin
-        else {
-            return self.run_steps(context, effects);
-        };
+        } = request.origin;
         let confirmed_below = self.outcomes.confirm(session, confirmed_below, now.elapsed);
         if number < confirmed_below {
             return Outcome::default();
@@ -166,8 +161,7 @@ impl Keyspace {
             bytes += progress.written_bytes + reply.size();
             work = work.saturating_add(progress.work.get());
             outcome.has_taken |= progress.taken_elements > 0;
-            // Version 0.5.0 could not read the pushes that carry these.
-            if self.limits != Limits::ONE_BATCH && (removal.is_some() || step.can_be_undone()) {
+            if removal.is_some() || step.can_be_undone() {
                 let step = position;
                 let expiries = progress.expiries.into_iter();
                 let expiries = expiries.map(|(key, at_ms)| Expiry { step, key, at_ms });
@@ -200,12 +194,18 @@ impl Keyspace {
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
         let reply = result.as_ref().ok();
-        let place = (position, self.limits);
-        let removal = reply.and_then(|it| removal_of(step, place, &mut progress, it));
+        let removal = reply.and_then(|it| removal_of(step, position, &mut progress, it));
         let admit = |reply: Reply| {
             let copied = removal.as_ref().map_or(0, |_| reply.size());
-            self.admit(step, &progress, (bytes, copied), *due, context)
-                .map(|()| reply)
+            let client = (context.request.is_worker, *due);
+            self.find_room(
+                step,
+                &progress,
+                (bytes, copied),
+                client,
+                context.now.elapsed,
+            )
+            .map(|()| reply)
         };
         match result.and_then(admit) {
             Ok(reply) => {
@@ -232,10 +232,6 @@ impl Keyspace {
             store: &mut self.store,
             host: context.host,
             now: context.now,
-            token: match context.request.origin {
-                Origin::Token(token) => Some(token),
-                Origin::Numbered { .. } => None,
-            },
             last_message: self.messages.last(),
             random: Cell::new(self.random),
             progress: Progress::default(),
@@ -257,26 +253,6 @@ impl Keyspace {
             result.and_then(|reply| event.check_limits().map(|()| reply)),
             event.progress,
         )
-    }
-
-    /// Checks the changes of a step against the feature level and the memory.
-    fn admit(
-        &mut self,
-        step: &Step,
-        progress: &Progress,
-        sizes: (usize, usize),
-        due: DueJobs,
-        Context { request, now, .. }: Context<'_>,
-    ) -> Result<(), Error> {
-        if matches!(request.origin, Origin::Token(_))
-            && !progress.entries.iter().all(Entry::is_compatible)
-        {
-            return Err(needs_upgrade(match step {
-                Step::Command(command) => command.spec().name,
-                Step::Transaction(..) => "exec",
-            }));
-        }
-        self.find_room(step, progress, sizes, (request.is_worker, due), now.elapsed)
     }
 
     /// Logs the changes of a step, and tells watchers, waiters and subscribers.

@@ -81,7 +81,7 @@ impl Keyspace {
         }
     }
 
-    /// Sets the limits for the next steps. They are [`Limits::ONE_BATCH`] at first.
+    /// Sets the limits for the next steps. They are the lowest ones at first.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }

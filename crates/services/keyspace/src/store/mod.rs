@@ -16,7 +16,7 @@ pub use self::element::scan_position;
 pub(crate) use self::{
     collection::{Collection, Kind},
     element::{Element, Place},
-    object::{Change, KEY_BYTES, Key, Object, Text, Value},
+    object::{Change, KEY_BYTES, Key, Object, Value},
 };
 
 pub const DATABASES: u8 = 16;

@@ -35,17 +35,9 @@ impl Key {
     }
 }
 
-/// A string.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Text {
-    pub(crate) bytes: Bytes,
-    /// The request that has set the string, or 0 if it had a number instead of a token.
-    pub(crate) token: u64,
-}
-
 #[derive(Debug, PartialEq)]
 pub(crate) enum Value {
-    Text(Text),
+    Text(Bytes),
     Collection(Box<Collection>),
 }
 
@@ -56,7 +48,7 @@ pub(crate) struct Object {
 }
 
 impl Object {
-    pub(crate) fn text(&self) -> Option<&Text> {
+    pub(crate) fn text(&self) -> Option<&Bytes> {
         match &self.value {
             Value::Text(text) => Some(text),
             Value::Collection(_) => None,
@@ -91,7 +83,7 @@ impl Object {
     /// Returns the memory of the object with its key.
     pub(crate) fn size(&self, key: &Key) -> usize {
         let value = match &self.value {
-            Value::Text(text) => text.bytes.len(),
+            Value::Text(text) => text.len(),
             Value::Collection(collection) => collection.bytes,
         };
         KEY_BYTES + key.name.len() + value
@@ -106,7 +98,7 @@ impl Object {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Change {
     /// Replaces the object with a string that has this expiry.
-    Set(Text, Option<i64>),
+    Set(Bytes, Option<i64>),
     Delete,
     /// Sets the expiry of a collection, if it exists.
     Expire(Option<i64>),

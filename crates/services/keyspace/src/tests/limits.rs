@@ -4,7 +4,7 @@ use quipu_coordinator::StateMachine;
 
 use super::{Leader, step};
 use crate::{
-    Limits, Origin, Record, Request,
+    Limits, Record, Request,
     record::Entry,
     store::{Change, Element, Key, Kind},
 };
@@ -391,7 +391,7 @@ fn step_beyond_a_limit_is_undone_even_if_its_script_catches_the_error() {
         " a".repeat(2000)
     ));
     for (line, error) in [
-        (["append big x"; 13].join(";"), "exceed 12 MiB"),
+        (["append big x"; 68].join(";"), "exceed 64 MiB"),
         (format!("mget{}", " big".repeat(17)), "exceeds 16 MiB"),
         (
             format!("sscan s 0 match {}", "*x".repeat(500)),
@@ -434,7 +434,8 @@ fn step_can_move_and_return_a_backlog_of_large_values() {
 #[test]
 fn long_pipeline_stops_after_a_large_step() {
     let (mut leader, lines) = (Leader::new(), ["setex a 9 <600000>", "get a", "del a"]);
-    let outcome = leader.send(Origin::Token(1), lines.map(|it| step(0, it)).into());
+    let origin = leader.next_origin();
+    let outcome = leader.send(origin, lines.map(|it| step(0, it)).into());
     assert_eq!(
         (outcome.replies.len(), leader.run("exists a")),
         (2, ":1".into())
@@ -445,9 +446,10 @@ fn long_pipeline_stops_after_a_large_step() {
 fn only_long_work_is_slow() {
     let mut leader = Leader::new();
     leader.run("rpush long <1000000> <1000000> <1000000> <1000000>; rpush short a");
+    let origin = leader.next_origin();
     let is_slow = |line| {
         leader.keyspace.is_slow(&Request {
-            origin: Origin::Token(1),
+            origin,
             steps: vec![step(0, line)],
             is_worker: false,
             due: Default::default(),

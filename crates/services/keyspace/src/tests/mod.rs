@@ -132,7 +132,7 @@ impl Leader {
 
     fn next_origin(&mut self) -> Origin {
         self.number += 1;
-        Origin::Numbered {
+        Origin {
             session: 0,
             number: self.number,
             confirmed_below: self.number,

@@ -1,12 +1,12 @@
 //! The replies of scripts and transactions that a client has missed.
 
 use super::{Leader, step, text};
-use crate::{Limits, MAX_PUSHES_FOR_POP, Origin, Reply, Step};
+use crate::{MAX_PUSHES_FOR_POP, Origin, Reply, Step};
 
 /// Runs a step whose client leaves, and returns its reply. Its node learns the outcome later.
 fn miss(leader: &mut Leader, line: &str, meanwhile: fn(&mut Leader)) -> String {
     leader.number += 1;
-    let origin = Origin::Numbered {
+    let origin = Origin {
         session: 1,
         number: leader.number,
         confirmed_below: leader.number,
@@ -75,14 +75,13 @@ fn reply_is_kept_if_it_can_be_the_only_copy_of_a_job() {
 }
 
 #[test]
-fn string_that_exceeds_a_value_is_kept_in_parts() {
+fn string_that_exceeds_a_value_is_kept_whole() {
     let mut leader = Leader::new();
     leader.run("rpush q <700000> <700000>");
     let joining = "eval return~table.concat(redis.call('lpop','q',2)) 0";
     let reply = miss(&mut leader, joining, |_| {});
-    assert_eq!(leader.run("llen q:unreturned-replies"), ":2");
-    let parts = leader.run("lrange q:unreturned-replies 0 -1");
-    assert!(parts.replace(' ', "") == reply);
+    assert_eq!(leader.run("llen q:unreturned-replies"), ":1");
+    assert!(leader.run("lindex q:unreturned-replies 0") == reply);
 }
 
 #[test]
@@ -99,7 +98,6 @@ fn missed_replies_cannot_fill_the_memory() {
 #[test]
 fn kept_reply_expires_with_its_key() {
     let mut leader = Leader::new();
-    leader.keyspace.set_limits(Limits::new(1 << 20, 0));
     for (fill, line, ttl) in [
         ("rpush q a b; pexpire q 50", "lpop q; incr n", ":50"),
         ("ping", "lrange q 0 0; ltrim q 1 0", ":50"),
@@ -122,7 +120,6 @@ fn returned_job_has_the_expiry_of_its_emptied_key() {
         ("rpush q new", "q", ":-1"),
     ] {
         let mut leader = Leader::new();
-        leader.keyspace.set_limits(Limits::new(1 << 20, 0));
         leader.run("rpush q a; pexpire q 50");
         let (origin, pop) = (leader.next_origin(), super::command(0, "lpop q"));
         let outcome = leader.send(origin, vec![Step::Command(pop.clone())]);

@@ -1,4 +1,4 @@
-//! Repetitions, failovers, watches, waiters, messages, and the records of version 0.4.0.
+//! Repetitions, failovers, watches, waiters, messages, and the records of earlier releases.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
 };
 
 fn attempt(leader: &mut Leader, number: u64, is_repeat: bool, lines: &[&str]) -> Outcome {
-    let origin = Origin::Numbered {
+    let origin = Origin {
         session: 7,
         number,
         confirmed_below: number,
@@ -62,7 +62,7 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Sends a write without commands in another session than that of `attempt`, which is of node 0.
 fn write_in(leader: &mut Leader, session: u64, confirmed_below: u64, is_repeat: bool) {
-    let origin = Origin::Numbered {
+    let origin = Origin {
         session,
         number: 1,
         confirmed_below,
@@ -128,7 +128,7 @@ fn late_request_of_an_earlier_start_keeps_the_jobs_of_the_next_one() {
 #[test]
 fn session_that_ends_during_a_rewrite_does_not_return_a_job_twice() {
     let withdraw = |leader: &mut Leader| {
-        let origin = |number| Origin::Numbered {
+        let origin = |number| Origin {
             session: 7,
             number,
             confirmed_below: 1,
@@ -352,46 +352,23 @@ fn collection_expires_at_a_confirmed_time_and_without_a_record() {
 }
 
 #[test]
-fn requests_with_tokens_read_and_write_the_records_of_0_4_0() {
-    let stored = (
-        b"kname".to_vec(),
-        Some(b"\x0a\x01v\x10\xd0\x0f\x19\x01\0\0\0\0\0\0\0".to_vec()),
-    );
+fn records_of_kind_k_are_read_and_rewritten() {
     let mut leader = Leader::new();
-    leader.keyspace.replay(
-        Record::decode(Some(&stored.0), stored.1.as_deref())
-            .unwrap()
-            .unwrap(),
-    );
-    let mut run = |token, database, line| {
-        text(
-            &leader
-                .send(Origin::Token(token), vec![step(database, line)])
-                .replies[0],
-        )
-    };
-    assert_eq!(run(2, 0, "get name; pttl name"), "v :1000");
-    assert_eq!(
-        [1, 2].map(|token| run(token, 0, "set name v nx ex 1")),
-        ["+OK", "_"]
-    );
-    for line in "set a 1, persist name, append name x, rpush q a, publish c m, flushdb".split(',') {
-        assert!(run(3, 0, line).contains("needs feature level 11"), "{line}");
+    let expiring: &[u8] = b"\x0a\x01v\x10\xd0\x0f\x19\x01\0\0\0\0\0\0\0";
+    for (key, value) in [
+        ("kname", Some(expiring)),
+        ("kgone", Some(expiring)),
+        ("kgone", None),
+    ] {
+        let record = Record::decode(Some(key.as_bytes()), value).unwrap();
+        leader.keyspace.replay(record.unwrap());
     }
-    assert!(run(3, 1, "setex a 1 v").contains("needs feature level 11"));
-    assert_eq!(run(4, 0, "setex a 1 v; expire a 5; del a"), "+OK :1 :1");
-    assert!(
-        leader
-            .effects
-            .records
-            .iter()
-            .all(|it| it.encode().0 == b"ka")
-    );
+    assert_eq!(leader.run("get name; pttl name; exists gone"), "v :1000 :0");
     leader.shorten_log(|_| {});
-    assert_eq!(
-        Vec::from_iter(leader.effects.records.iter().map(Record::encode)),
-        [stored]
-    );
+    let keys = Vec::from_iter(leader.effects.records.iter().map(|it| it.encode().0));
+    assert!(keys.contains(&b"s\0name".to_vec()), "{keys:?}");
+    leader.fail_over();
+    assert_eq!(leader.run("get name; pttl name; exists gone"), "v :1000 :0");
 }
 
 #[test]

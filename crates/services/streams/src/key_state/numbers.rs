@@ -26,10 +26,20 @@ impl Numbers {
         let number = *last + 1;
         *last = number + spares;
         open.insert(number);
-        Origin::Numbered {
+        Origin {
             session: self.session,
             number,
             confirmed_below: open.first().copied().unwrap_or(number),
+            is_repeat: false,
+        }
+    }
+
+    /// Returns an origin that needs no confirmation. The leader keeps no reply of a read.
+    pub(crate) fn for_read(&self) -> Origin {
+        Origin {
+            session: self.session,
+            number: u64::MAX,
+            confirmed_below: EARLIER_SESSIONS,
             is_repeat: false,
         }
     }
@@ -40,21 +50,17 @@ impl Numbers {
 
     /// Lets the leader forget the replies of a request.
     pub(crate) fn confirm(&self, origin: Origin) {
-        if let Origin::Numbered {
-            session, number, ..
-        } = origin
-            && session == self.session
-        {
-            self.state.lock().1.remove(&number);
+        if origin.session == self.session {
+            self.state.lock().1.remove(&origin.number);
         }
     }
 }
 
-pub(crate) fn repeated(mut origin: Origin) -> Origin {
-    if let Origin::Numbered { is_repeat, .. } = &mut origin {
-        *is_repeat = true;
+pub(crate) fn repeated(origin: Origin) -> Origin {
+    Origin {
+        is_repeat: true,
+        ..origin
     }
-    origin
 }
 
 /// Returns the most pushes that can be needed to undo these steps, or to keep their replies.
@@ -68,11 +74,11 @@ pub(crate) fn spares_for(steps: &[Step]) -> u64 {
     (commands.map(pushes).sum::<usize>() + replies * MAX_PUSHES_FOR_POP) as u64
 }
 
-pub(crate) fn spare(mut origin: Origin, index: u64) -> Origin {
-    if let Origin::Numbered { number, .. } = &mut origin {
-        *number += 1 + index;
+pub(crate) fn spare(origin: Origin, index: u64) -> Origin {
+    Origin {
+        number: origin.number + 1 + index,
+        ..origin
     }
-    origin
 }
 
 #[cfg(test)]
@@ -83,24 +89,12 @@ mod tests {
     fn open_request_is_not_confirmed_by_later_ones() {
         let numbers = Numbers::new(7);
         let (first, second) = (numbers.take(0), numbers.take(2));
-        assert!(matches!(
-            second,
-            Origin::Numbered {
-                confirmed_below: 0,
-                ..
-            }
-        ));
+        assert_eq!(second.confirmed_below, 0);
         numbers.confirm_earlier_sessions();
         let before_restart = Numbers::new(6).take(0);
         for (ended, expected) in [(second, 1), (before_restart, 1), (first, 5)] {
             numbers.confirm(ended);
-            let Origin::Numbered {
-                confirmed_below, ..
-            } = numbers.take(0)
-            else {
-                panic!("the request has no number");
-            };
-            assert_eq!(confirmed_below, expected);
+            assert_eq!(numbers.take(0).confirmed_below, expected);
         }
     }
 }

@@ -277,7 +277,7 @@ mod tests {
         for (count, length) in [(0, 0), (1, 0), (1000, 0), (3, 1 << 16)] {
             let words = vec!["lpush".into(), "q".into(), vec![0; length].into()];
             let request = Request {
-                origin: Origin::Numbered {
+                origin: Origin {
                     session: u64::MAX,
                     number: u64::MAX,
                     confirmed_below: u64::MAX,

@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use quipu_keyspace::{Command, Limits, Outcome, Reply, Step};
-use quipu_metadata::{BrokerError, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL, Reason, UPGRADE_ADVICE};
+use quipu_keyspace::{Command, Outcome, Reply, Step};
+use quipu_metadata::{BrokerError, Reason};
 use quipu_proto::peer::v1::{
     CreateKeysTopic, KeyspaceCall, KeyspaceReply, WaitForElement, change_request::Change,
     keyspace_call::Action,
@@ -32,13 +32,6 @@ fn abandoned_error() -> BrokerError {
     BrokerError::indefinite(Reason::TimedOut, left_error().message)
 }
 
-pub(super) fn held_error(subject: &str) -> BrokerError {
-    let message = format!(
-        "{subject} needs the keyspace, and a node runs a version without it: {UPGRADE_ADVICE}"
-    );
-    BrokerError::new(Reason::UpgradeRequired, message)
-}
-
 /// Returns whether an empty keyspace without a partition cannot answer a step.
 fn needs_partition(step: &Step) -> bool {
     let mut names = step.commands().iter().map(|it| it.spec().name);
@@ -51,12 +44,6 @@ fn needs_partition(step: &Step) -> bool {
 }
 
 impl Streams {
-    /// Returns whether all nodes have the keyspace. Until then, there are only strings with an
-    /// expiry in database 0, and no atomic transactions.
-    pub fn supports_keyspace(&self) -> bool {
-        self.node.metadata.image().supports(KEYSPACE_LEVEL)
-    }
-
     /// Returns whether this node knows the partition of the keyspace. The first write creates it.
     pub fn knows_keyspace(&self) -> bool {
         self.node.metadata.image().topic_by_id(KEYS.topic).is_some()
@@ -75,16 +62,6 @@ impl Streams {
         }
         Box::pin(controller.catch_up()).await?;
         Ok(self.knows_keyspace())
-    }
-
-    /// Makes the cluster refuse the nodes that could not read the records of the keyspace.
-    async fn use_level(&self) -> Result<(), BrokerError> {
-        if self.node.metadata.image().used_feature_level < KEYSPACE_LEVEL {
-            let feature_level = KEYSPACE_LEVEL;
-            let change = Change::CreateKeysTopic(CreateKeysTopic { feature_level });
-            Box::pin(self.node.controller()?.change_and_wait(change, None)).await?;
-        }
-        Ok(())
     }
 
     pub(super) fn ask_keyspace(
@@ -110,20 +87,6 @@ impl Streams {
                 return vec![Err(left_error())];
             }
             steps.truncate(count);
-            // A leader of version 0.5.0 would not understand a longer value.
-            if !self.node.metadata.image().supports(LARGE_STEPS_LEVEL) {
-                let mut checks = steps.iter().enumerate().filter_map(|(at, step)| {
-                    let mut commands = step.commands().iter();
-                    let checked = commands.try_for_each(|it| it.check_values(Limits::ONE_BATCH));
-                    Some((at, checked.err()?))
-                });
-                match checks.next() {
-                    Some((0, error)) => return vec![Ok(error.into())],
-                    Some((at, _)) => steps.truncate(at),
-                    None => {}
-                }
-            }
-            let count = steps.len();
             match self.find_keyspace(steps.iter().any(needs_partition)).await {
                 Ok(true) => {}
                 Ok(false) => {
@@ -136,13 +99,6 @@ impl Streams {
                     client.fail(&steps);
                     return vec![Err(error); count];
                 }
-            }
-            if !self.supports_keyspace() {
-                return tokio::select! {
-                    biased;
-                    () = client.abandons(&steps) => vec![Err(abandoned_error()); count],
-                    replies = Box::pin(self.execute_held(&steps, &user)) => replies,
-                };
             }
             if let Step::Command(first) = &steps[0]
                 && first.spec().blocks()
@@ -162,8 +118,6 @@ impl Streams {
         user: User,
         client: &KeyClient,
     ) -> Result<Outcome, BrokerError> {
-        // Even a read leaves a session, which the next rewrite stores.
-        self.use_level().await?;
         let claim = withdrawal::claim_for(self, &steps).await;
         let claim = claim.inspect_err(|_| client.fail(&steps))?;
         let flight = Flight::new(self, steps, user, client.due_jobs(), claim);

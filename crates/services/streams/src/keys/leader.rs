@@ -6,15 +6,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_coordinator::Now;
 use quipu_keyspace::{
-    Error, Host, Keyspace, Limits, Need, Origin, Outcome, Reply, Request, Statistics, Step,
+    Error, Host, Keyspace, Limits, Need, Outcome, Reply, Request, Statistics, Step,
 };
-use quipu_metadata::{
-    BrokerError, LARGE_STEPS_LEVEL, MetadataImage, Reason, stream_names::topic_of,
-};
+use quipu_metadata::{BrokerError, MetadataImage, Reason, stream_names::topic_of};
 use quipu_node::{CoordinatorHandle, Node, RunningReplica, Runtime};
-use quipu_proto::peer::v1::{
-    ExecuteCommands, KeyspaceCall, KeyspaceReply, change_request::Change, keyspace_call::Action,
-};
+use quipu_proto::peer::v1::{ExecuteCommands, KeyspaceCall, KeyspaceReply, keyspace_call::Action};
 
 use super::statistics::encode;
 use crate::{
@@ -93,14 +89,8 @@ impl Streams {
 
     /// Returns the limits of values and steps.
     pub fn keyspace_limits(&self) -> Limits {
-        let image = self.node.metadata.image();
-        match image.supports(LARGE_STEPS_LEVEL) {
-            true => Limits::new(
-                image.cluster_config.value_bytes as usize,
-                self.max_keyspace_bytes(),
-            ),
-            false => Limits::ONE_BATCH,
-        }
+        let value_bytes = self.node.metadata.image().cluster_config.value_bytes;
+        Limits::new(value_bytes as usize, self.max_keyspace_bytes())
     }
 
     /// Returns the figures of the last second, if this node leads the keyspace.
@@ -148,12 +138,6 @@ impl Streams {
         // A request without steps withdraws an earlier one.
         if request.steps.is_empty() || request.steps.iter().any(writes) {
             handle.check_space()?;
-            let used_level = self.node.metadata.image().used_feature_level;
-            if limits != Limits::ONE_BATCH && used_level < LARGE_STEPS_LEVEL {
-                let change = Change::UseFeatureLevel(LARGE_STEPS_LEVEL);
-                let changed = Box::pin(self.node.controller()?.change_and_wait(change, None)).await;
-                changed.map_err(|it| BrokerError::new(it.reason, it.message))?;
-            }
             replica.learn_streams(&self.node).await?;
         }
         let awaited = Arc::new((request, Arc::clone(&replica.leadership)));
@@ -201,12 +185,7 @@ impl Streams {
     /// Returns the reply that a step without scripts gets if there are no keys.
     pub(super) fn try_on_empty(&self, step: Step) -> Reply {
         let request = Request {
-            origin: Origin::Numbered {
-                session: 1,
-                number: 1,
-                confirmed_below: 1,
-                is_repeat: false,
-            },
+            origin: self.keys.numbers.for_read(),
             steps: vec![step],
             is_worker: false,
             due: Default::default(),

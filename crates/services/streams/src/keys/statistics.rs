@@ -36,7 +36,7 @@ impl Streams {
     }
 
     async fn inquire(&self, action: Action) -> Result<KeyspaceReply, BrokerError> {
-        match self.knows_keyspace() && self.supports_keyspace() {
+        match self.knows_keyspace() {
             true => self.ask_keyspace(action).await,
             false => Ok(KeyspaceReply::default()),
         }

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason};
 use tokio::sync::{Notify, oneshot};
 
-use super::{execute::held_error, feed};
+use super::feed;
 use crate::{
     key_state::{
         audience::Interest,
@@ -85,9 +85,6 @@ impl Subscriber {
         interests: Vec<Interest>,
     ) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
-            if !self.streams.supports_keyspace() {
-                return Err(held_error("a subscription"));
-            }
             self.streams.find_keyspace(true).await?;
             let new = BTreeSet::from_iter(interests.into_iter().filter(|it| !self.has(it)));
             let announcing = self.announce(|table| table.join(self.id, &new))?;
