@@ -13,6 +13,7 @@ use futures::{
     future::{BoxFuture, Fuse, FusedFuture, OptionFuture},
 };
 use openraft::async_runtime::watch::WatchReceiver as _;
+use quipu_model::Backoff;
 use quipu_runtime::Job;
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
@@ -32,8 +33,7 @@ use crate::{
 };
 
 /// The delay before a failed replica is restarted. It doubles with each attempt up to the maximum.
-const MIN_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// The interval at which a restarted learner wakes its group until it receives a message from the
 /// leader.
 const LEARNER_WAKE_INTERVAL: Duration = Duration::from_secs(1);
@@ -289,7 +289,7 @@ async fn restart(
     factory: &ReplicaFactory,
     before: Option<&RaftHandle>,
 ) -> Option<RaftHandle> {
-    let mut backoff = MIN_BACKOFF;
+    let mut failures = 0;
     let mut reason = match before.map(|before| before.raft.metrics()) {
         Some(metrics) => match metrics.borrow_watched().running_state.clone() {
             Err(error) => error.to_string(),
@@ -310,8 +310,8 @@ async fn restart(
             }
         } else {
             record_failure(&inner.lifecycle, reason)?;
-            tokio::time::sleep(backoff).await;
-            backoff = MAX_BACKOFF.min(backoff * 2);
+            failures += 1;
+            tokio::time::sleep(BACKOFF.after(failures)).await;
             inner.metrics.restarts.inc();
         }
         match factory.start(&inner.replica).await {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quipu_metadata::{BrokerError, Controller, ControllerChannel, Metadata, Reason, target_voters};
-use quipu_model::{NodeId, Offset};
+use quipu_model::{Backoff, NodeId, Offset};
 use quipu_node::{NodeAddresses, is_nearly_caught_up};
 use quipu_proto::peer::v1::{ChangeRequest, DeclareLost, RegisterNode, change_request::Change};
 use quipu_replication::{AppendError, Partition};
@@ -23,7 +23,7 @@ pub(crate) struct Registration {
 }
 
 impl Registration {
-    const MIN_BACKOFF: Duration = Duration::from_millis(50);
+    const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Self::MAX_BACKOFF);
     const MAX_BACKOFF: Duration = Duration::from_secs(2);
     const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -37,7 +37,7 @@ impl Registration {
         controller: &Controller,
         metadata: &Metadata,
     ) -> Result<Offset, BrokerError> {
-        let mut backoff = Self::MIN_BACKOFF;
+        let mut failures = 0;
         loop {
             let mut tried = Err(no_leader_error());
             if controller.knows_leader() {
@@ -57,8 +57,8 @@ impl Registration {
                 }
                 tried => return tried,
             }
-            tokio::time::sleep(backoff).await;
-            backoff = Self::MAX_BACKOFF.min(backoff * 2);
+            failures += 1;
+            tokio::time::sleep(Self::BACKOFF.after(failures)).await;
         }
     }
 

@@ -4,7 +4,7 @@ use std::{collections::HashSet, fmt, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use quipu_metadata::{Assignment, BrokerError, METADATA_KEY, Metadata, Reason};
-use quipu_model::{NodeId, Offset, PartitionKey, Term, TopicId};
+use quipu_model::{Backoff, NodeId, Offset, PartitionKey, Term, TopicId};
 use quipu_replication::{Partition, Replicator, StartMode, blocking, stored_voter_sets};
 use quipu_storage::Stores;
 use tokio::sync::watch;
@@ -44,8 +44,7 @@ impl Reconciler {
     /// commits, and few enough to limit memory use.
     const MAX_CONCURRENT_STARTS: usize = 64;
     const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-    const MIN_START_BACKOFF: Duration = Duration::from_secs(1);
-    const MAX_START_BACKOFF: Duration = Duration::from_secs(30);
+    const START_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
     /// Adds the running metadata partition to the table.
     pub fn insert_metadata_partition(&self, partition: Partition) {
@@ -83,22 +82,21 @@ impl Reconciler {
     pub async fn follow(self: Arc<Self>) {
         let mut applied = self.metadata.applied();
         let mut caught_up = self.caught_up.subscribe();
-        let mut backoff = Self::MIN_START_BACKOFF;
+        let mut failures = 1;
         // The image may have changed before this task started.
         applied.mark_changed();
         loop {
             let failed = *self.caught_up.borrow() && !self.table.starting().is_empty();
             if !failed {
-                backoff = Self::MIN_START_BACKOFF;
+                failures = 1;
             }
+            let backoff = Self::START_BACKOFF.after(failures);
             tokio::select! {
                 () = self.stop.cancelled() => return self.replicator.ring_all_jobs(),
                 changed = applied.changed() => if changed.is_err() { return },
                 // `self` owns the sender, so this cannot fail.
                 _ = caught_up.changed() => {}
-                () = tokio::time::sleep(backoff), if failed => {
-                    backoff = Self::MAX_START_BACKOFF.min(backoff * 2);
-                }
+                () = tokio::time::sleep(backoff), if failed => failures += 1,
             }
             self.reconcile().await;
         }

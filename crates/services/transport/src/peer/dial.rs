@@ -12,7 +12,7 @@ use std::{
 
 use http::Uri;
 use parking_lot::Mutex;
-use quipu_model::{NodeId, PartitionKey};
+use quipu_model::{Backoff, NodeId, PartitionKey};
 use quipu_proto::peer::v1::{Answers, Requests, TimeAnswer};
 use quipu_replication::PeerReport;
 use tokio::{
@@ -225,7 +225,7 @@ impl Peer {
     }
 
     async fn reconnect(&self, class: LinkClass) -> std::convert::Infallible {
-        let (mut backoff, mut patience) = (MIN_RECONNECT_BACKOFF, 1);
+        let (mut failures, mut patience) = (0, 1);
         loop {
             let began = Instant::now();
             let last_error = match self.dial(class, patience).await {
@@ -253,10 +253,12 @@ impl Peer {
             };
             self.log_link_error(last_error);
             if began.elapsed() > 2 * MAX_RECONNECT_BACKOFF {
-                backoff = MIN_RECONNECT_BACKOFF;
+                failures = 0;
             }
+            failures += 1;
+            let backoff =
+                Backoff::new(MIN_RECONNECT_BACKOFF, MAX_RECONNECT_BACKOFF).after(failures);
             tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
-            backoff = (backoff * 2).min(MAX_RECONNECT_BACKOFF);
         }
     }
 
