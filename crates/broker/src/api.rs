@@ -203,13 +203,13 @@ impl BrokerApi {
 
     /// Returns the phase before [`Self::stopping`] in which Redis clients finish their commands.
     pub fn redis_drain(&self) -> &redis::Drain {
-        &self.services.streams.drain
+        &self.services.keys.drain
     }
 
     /// Returns the jobs that a Redis client has popped and not received. This needs no session,
     /// because the client's login may have ended.
     pub fn give_back_to_redis(&self, pops: Vec<redis::Popped>) {
-        self.services.streams.give_back(pops);
+        self.services.keys.give_back(pops);
     }
 
     /// Returns the metrics that the server for Redis clients keeps.
@@ -219,7 +219,7 @@ impl BrokerApi {
 
     /// Returns the limits for the values and commands of Redis clients.
     pub fn redis_limits(&self) -> redis::keyspace::Limits {
-        self.services.streams.keyspace_limits()
+        self.services.keys.keyspace_limits()
     }
 
     /// Returns the metrics that the server of the schema registry keeps.

@@ -17,6 +17,7 @@ use quipu_health::{
     sampler::{LagService, Sampler, TopicSampler},
     statistics::Statistics,
 };
+use quipu_keys::{Keys, KeysService};
 use quipu_metadata::{ClusterConfig, Metadata};
 use quipu_mirror::{MirrorParts, Mirrors, source::SourceOpener};
 use quipu_node::{
@@ -149,6 +150,7 @@ impl Parts {
             queues: Arc::clone(&services.queues),
             exchanges: Arc::clone(&services.exchanges),
             schemas: Arc::clone(&services.schemas),
+            keys: Arc::clone(&services.keys),
             streams: Arc::clone(&services.streams),
             mirrors: services.mirrors.clone(),
             health: Arc::clone(&services.health),
@@ -223,7 +225,10 @@ impl Parts {
                 .max_decoding_message_size(MAX_MESSAGE_BYTES),
             streams: StreamsServer::new(StreamsService {
                 streams: Arc::clone(&self.services.streams),
-                users: crate::access::key_users(self.services.access.as_ref()),
+                keys: KeysService {
+                    keys: Arc::clone(&self.services.keys),
+                    users: crate::access::key_users(self.services.access.as_ref()),
+                },
             })
             // A transaction can have two values of the keyspace.
             .max_decoding_message_size(
@@ -280,20 +285,17 @@ impl Parts {
     /// Returns an error if the unanswered pops of Redis clients cannot be stored.
     pub async fn leave(&self, limit: Duration) -> Result<(), StorageFailure> {
         let Services {
-            node,
-            queues,
-            streams,
-            ..
+            node, queues, keys, ..
         } = &*self.services;
         // A leader whose transfer has failed could not finish the commands of its own clients.
-        streams.drain_clients(limit).await;
+        keys.drain_clients(limit).await;
         // This precedes the transfers. Otherwise, other nodes return leadership to this one if it
         // is the preferred leader.
         self.host.replicator.drain();
         queues.drain_subscriptions(limit).await;
         step_down(node, queues, limit).await;
         node.stop.cancel();
-        streams.store_withdrawals(&self.host.store).await
+        keys.store_withdrawals(&self.host.store).await
     }
 
     /// Stops the tasks, the partitions and the links. The store stays open.
@@ -412,12 +414,18 @@ fn services(
         groups: Arc::clone(&groups),
     });
     let exchanges = Exchanges::new(&queues, config.memory_bytes);
+    let keys = Keys::new(
+        node(),
+        config.memory_bytes,
+        Arc::clone(&host.store),
+        Arc::clone(&environment.disk),
+    );
     let streams = Streams::new(
         Arc::clone(&appender),
         Arc::clone(&queues) as _,
         &writer,
         config.memory_bytes,
-        (Arc::clone(&host.store), Arc::clone(&environment.disk)),
+        Arc::clone(&keys),
     );
     registry.register_collector(Box::new(OwnerMetrics(Arc::clone(&node().metadata))));
     let for_mirrors = MirrorParts {
@@ -432,7 +440,8 @@ fn services(
         mirrors: Mirrors::new(for_mirrors, registry),
         amqp_metrics: AmqpMetrics::new(&exchanges, registry),
         exchanges: Arc::clone(&exchanges),
-        redis_metrics: RedisMetrics::new(&streams, registry),
+        redis_metrics: RedisMetrics::new(&keys, &streams, registry),
+        keys,
         streams: Arc::clone(&streams),
         client_shares: ClientShares::new(&produce_memory, &fetch_memory),
         access: config.security.clone().map(|security| {

@@ -21,6 +21,7 @@ use quipu_health::{
     Observer,
     checks::{HealthChecker, wait_until_caught_up},
 };
+use quipu_keys::Keys;
 use quipu_metadata::{
     BrokerError, Controller, ControllerChannel, METADATA_KEY, MetadataImage, NodeAddress, Reason,
     ReplayError, Replayer, derive_credentials,
@@ -189,6 +190,7 @@ pub struct Startup {
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) schemas: Arc<Schemas>,
+    pub(crate) keys: Arc<Keys>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) mirrors: Mirrors,
     pub(crate) health: Arc<HealthChecker>,
@@ -287,7 +289,7 @@ impl Startup {
         if self.bootstrap.is_single_node() && node.metadata.image().nodes.len() == 1 {
             self.health.lacks.send_replace(None);
         }
-        self.streams.resume_withdrawals(self.stores.first()).await;
+        self.keys.resume_withdrawals(self.stores.first()).await;
         node.ready.send_replace(true);
         set_peers(node, &self.links);
         let health = Arc::clone(&self.health);
@@ -371,6 +373,7 @@ impl Startup {
             queues: Arc::clone(&self.queues),
             exchanges: Arc::clone(&self.exchanges),
             schemas: Arc::clone(&self.schemas),
+            keys: Arc::clone(&self.keys),
             streams: Arc::clone(&self.streams),
         });
         let announcing = Arc::clone(&replica_listener).announce(self.replicator.clone());

@@ -8,7 +8,7 @@ use toml::Value;
 
 use crate::manifests::{Member, members, read_toml};
 
-const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 45] = [
+const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 46] = [
     ("quipu-features", &[]),
     ("quipu-model", &[]),
     ("quipu-proto", &[]),
@@ -170,10 +170,22 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 45] = [
         ],
     ),
     (
-        "quipu-streams",
+        "quipu-keys",
         &[
             "quipu-keyspace",
-            "quipu-runtime",
+            "quipu-storage",
+            "quipu-node",
+            "quipu-metadata",
+            "quipu-replication",
+            "quipu-coordinator",
+            "quipu-proto",
+            "quipu-model",
+        ],
+    ),
+    (
+        "quipu-streams",
+        &[
+            "quipu-keys",
             "quipu-storage",
             "quipu-node",
             "quipu-metadata",
@@ -259,6 +271,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 45] = [
         &[
             "quipu-health",
             "quipu-backup",
+            "quipu-keys",
             "quipu-mirror",
             "quipu-plain",
             "quipu-registry",

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use quipu_metadata::BrokerError;
-use quipu_model::acl::{Operation, ResourceType};
-use quipu_proto::peer::v1::KeyspaceUser;
-use quipu_streams::{
+use quipu_keys::{
     KeyUser, KeyUsers,
     keyspace::{MAX_KEY_BYTES, Need, Right},
 };
+use quipu_metadata::BrokerError;
+use quipu_model::acl::{Operation, ResourceType};
+use quipu_proto::peer::v1::KeyspaceUser;
 
 use super::{Access, Caller};
 use crate::config::Enforcement;

@@ -89,7 +89,7 @@ impl<'a> MonitorCalls<'a> {
 
     /// Returns the figures of the keyspace that the client may see, if this node leads it.
     pub fn keyspace(self) -> Option<KeyspaceStatistics> {
-        let figures = self.session.unrestricted().streams.keyspace_figures()?;
+        let figures = self.session.unrestricted().keys.keyspace_figures()?;
         let mut visible = match self.session.may_describe(Resource::Cluster) {
             true => KeyspaceStatistics {
                 used_bytes: figures.used_bytes as u64,

@@ -13,17 +13,17 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+pub use quipu_keys::{Delivery, Drain, Interest, KeyClient, Popped, SubscriptionCount, keyspace};
 use quipu_metadata::{BrokerError, Outcome, Provision, Reason, Topic, Traffic, redis_stream};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operation as Right};
 use quipu_node::Records;
 pub use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, ClaimTerms, CreateGroup, DeleteEntries,
-    Delivered, Delivery, DescribeGroup, DescribeStream, DestroyGroup, Drain, EntryId, ExpireStream,
-    FindGroup, IdExt, Interest, KeyClient, KeyExpiry, Length, ListPending, MAX_ID, MoveGroup,
-    NewEntries, Page, PageSize, PendingSummary, Popped, ReadNew, ReadPending, ReadRange,
-    RemoveConsumer, RemoveConsumerWith, StreamEntry, StreamGroupSummary, StreamPlace,
-    SubscriptionCount, TRIM_STEP, Threshold, Timed, TrimStream, WaitForEnd, WaitForNew, keyspace,
-    page_bytes,
+    Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireStream, FindGroup,
+    IdExt, KeyExpiry, Length, ListPending, MAX_ID, MoveGroup, NewEntries, Page, PageSize,
+    PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer, RemoveConsumerWith,
+    StreamEntry, StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed, TrimStream,
+    WaitForEnd, WaitForNew, page_bytes,
 };
 use quipu_streams::{NEW_STREAM_SETTINGS, Subject, group_resource, no_times_error, topic_of};
 

@@ -12,10 +12,11 @@ use prometheus_client::{
     },
     registry::Registry,
 };
-use quipu_streams::{
-    StreamLag, Streams,
+use quipu_keys::{
+    Keys,
     keyspace::{ListStatistics, Statistics},
 };
+use quipu_streams::{StreamLag, Streams};
 
 #[derive(Debug, Default)]
 pub struct RedisMetrics {
@@ -26,17 +27,17 @@ pub struct RedisMetrics {
 }
 
 #[derive(Debug)]
-struct Figures(Weak<Streams>);
+struct Figures {
+    keys: Weak<Keys>,
+    streams: Weak<Streams>,
+}
 
 impl Collector for Figures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
-        let Some(streams) = self.0.upgrade() else {
+        let (Some(keys), Some(streams)) = (self.keys.upgrade(), self.streams.upgrade()) else {
             return Ok(());
         };
-        encode_keyspace(
-            &streams.keyspace_figures().unwrap_or_default(),
-            &mut encoder,
-        )?;
+        encode_keyspace(&keys.keyspace_figures().unwrap_or_default(), &mut encoder)?;
         // Each scrape measures the lags first.
         let groups = streams.last_lags();
         let mut encode = |name, help, value: fn(&StreamLag) -> u64| {
@@ -125,7 +126,7 @@ fn key_label(key: &[u8]) -> String {
 }
 
 impl RedisMetrics {
-    pub(crate) fn new(streams: &Arc<Streams>, registry: &mut Registry) -> Self {
+    pub(crate) fn new(keys: &Arc<Keys>, streams: &Arc<Streams>, registry: &mut Registry) -> Self {
         let metrics = Self::default();
         registry.register(
             "redis_connections",
@@ -147,7 +148,10 @@ impl RedisMetrics {
             "Valid commands of Redis clients that were refused, or whose result is unknown",
             metrics.refused_commands.clone(),
         );
-        registry.register_collector(Box::new(Figures(Arc::downgrade(streams))));
+        registry.register_collector(Box::new(Figures {
+            keys: Arc::downgrade(keys),
+            streams: Arc::downgrade(streams),
+        }));
         metrics
     }
 }

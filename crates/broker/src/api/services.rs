@@ -9,6 +9,7 @@ use quipu_health::{
     checks::{HealthChecker, not_ready_reason},
     sampler::Sampler,
 };
+use quipu_keys::Keys;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_mirror::Mirrors;
 use quipu_node::{Appender, ClientShares, Fetcher, Groups, Node, Transactions};
@@ -34,6 +35,7 @@ pub(crate) struct Services {
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) amqp_metrics: AmqpMetrics,
+    pub(crate) keys: Arc<Keys>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) redis_metrics: RedisMetrics,
     pub(crate) schemas: Arc<Schemas>,
@@ -54,7 +56,7 @@ pub(crate) struct Services {
 impl Services {
     /// Returns the reason with which `/readyz` fails. The Redis port closes first in a shutdown.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
-        match self.streams.drain.begun().now_or_never() {
+        match self.keys.drain.begun().now_or_never() {
             Some(()) => Some("shutting down".to_owned()),
             None => not_ready_reason(&self.health),
         }

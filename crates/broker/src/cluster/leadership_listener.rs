@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use prometheus_client::metrics::counter::Counter;
 use quipu_exchanges::Exchanges;
+use quipu_keys::Keys;
 use quipu_model::NodeId;
 use quipu_node::{Groups, LeaderTable, ReplicaListener, RunningReplica, Transactions};
 use quipu_queues::Queues;
@@ -27,6 +28,7 @@ pub(crate) struct LeadershipListener {
     pub(crate) queues: Arc<Queues>,
     pub(crate) exchanges: Arc<Exchanges>,
     pub(crate) schemas: Arc<Schemas>,
+    pub(crate) keys: Arc<Keys>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) transactions: Arc<Transactions>,
 }
@@ -37,6 +39,7 @@ impl ReplicaListener for LeadershipListener {
         self.queues.on_replica_started(running);
         self.exchanges.on_replica_started(running);
         self.schemas.on_replica_started(running);
+        self.keys.on_replica_started(running);
         self.streams.on_replica_started(running);
         self.transactions.on_replica_started(running);
     }

@@ -10,12 +10,14 @@ mod budget;
 mod counts;
 pub mod group;
 pub mod queue;
+mod rewritten;
 mod state_machine;
 mod topics;
 pub mod transaction;
 
 pub use self::{
     budget::{Budget, BudgetUse, Share},
+    rewritten::Rewritten,
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
     topics::{RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},
 };

@@ -20,6 +20,7 @@ mod produce;
 
 mod quotas;
 mod read_starts;
+mod remote;
 mod resting;
 mod retention_ratio;
 mod routing;
@@ -33,7 +34,9 @@ mod writer;
 pub use catalogs::{
     CATALOG_LEASE, Catalog, CatalogCopy, CatalogReply, CatalogRequest, Journal, Versioned, detached,
 };
-pub use coordinators::{CoordinatorHandle, NotificationHandler, Runtime, StandaloneRuntime};
+pub use coordinators::{
+    CoordinatorHandle, Machine, NotificationHandler, Runtime, StandaloneRuntime,
+};
 pub use fetch::{Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop};
 pub use groups::{GroupPartitionPosition, Groups, MemberSession, Position, StandaloneCoordinator};
 pub use intake::{Intake, Ticket, Work};
@@ -57,6 +60,7 @@ pub use produce::{Admission, Appended, Appender, Payload, Prepared, Produce, rec
 
 pub use quotas::{QuotaClient, Quotas};
 pub use read_starts::{ReadStart, Reader};
+pub use remote::{PeerService, Remote, WireReply};
 pub use resting::{Rest, Resting};
 pub use retention_ratio::retention_ratio;
 pub use routing::{Dialer, LeaderTable, NodeAddresses, PeerChannel, PeerConnections};

@@ -15,8 +15,7 @@ use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
 
 use crate::{
     messages::{QueueLength, QueueName},
-    operations::{Describe, Open},
-    peer::Remote,
+    operations::{Describe, Open, Operation},
     queues::Queues,
     scheduled,
 };
@@ -157,7 +156,7 @@ impl Queues {
     }
 
     /// Returns the replies in the order of the partitions.
-    pub(crate) async fn in_all_partitions<O: Remote>(
+    pub(crate) async fn in_all_partitions<O: Operation>(
         self: &Arc<Self>,
         topic: &Topic,
         operation: &(dyn Fn(PartitionId) -> O + Sync),

@@ -1,6 +1,6 @@
 //! The operations on the queues of one partition, as its leader performs them.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::{GroupId, MemberId},
@@ -8,11 +8,13 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, Outcome};
 use quipu_model::{Offset, batch::Record};
+use quipu_node::{Remote, WireReply};
 
 use crate::{
     led::{LedQueue, loading_error},
     messages::{Finished, QueueLength, QueueMember, QueueMessage, QueueProgress, StoredCron},
     pages::record_bytes,
+    queues::Queues,
 };
 
 /// The maximum time for which a request waits for records before it checks the partition again.
@@ -33,8 +35,8 @@ impl LedQueue<'_> {
     }
 }
 
-pub(crate) trait Operation: Send + Sync {
-    type Reply: Send;
+pub(crate) trait Operation: Remote<Queues> + Send + Sync {
+    type Reply: WireReply<Queues> + Send;
 
     /// Whether the operation may be repeated after an attempt with an unknown outcome.
     const IS_IDEMPOTENT: bool = true;
@@ -140,14 +142,15 @@ pub(crate) struct Settle<'a> {
 }
 
 impl Operation for Settle<'_> {
-    type Reply = Vec<Result<(), BrokerError>>;
+    /// The errors, by the index of their settlement.
+    type Reply = BTreeMap<usize, BrokerError>;
 
     /// The earlier attempt may have settled the messages.
-    fn after_unknown_attempt(mut results: Self::Reply) -> Self::Reply {
-        for error in results.iter_mut().filter_map(|it| it.as_mut().err()) {
+    fn after_unknown_attempt(mut errors: Self::Reply) -> Self::Reply {
+        for error in errors.values_mut() {
             error.outcome = Outcome::Indefinite;
         }
-        results
+        errors
     }
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
@@ -156,11 +159,9 @@ impl Operation for Settle<'_> {
         let settling = led.queue.call(move |queues, now, effects| {
             queues.settle(now, &group, &member, &settlements, effects)
         });
-        Ok(settling
-            .await??
-            .into_iter()
-            .map(|result| Ok(result?))
-            .collect())
+        let results = settling.await??.into_iter().enumerate();
+        let errors = results.filter_map(|(index, result)| Some((index, result.err()?.into())));
+        Ok(errors.collect())
     }
 }
 
@@ -320,12 +321,8 @@ mod tests {
     #[test]
     fn errors_of_a_repeated_settlement_are_indefinite() {
         let refused = BrokerError::new(Reason::NotLocked, "the message is not locked");
-        let results = Settle::after_unknown_attempt(vec![Ok(()), Err(refused)]);
-        let error = results[1].clone().unwrap_err();
-        assert!(results[0].is_ok());
-        assert_eq!(
-            (error.reason, error.outcome),
-            (Reason::NotLocked, Outcome::Indefinite)
-        );
+        let errors = Settle::after_unknown_attempt([(1, refused)].into());
+        let outcomes = Vec::from_iter(errors.iter().map(|(index, it)| (*index, it.outcome)));
+        assert_eq!(outcomes, [(1, Outcome::Indefinite)]);
     }
 }

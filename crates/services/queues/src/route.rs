@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::{
     messages::{QueueMember, QueueMessage, QueueName, check_lock_duration, check_settlement},
-    operations::{Claim, ListPending, Settle},
-    peer::{QueueCall, Remote},
+    operations::{Claim, ListPending, Operation, Settle},
+    peer::QueueCall,
     queues::Queues,
 };
 
@@ -27,7 +27,7 @@ impl Queues {
     /// # Errors
     /// Returns an error if the operation fails, if the topic was deleted, or if the partition has
     /// no leader in time.
-    pub(crate) fn on_leader<'a, O: Remote + 'a>(
+    pub(crate) fn on_leader<'a, O: Operation + 'a>(
         self: &'a Arc<Self>,
         key: PartitionKey,
         operation: O,
@@ -37,7 +37,7 @@ impl Queues {
     }
 
     /// Like [`Queues::on_leader`], for the topic that has a name at present.
-    pub(crate) fn on_leader_of<'a, O: Remote + 'a>(
+    pub(crate) fn on_leader_of<'a, O: Operation + 'a>(
         self: &'a Arc<Self>,
         topic: &TopicName,
         partition: PartitionId,
@@ -97,9 +97,11 @@ impl Queues {
                 });
         Box::pin(async move {
             for (indexes, reply) in join_all(settling).await {
-                let replies = reply.unwrap_or_else(|error| vec![Err(error); indexes.len()]);
-                for (index, result) in indexes.into_iter().zip(replies) {
-                    results[index] = result;
+                for (place, index) in indexes.into_iter().enumerate() {
+                    let error = reply
+                        .as_ref()
+                        .map_or_else(Some, |errors| errors.get(&place));
+                    results[index] = error.cloned().map_or(Ok(()), Err);
                 }
             }
             results

@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use prost::Message;
 use quipu_coordinator::{
-    DecodeError, EffectsOf, Now, RecoveredEnd, StateMachine, StoredRecord, TopicsView,
+    DecodeError, EffectsOf, Now, RecoveredEnd, Rewritten, StateMachine, StoredRecord, TopicsView,
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::OffsetGaps;
@@ -39,7 +39,6 @@ use self::{group::Group, progress::Tally};
 use crate::{
     extent::Extent,
     id::{IdExt, TRIM_STEP},
-    rewrite::Rewritten,
 };
 
 /// The limit for ranges of deleted entries with other entries between them.

@@ -1,4 +1,4 @@
-//! The data of Redis clients on a node: streams with their groups, and the keyspace.
+//! Redis streams and their groups on a node.
 //!
 //! A stream is a topic with one partition. Its *ledger* has its groups and its deletions, and is
 //! stored in a state topic. The leader of the stream performs all operations. Start at [`Streams`].
@@ -6,33 +6,26 @@
 
 mod add;
 mod cursor;
-mod drain;
 mod expiry;
 mod extent;
 mod fields;
 mod groups;
 mod hidden;
 mod id;
-mod key_state;
-mod keys;
 mod lag;
 mod led;
 mod ledger;
 mod log;
-mod machine;
 mod operations;
 mod page;
 mod peer;
-mod rewrite;
 mod rivalry;
 mod streams;
 mod upkeep;
 
-pub use quipu_keyspace as keyspace;
 pub use quipu_metadata::stream_names::{escape, group_resource, key_of, topic_of};
 
 pub use self::{
-    drain::Drain,
     expiry::TimeToLive,
     fields::NewEntries,
     groups::{
@@ -40,17 +33,10 @@ pub use self::{
         MoveGroup, RemoveConsumer, RemoveConsumerWith, Timed, WaitForNew,
     },
     id::{IdExt, MAX_ID, TRIM_STEP},
-    key_state::{
-        audience::Interest,
-        client::{KeyClient, KeyUser, KeyUsers},
-        popped::Popped,
-        subscriptions::Delivery,
-    },
-    keys::Subscriber,
     log::no_times_error,
     operations::{DeleteEntries, Described, Length, Operation, Page, Subject, WaitForEnd},
     page::page_bytes,
-    peer::{Remote, StreamsService},
+    peer::{Served, StreamsService},
     rivalry::NEW_STREAM_SETTINGS,
     streams::{StreamLag, Streams},
 };
@@ -59,6 +45,6 @@ pub use quipu_proto::{
     peer::v1::{
         ClaimEntries, ClaimIdle, ClaimTerms, DescribeStream, ExpireStream, KeyExpiry, ListPending,
         PageSize, PendingSummary, ReadNew, ReadPending, ReadRange, StreamEntry, StreamGroupSummary,
-        StreamPlace, SubscriptionCount, TrimStream, claim_terms::Delivered, trim_stream::Threshold,
+        StreamPlace, TrimStream, claim_terms::Delivered, trim_stream::Threshold,
     },
 };

@@ -31,7 +31,7 @@ pub(crate) fn unknown_operation() -> BrokerError {
     BrokerError::new(Reason::UpgradeRequired, message)
 }
 
-/// A request for the leader of a stream or of the keyspace. Each may be repeated.
+/// A request for the leader of a stream. Each may be repeated.
 pub trait Operation: Clone + Send + Sync {
     type Reply: Send;
 

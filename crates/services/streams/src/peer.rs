@@ -5,18 +5,22 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
+use quipu_keys::{KEYS, KeysService};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{PartitionKey, TopicConfig, TopicId};
-use quipu_node::{LeaderCall, PeerChannel, PeerReply, received_batch};
+use quipu_node::{
+    LeaderCall, PeerChannel, PeerReply, PeerService, Remote, WireReply, received_batch,
+};
 use quipu_proto::{
     internal::v1::EntryId,
     peer::v1::{
-        ClaimEntries, ClaimIdle, DescribeStream, EntryIds, ExpireStream, KeyCall, KeyItem,
-        KeyspaceCall, KeyspaceReply, ListPending, PendingSummary, ReadNew, ReadPending, ReadRange,
-        StreamCall, StreamEntry, StreamGroupCall, StreamGroupSummary, StreamReply, StreamSummary,
-        TrimStream, stream_call::Operation as OnStream, stream_group_call::Action as OnGroup,
+        ClaimEntries, ClaimIdle, DescribeStream, EntryIds, ExpireStream, KeyItem, ListPending,
+        PendingSummary, ReadNew, ReadPending, ReadRange, StreamCall, StreamEntry, StreamGroupCall,
+        StreamGroupSummary, StreamReply, StreamSummary, TrimStream,
+        stream_call::Operation as OnStream, stream_group_call::Action as OnGroup,
         streams_client::StreamsClient, streams_server,
     },
+    v1::Error,
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -27,22 +31,29 @@ use crate::{
         Acknowledge, AddConsumer, Claimed, CreateGroup, DescribeGroup, DestroyGroup, FindGroup,
         MoveGroup, RemoveConsumer, RemoveConsumerWith, Timed, WaitForNew,
     },
-    key_state::client::KeyUsers,
     operations::{
         Append, DeleteEntries, Described, Length, Operation, Page, Subject, Target, WaitForEnd,
         unknown_operation,
     },
-    streams::{KEYS, Streams, partition_of},
+    streams::{Streams, partition_of},
 };
 
 /// The time for which an operation waits for a leader.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_REPLY_BYTES: usize = 2 * TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize;
 
-/// An operation that a node can send to another one.
-pub trait Remote: Operation<Reply: WireReply> {
-    fn encode(self, subject: Subject) -> OnStream;
+impl PeerService for Streams {
+    /// It lacks the subject of an operation on a group.
+    type Call = OnStream;
+    type Reply = StreamReply;
 
+    fn take_error(reply: &mut StreamReply) -> Option<Error> {
+        reply.error.take()
+    }
+}
+
+/// An operation that the leader of a stream performs for any node.
+pub trait Served: Operation<Reply: WireReply<Streams>> + Remote<Streams> {
     /// Performs the operation on this node. Unless it is an append, its body is behind a box, so
     /// that the crates of the callers do not compile it again.
     fn perform_here(
@@ -51,22 +62,18 @@ pub trait Remote: Operation<Reply: WireReply> {
     ) -> impl Future<Output = Result<Self::Reply, BrokerError>> + Send;
 }
 
-/// The reply of a remote operation.
-pub trait WireReply: Sized {
-    fn encode(self) -> StreamReply;
-    fn decode(reply: StreamReply) -> Option<Self>;
-}
-
 /// Each row has a type, and two forms of its value. Each form is both a pattern and an expression.
 /// `$wrap` makes the message of an operation, and `$serve` performs a message.
 macro_rules! requests {
     ($serve:ident, $message:ty, $wrap:expr; $($type:ty: [$($typed:tt)*] = [$($wire:tt)*];)*) => {
-        $(impl Remote for $type {
-            fn encode(self, subject: Subject) -> OnStream {
-                let $($typed)* = self;
-                $wrap($($wire)*, subject)
+        $(impl Remote<Streams> for $type {
+            fn encode(&self) -> OnStream {
+                let $($typed)* = self.clone();
+                $wrap($($wire)*)
             }
+        }
 
+        impl Served for $type {
             #[allow(refining_impl_trait, reason = "the box is the purpose")]
             fn perform_here(self, at: Target<'_>) -> BoxFuture<'_, Result<Self::Reply, BrokerError>> {
                 Box::pin(perform(self, at))
@@ -75,7 +82,7 @@ macro_rules! requests {
 
         async fn $serve(message: Option<$message>, at: Target<'_>) -> Result<StreamReply, BrokerError> {
             match message {
-                $(Some($($wire)*) => Remote::perform_here($($typed)*, at).await.map(WireReply::encode),)*
+                $(Some($($wire)*) => Served::perform_here($($typed)*, at).await.map(WireReply::<Streams>::into_message),)*
                 _ => Err(unknown_operation()),
             }
         }
@@ -83,7 +90,7 @@ macro_rules! requests {
 }
 
 requests! {
-    serve_stream, OnStream, whole;
+    serve_stream, OnStream, std::convert::identity;
     Length: [Length] = [OnStream::Length(true)];
     ReadRange: [it] = [OnStream::Range(it)];
     TrimStream: [it] = [OnStream::Trim(it)];
@@ -95,8 +102,6 @@ requests! {
     End: [End] = [OnStream::End(true)];
     EndAt: [EndAt(id)] = [OnStream::EndAt(id)];
     CheckOpen: [CheckOpen] = [OnStream::CheckOpen(true)];
-    KeyCall: [it] = [OnStream::Keys(it)];
-    KeyspaceCall: [it] = [OnStream::Keyspace(it)];
 }
 
 requests! {
@@ -118,39 +123,39 @@ requests! {
     FindGroup: [FindGroup] = [OnGroup::Wait(false)];
 }
 
-impl Remote for Append {
-    fn encode(self, _: Subject) -> OnStream {
-        OnStream::Append(self.0.into_bytes())
+impl Remote<Streams> for Append {
+    fn encode(&self) -> OnStream {
+        OnStream::Append(self.0.bytes().clone())
     }
+}
 
+impl Served for Append {
     async fn perform_here(self, at: Target<'_>) -> Result<Self::Reply, BrokerError> {
         perform(self, at).await
     }
 }
 
-fn whole(message: OnStream, _: Subject) -> OnStream {
-    message
-}
-
-fn in_group(action: OnGroup, subject: Subject) -> OnStream {
+fn in_group(action: OnGroup) -> OnStream {
     OnStream::Group(StreamGroupCall {
-        group: subject.group,
-        consumer: subject.consumer,
         action: Some(action),
+        ..StreamGroupCall::default()
     })
 }
 
 /// Each row has a type, the pattern of its value, the fields for it, and its value in `$reply`.
 macro_rules! replies {
     ($reply:ident; $($type:ty: $typed:pat => { $($field:ident: $value:expr),* } => $decode:expr;)*) => {
-        $(impl WireReply for $type {
-            fn encode(self) -> StreamReply {
+        $(impl WireReply<Streams> for $type {
+            fn encode(self, reply: &mut StreamReply) {
                 let $typed = self;
-                StreamReply { $($field: $value,)* ..StreamReply::default() }
+                *reply = StreamReply { $($field: $value,)* ..StreamReply::default() };
             }
 
-            fn decode($reply: StreamReply) -> Option<Self> {
-                Some($decode)
+            fn decode(reply: StreamReply) -> Result<Self, BrokerError> {
+                fn fields($reply: StreamReply) -> Option<$type> {
+                    Some($decode)
+                }
+                fields(reply).ok_or_else(unknown_operation)
             }
         })*
     };
@@ -185,7 +190,6 @@ replies! {
     Timed<Vec<PendingSummary>>: Timed(all, now) => { pending: all, now_ms: now }
         => Timed(it.pending, it.now_ms);
     Vec<KeyItem>: items => { keys: items } => it.keys;
-    KeyspaceReply: reply => { keyspace: Some(reply) } => it.keyspace?;
 }
 
 async fn perform<O: Operation>(operation: O, at: Target<'_>) -> Result<O::Reply, BrokerError> {
@@ -219,7 +223,7 @@ impl<'a, O> Call<'a, O> {
     }
 }
 
-impl<O: Remote> LeaderCall for Call<'_, O> {
+impl<O: Served> LeaderCall for Call<'_, O> {
     type Reply = O::Reply;
 
     async fn perform(&self, key: PartitionKey) -> Result<O::Reply, BrokerError> {
@@ -233,21 +237,23 @@ impl<O: Remote> LeaderCall for Call<'_, O> {
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {
+        let mut operation = self.operation.encode();
+        if let OnStream::Group(call) = &mut operation {
+            call.group = self.subject.group.clone();
+            call.consumer = self.subject.consumer.clone();
+        }
         let call = StreamCall {
             topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
             token: self.token,
-            operation: Some(self.operation.clone().encode(self.subject.clone())),
+            operation: Some(operation),
         };
-        let mut reply = exchange(channel, call).await?.into_inner();
-        Ok(match reply.error.take() {
-            Some(error) => Err(error.into()),
-            None => WireReply::decode(reply).ok_or_else(unknown_operation),
-        })
+        let reply = exchange(channel, call).await?;
+        Ok(O::Reply::receive(reply.into_inner()))
     }
 }
 
 /// The box lets all operations share the code of the client.
-pub(crate) fn exchange(
+fn exchange(
     channel: PeerChannel,
     call: StreamCall,
 ) -> BoxFuture<'static, Result<Response<StreamReply>, Status>> {
@@ -256,11 +262,11 @@ pub(crate) fn exchange(
 }
 
 impl Streams {
-    /// Performs an operation on the stream in a topic, or on the keyspace.
+    /// Performs an operation on the stream in a topic.
     ///
     /// # Errors
     /// Returns an error if the operation is refused, or if there is no leader for 15 seconds.
-    pub fn call<'a, O: Remote + 'a>(
+    pub fn call<'a, O: Served + 'a>(
         &'a self,
         topic: TopicId,
         subject: Subject,
@@ -271,11 +277,7 @@ impl Streams {
             .on_leader(partition_of(topic), call, Instant::now() + TIMEOUT)
     }
 
-    async fn serve(
-        &self,
-        call: StreamCall,
-        users: Option<&dyn KeyUsers>,
-    ) -> Result<StreamReply, BrokerError> {
+    async fn serve(&self, call: StreamCall) -> Result<StreamReply, BrokerError> {
         let at = Target {
             streams: self,
             topic: TopicId::from_bytes(call.topic_id[..].try_into().unwrap_or_default()),
@@ -286,7 +288,7 @@ impl Streams {
             Some(OnStream::Append(batch)) => Append(received_batch(batch)?)
                 .perform(at)
                 .await
-                .map(WireReply::encode),
+                .map(WireReply::<Streams>::into_message),
             Some(OnStream::Group(it)) => {
                 let subject = &Subject {
                     group: it.group,
@@ -294,10 +296,6 @@ impl Streams {
                 };
                 serve_group(it.action, Target { subject, ..at }).await
             }
-            Some(OnStream::Execute(commands)) => Ok(StreamReply {
-                outcome: self.execute_for_peer(commands, users).await?,
-                ..StreamReply::default()
-            }),
             other => serve_stream(other, at).await,
         }
     }
@@ -307,16 +305,18 @@ impl Streams {
 #[derive(Clone, Debug)]
 pub struct StreamsService {
     pub streams: Arc<Streams>,
-    /// `None` on an insecure node.
-    pub users: Option<Arc<dyn KeyUsers>>,
+    pub keys: KeysService,
 }
 
 impl streams_server::Streams for StreamsService {
     async fn perform(&self, request: Request<StreamCall>) -> Result<Response<StreamReply>, Status> {
-        let users = self.users.as_deref();
-        // The keyspace limits its own replies.
-        let is_for_keys = request.get_ref().topic_id == KEYS.topic.as_bytes()[..];
-        let error = match self.streams.serve(request.into_inner(), users).await {
+        let call = request.into_inner();
+        let is_for_keys = call.topic_id == KEYS.topic.as_bytes()[..];
+        let served = match is_for_keys {
+            true => self.keys.serve(call.operation).await,
+            false => self.streams.serve(call).await,
+        };
+        let error = match served {
             Ok(reply) if is_for_keys || reply.encoded_len() <= MAX_REPLY_BYTES => {
                 return Ok(Response::new(reply));
             }

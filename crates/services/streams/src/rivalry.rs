@@ -4,25 +4,11 @@
 //! its write is acknowledged at once, while a stream has nothing to lose before its first
 //! operation. The leader of the stream therefore asks the keyspace before that operation.
 
-use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason, Topic, stream_names::key_of, validate_change};
-use quipu_model::{PartitionKey, REDIS_STREAM};
-use quipu_node::{LeaderCall, PeerChannel, PeerReply};
-use quipu_proto::{
-    internal::v1::EntryId,
-    peer::v1::{
-        KeyCall, WaitAppliedRequest, controller_client::ControllerClient, key_call::Action,
-    },
-};
-use tokio::time::Instant;
+use quipu_model::REDIS_STREAM;
+use quipu_proto::internal::v1::EntryId;
 
-use crate::{
-    led::Led,
-    ledger::Ledger,
-    operations::Subject,
-    peer::{Call, TIMEOUT},
-    streams::{KEYS, Streams},
-};
+use crate::{led::Led, ledger::Ledger, streams::Streams};
 
 /// The settings of the topic that `XADD` or `MKSTREAM` creates.
 pub const NEW_STREAM_SETTINGS: [(&str, &str); 4] = [
@@ -39,55 +25,6 @@ fn has_settings_of_new_stream(topic: &Topic) -> bool {
     NEW_STREAM_SETTINGS.iter().all(has)
 }
 
-/// A call that the leader performs only after it has applied the metadata up to `offset`.
-struct Informed<C> {
-    call: C,
-    offset: u64,
-}
-
-impl<C: LeaderCall> LeaderCall for Informed<C> {
-    type Reply = C::Reply;
-
-    async fn perform(&self, key: PartitionKey) -> Result<C::Reply, BrokerError> {
-        self.call.perform(key).await
-    }
-
-    async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<C::Reply> {
-        let request = WaitAppliedRequest {
-            offset: self.offset,
-            ..WaitAppliedRequest::default()
-        };
-        let mut controller = ControllerClient::new(channel.clone());
-        if controller.wait_applied(request).await?.get_ref().is_behind {
-            let message = "the leader of the keyspace lacks the newest metadata: retry shortly";
-            return Ok(Err(BrokerError::new(Reason::CoordinatorLoading, message)));
-        }
-        self.call.send(key, channel).await
-    }
-}
-
-impl Streams {
-    /// Returns whether a value has the key of a stream that this node knows. If not, none gets it
-    /// later: the present leader of the keyspace knows the stream, and each later one catches up
-    /// with the metadata before its first write.
-    async fn has_rival(&self, key: Bytes) -> Result<bool, BrokerError> {
-        // A keyspace that is created after the stream starts with that knowledge.
-        if !self.knows_keyspace() {
-            return Ok(false);
-        }
-        let read = KeyCall {
-            keys: vec![key],
-            action: Some(Action::Read(false)),
-        };
-        let call = Informed {
-            call: Call::new(self, Subject::default(), read),
-            offset: self.node.metadata.applied().borrow().get(),
-        };
-        let asking = self.node.on_leader(KEYS, call, Instant::now() + TIMEOUT);
-        Ok(asking.await?.iter().any(|it| it.ttl_ms.is_some()))
-    }
-}
-
 impl Led {
     /// Deletes a stream that has never been used if a value has its key. The operation then
     /// continues as if the stream were missing. An error means that it has not begun.
@@ -101,7 +38,7 @@ impl Led {
             let _alone = self.state.appends.write().await;
             if self.log.partition.end_offset().get() > 0
                 || self.peek(|it| it.group_count()).await? > 0
-                || !streams.has_rival(key.into()).await?
+                || !streams.keys.has_rival(key.into()).await?
                 // The producers of other protocols are not held back.
                 || self.first_unread(EntryId::default()).await?.is_some()
             {

@@ -3,32 +3,26 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::{StateMachine, group::GroupId, queue::Outcomes};
-use quipu_metadata::MetadataImage;
+use quipu_keys::Keys;
 use quipu_model::{
     LeaderEpoch, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
 };
 use quipu_node::{
-    Admission, Appender, CoordinatorHandle, Lanes, Node, Resting, RunningReplica, Runtime, Writer,
+    Admission, Appender, CoordinatorHandle, Lanes, Machine, Node, Resting, RunningReplica, Runtime,
+    Writer,
 };
 use quipu_replication::Watchable;
-use quipu_storage::{Store, io::Disk};
 
 use crate::{
     cursor::Cursor,
-    drain::Drain,
     extent::Hidden,
-    key_state::{Keys, room::Room},
     ledger::{Deadline, Ledger, LedgerMemory, Plan},
-    machine::Machine,
 };
-
-pub(crate) const KEYS: PartitionKey = partition_of(MetadataImage::KEYS_TOPIC_ID);
 
 pub(crate) const fn partition_of(topic: TopicId) -> PartitionKey {
     PartitionKey {
@@ -37,15 +31,15 @@ pub(crate) const fn partition_of(topic: TopicId) -> PartitionKey {
     }
 }
 
-/// Performs the operations of streams and keys at their leaders.
+/// Performs the operations of streams at their leaders.
 pub struct Streams {
-    pub drain: Drain,
     pub(crate) node: Arc<Node>,
     pub(crate) appender: Arc<Appender>,
     pub(crate) admission: Arc<dyn Admission + Send>,
     /// The streams whose state has a replica on this node. The upkeep of a replica owns its entry.
     pub(crate) states: RwLock<HashMap<TopicId, Weak<StreamState>>>,
-    pub(crate) keys: Keys,
+    /// A stream must not share its key with a value.
+    pub(crate) keys: Arc<Keys>,
     pub(crate) last_lags: Mutex<Vec<StreamLag>>,
     pub(crate) lanes: Lanes<Self>,
     pub(crate) ledger_memory: LedgerMemory,
@@ -101,20 +95,17 @@ pub(crate) struct Turn {
 }
 
 impl Streams {
-    /// The groups of streams get an eighth of `memory_bytes`, and so do the messages that wait for
-    /// subscribers. The keyspace gets a quarter, unless the cluster has a setting for it. `store`
-    /// is the first one of the node.
+    /// The groups of streams get an eighth of `memory_bytes`.
     pub fn new(
         appender: Arc<Appender>,
         admission: Arc<dyn Admission + Send>,
         writer: &Arc<Writer>,
         memory_bytes: usize,
-        (store, disk): (Arc<Store>, Arc<dyn Disk>),
+        keys: Arc<Keys>,
     ) -> Arc<Self> {
         let streams = Arc::new(Self {
-            drain: Drain::new(&appender.node.stop),
             node: Arc::clone(&appender.node),
-            keys: Keys::new(appender.node.id, memory_bytes, Room::new(store, disk)),
+            keys,
             appender,
             admission,
             states: RwLock::default(),
@@ -148,16 +139,6 @@ impl Streams {
             changes,
             running,
         }
-    }
-
-    /// Lets the clients finish their commands, for at most `limit`.
-    pub async fn drain_clients(&self, limit: Duration) {
-        let replica = self.keys.replica.read().upgrade();
-        let is_needed = replica.is_some_and(|it| {
-            let partition = &it.machine.running.partition;
-            !partition.is_asleep() && partition.members().borrow().voters.len() > 1
-        });
-        self.drain.run(is_needed, limit).await;
     }
 
     /// Returns the last result of [`Self::measure_groups`].

@@ -1,80 +1,27 @@
 //! Starts the state machines of replicas, and frees the disk space that their changes leave.
 
-use std::{ops::ControlFlow, sync::Arc, task::Waker, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quipu_coordinator::StateMachine;
 use quipu_metadata::{BrokerError, stream_data_key, stream_state_key};
 use quipu_model::{Offset, PartitionKey, TopicId};
-use quipu_node::{CoordinatorHandle, LeadershipFollower, RunningReplica};
-use quipu_replication::Watched;
-use quipu_runtime::Job;
+use quipu_node::{LeadershipFollower, RunningReplica};
 
 use crate::{
     id::IdExt,
     ledger::{Deadline, Ledger},
-    machine::Machine,
-    rewrite::shorten_log,
-    streams::{KEYS, StreamState, Streams, partition_of},
+    streams::{StreamState, Streams, partition_of},
 };
 
-const INTERVAL: Duration = Duration::from_secs(1);
-
-pub(crate) type Work = BoxFuture<'static, Result<(), BrokerError>>;
-
-/// Does some work after the changes of a state machine, at most once a second.
-pub(crate) struct Tending<S: StateMachine> {
-    handle: Arc<CoordinatorHandle<S>>,
-    work: Box<dyn Fn() -> Work + Send>,
-    changes: Watched<()>,
-    written: Watched<Offset>,
-    /// Whether the machine was active after the last work. `None` if that must be repeated.
-    was_active: Option<bool>,
-}
-
-impl<S: StateMachine> Tending<S> {
-    pub(crate) fn of(machine: &Machine<S>, work: Box<dyn Fn() -> Work + Send>) -> Self {
-        Self {
-            handle: Arc::clone(&machine.handle),
-            work,
-            changes: machine.changes.subscribe(),
-            written: machine.running.partition.high_watermark(),
-            was_active: None,
-        }
-    }
-}
-
-impl<S: StateMachine> Job for Tending<S> {
-    fn run<'a>(&'a mut self, alarm: &'a Waker) -> BoxFuture<'a, ControlFlow<()>> {
-        Box::pin(async move {
-            while self.was_active.is_none_or(|was_active| {
-                self.changes.has_changed(alarm) || was_active && self.written.has_changed(alarm)
-            }) {
-                self.changes.mark_unchanged();
-                self.written.mark_unchanged();
-                let failure = (self.work)().await.err();
-                let is_active = self.handle.while_active(|| ()).is_ok();
-                self.was_active = Some(is_active);
-                if let Some(error) = failure.filter(|_| is_active) {
-                    tracing::debug!(%error, "the upkeep of a stream or of the keys is repeated");
-                    self.was_active = None;
-                }
-                tokio::time::sleep(INTERVAL).await;
-            }
-            ControlFlow::Continue(())
-        })
-    }
-}
+/// The time for which retention waits for the groups of a stream.
+const GROUPS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Streams {
-    /// Called when a replica starts. If it stores the state of a stream or the keys, this node
-    /// serves them while the replica leads.
+    /// Called when a replica starts. If it stores the state of a stream, this node serves the
+    /// stream while the replica leads.
     pub fn on_replica_started(self: &Arc<Self>, running: &RunningReplica) {
         let key = running.partition.key();
-        if key == KEYS {
-            self.start_keyspace(running);
-        } else if let Some(data) = stream_data_key(key).filter(|it| *it == partition_of(it.topic)) {
+        if let Some(data) = stream_data_key(key).filter(|it| *it == partition_of(it.topic)) {
             self.start_stream(data, running);
         }
     }
@@ -99,19 +46,17 @@ impl Streams {
         }
         states.insert(data.topic, Arc::downgrade(&state));
         let own = Arc::clone(&state);
-        let work = move || -> Work {
+        state.ledger.start_upkeep("upkeep of a stream", move || {
             let (this, state) = (Arc::clone(&this), Arc::clone(&own));
             Box::pin(async move { this.tend_stream(data.topic, &state).await })
-        };
-        let tending = Tending::of(&state.ledger, Box::new(work));
-        running.start_job("upkeep of a stream", tending);
+        });
         LeadershipFollower::start(&self.node, running, data);
     }
 
     async fn tend_stream(&self, topic: TopicId, state: &StreamState) -> Result<(), BrokerError> {
         state.ledger.handle.while_active(|| ())?;
         let led = self.led(topic).await?;
-        shorten_log(&state.ledger.handle, &state.ledger.running.partition).await?;
+        state.ledger.shorten_log().await?;
         led.trim_log(self).await
     }
 
@@ -127,7 +72,7 @@ impl Streams {
             led.call(|it, _, _| it.describe_groups(0, None)).await
         };
         // If the state is unavailable, any record may be needed.
-        let Ok(Ok(groups)) = tokio::time::timeout(2 * INTERVAL, asking).await else {
+        let Ok(Ok(groups)) = tokio::time::timeout(GROUPS_TIMEOUT, asking).await else {
             return Some(Offset::ZERO);
         };
         let firsts = groups.iter().flat_map(|it| {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quipu_keys::{Delivery, Interest, SubscriptionCount};
 use quipu_metadata::BrokerError;
 use quipu_model::acl::{Operation, ResourceType};
-use quipu_streams::{Delivery, Interest, SubscriptionCount};
 
 use super::RedisCalls;
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 /// Gets each message of its subscriptions once and in order, until it gets an error.
 #[derive(Debug)]
 pub struct Subscriber {
-    inner: quipu_streams::Subscriber,
+    inner: quipu_keys::Subscriber,
     caller: Arc<Caller>,
 }
 
@@ -25,7 +25,7 @@ impl<'a> RedisCalls<'a> {
     /// Returns a subscriber without subscriptions.
     pub fn subscriber(self) -> Subscriber {
         Subscriber {
-            inner: quipu_streams::Subscriber::new(&self.services().streams),
+            inner: quipu_keys::Subscriber::new(&self.services().keys),
             caller: Arc::clone(self.session.caller()),
         }
     }
@@ -38,11 +38,7 @@ impl<'a> RedisCalls<'a> {
     ) -> BoxFuture<'a, Result<Vec<SubscriptionCount>, BrokerError>> {
         Box::pin(async move {
             self.session.caller().check_authenticated()?;
-            let mut counts = self
-                .services()
-                .streams
-                .count_subscriptions(channels)
-                .await?;
+            let mut counts = self.services().keys.count_subscriptions(channels).await?;
             counts.retain(|it| {
                 self.session
                     .may_describe(Resource::Key(&channel_resource(&it.name)))

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use quipu_metadata::{BrokerError, Traffic};
-use quipu_streams::{
+use quipu_keys::{
     KeyClient, KeyUser,
     keyspace::{Command, Reply, Statistics, Step},
 };
+use quipu_metadata::{BrokerError, Traffic};
 use tokio_util::sync::CancellationToken;
 
 use super::RedisCalls;
@@ -67,7 +67,7 @@ impl<'a> RedisCalls<'a> {
             if !throttle.is_zero() {
                 Box::pin(tokio::time::sleep(throttle)).await;
             }
-            let replies = self.services().streams.execute(steps, user, client).await;
+            let replies = self.services().keys.execute(steps, user, client).await;
             self.charge(&produced[..replies.len()], &replies);
             replies
         })
@@ -111,18 +111,18 @@ impl<'a> RedisCalls<'a> {
 
     /// Returns whether database 0 has a key. It ignores streams and the client's rights.
     pub(super) async fn has_value(self, key: &[u8]) -> Result<bool, BrokerError> {
-        let (streams, words) = (
-            &self.services().streams,
+        let (keys, words) = (
+            &self.services().keys,
             vec!["exists".into(), Bytes::copy_from_slice(key)],
         );
         let Some(exists) = Command::new(0, words)
             .ok()
-            .filter(|_| streams.knows_keyspace())
+            .filter(|_| keys.knows_keyspace())
         else {
             return Ok(false);
         };
         let client = KeyClient::new(CancellationToken::new());
-        let mut replies = streams
+        let mut replies = keys
             .execute(vec![Step::Command(exists)], None, &client)
             .await;
         Ok(replies.pop().transpose()? == Some(Reply::Integer(1)))
@@ -132,12 +132,12 @@ impl<'a> RedisCalls<'a> {
     pub fn totals(self) -> BoxFuture<'a, Result<Statistics, BrokerError>> {
         Box::pin(async move {
             self.session.caller().check_authenticated()?;
-            let streams = &self.services().streams;
-            let mut totals = streams
+            let keys = &self.services().keys;
+            let mut totals = keys
                 .keyspace_statistics()
                 .await?
                 .unwrap_or_else(|| Statistics {
-                    max_bytes: streams.max_keyspace_bytes(),
+                    max_bytes: keys.max_keyspace_bytes(),
                     ..Statistics::default()
                 });
             totals.longest_lists.clear();

@@ -4,12 +4,12 @@ use quipu_model::acl::Operation as Right;
 use quipu_streams::{
     Acknowledge, AddConsumer, ClaimEntries, ClaimIdle, CreateGroup, DeleteEntries, DescribeGroup,
     DescribeStream, DestroyGroup, ExpireStream, FindGroup, Length, ListPending, MoveGroup, ReadNew,
-    ReadPending, ReadRange, Remote, RemoveConsumer, RemoveConsumerWith, StreamEntry,
+    ReadPending, ReadRange, RemoveConsumer, RemoveConsumerWith, Served, StreamEntry,
     StreamGroupSummary, TimeToLive, TrimStream, WaitForEnd, WaitForNew,
 };
 
 /// An operation that a client may request.
-pub trait StreamRequest: Remote + 'static {
+pub trait StreamRequest: Served + 'static {
     const ON_TOPIC: Right;
     const ON_GROUP: Option<Right> = None;
     /// A wait refers to the offsets of one stream, so a successor with its key cannot continue it.

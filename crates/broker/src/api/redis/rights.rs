@@ -1,9 +1,10 @@
 //! Checks the rights of a command that a transaction runs later.
 
 use bytes::Bytes;
+use quipu_keys::{KeyUser, keyspace::Command};
 use quipu_metadata::BrokerError;
 use quipu_model::acl::Operation as Right;
-use quipu_streams::{KeyUser, Subject, keyspace::Command, topic_of};
+use quipu_streams::{Subject, topic_of};
 
 use super::{RedisCalls, StreamError, StreamRequest};
 use crate::api::Resource;

@@ -5,6 +5,7 @@
 //! is then not needed.
 
 use bytes::Bytes;
+use quipu_coordinator::Rewritten;
 
 use super::{Effects, Keyspace};
 use crate::{
@@ -93,9 +94,9 @@ impl Portion {
     }
 }
 
-impl Keyspace {
+impl Rewritten for Keyspace {
     /// Returns the weight of the log since the start of the last rewrite, and the bytes in memory.
-    pub fn sizes(&self) -> (usize, usize) {
+    fn sizes(&self) -> (usize, usize) {
         (
             self.logged_bytes,
             self.used_bytes() + self.outcomes.parked_bytes(),
@@ -104,7 +105,7 @@ impl Keyspace {
 
     /// Writes the portion at a cursor, or the first one. Returns the next cursor, or `None` at the
     /// end. A cursor stays valid when the state is loaded again.
-    pub fn rewrite(&mut self, after: Option<Bytes>, effects: &mut Effects) -> Option<Bytes> {
+    fn rewrite(&mut self, after: Option<Bytes>, effects: &mut Effects) -> Option<Bytes> {
         let mut portion = Portion::default();
         let cursor = after.and_then(|it| Cursor::unpack(&mut Unpacker(&it)));
         if cursor.is_none() {
@@ -127,7 +128,9 @@ impl Keyspace {
         }
         next.as_ref().map(Cursor::pack)
     }
+}
 
+impl Keyspace {
     fn fill_from_key(&self, first: &Key, place: &Place, portion: &mut Portion) -> Option<Cursor> {
         let databases = self.store.databases().iter();
         for (key, object) in databases.flat_map(|it| it.objects.range(first..)) {

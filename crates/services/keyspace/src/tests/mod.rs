@@ -8,7 +8,7 @@ mod requests;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_coordinator::{EffectsOf, Now, StateMachine, StoredRecord};
+use quipu_coordinator::{EffectsOf, Now, Rewritten, StateMachine, StoredRecord};
 use quipu_model::TimestampMs;
 
 use crate::{

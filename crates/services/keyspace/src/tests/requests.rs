@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_coordinator::{RequestId, StateMachine, StoredRecord};
+use quipu_coordinator::{RequestId, Rewritten, StateMachine, StoredRecord};
 
 use super::{Leader, command, step, text};
 use crate::{

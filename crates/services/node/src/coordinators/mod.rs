@@ -8,11 +8,13 @@ mod handle;
 mod parts;
 mod runtime;
 mod standalone;
+mod tending;
 mod writer;
 
 pub use self::standalone::StandaloneRuntime;
 pub use self::{
     handle::{CoordinatorHandle, NotificationHandler},
     runtime::Runtime,
+    tending::Machine,
 };
 pub(crate) use handle::not_coordinator_error;

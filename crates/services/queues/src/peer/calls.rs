@@ -1,6 +1,6 @@
 //! The messages of operations and their replies.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::GroupId,
@@ -8,7 +8,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::BrokerError;
 use quipu_model::{Offset, PartitionKey, RecordBatch, batch::Record};
-use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
+use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply, PeerService, Remote, WireReply};
 use quipu_proto::{
     peer::v1::{
         self as peer, QueueReply, queue_call::Operation as Call, queues_client::QueuesClient,
@@ -29,23 +29,31 @@ use crate::{
     },
 };
 
-/// An operation that a node can send to another one.
-pub(crate) trait Remote: Operation<Reply: WireReply> {
-    /// Returns the group, if the operation has one, and the message.
-    fn encode(&self) -> (Option<&GroupId>, Call);
+impl PeerService for Queues {
+    /// It lacks the topic and the partition.
+    type Call = peer::QueueCall;
+    type Reply = QueueReply;
+
+    fn take_error(reply: &mut QueueReply) -> Option<v1::Error> {
+        reply.error.take()
+    }
 }
 
-/// The reply of a remote operation.
-pub(crate) trait WireReply: Sized {
-    fn encode(self, reply: &mut QueueReply);
-    /// `count` is the number of settlements in the request.
-    fn decode(reply: QueueReply, count: usize) -> Result<Self, BrokerError>;
+fn message(group: Option<&GroupId>, call: Call) -> peer::QueueCall {
+    peer::QueueCall {
+        queue: Some(v1::QueueName {
+            topic: String::new(),
+            group: group.map_or("", GroupId::as_str).to_owned(),
+        }),
+        operation: Some(call),
+        ..peer::QueueCall::default()
+    }
 }
 
 /// An operation for the leader of a partition.
 pub(crate) struct QueueCall<'a, O>(pub &'a Arc<Queues>, pub O);
 
-impl<O: Remote> LeaderCall for QueueCall<'_, O> {
+impl<O: Operation> LeaderCall for QueueCall<'_, O> {
     type Reply = O::Reply;
     const IS_IDEMPOTENT: bool = O::IS_IDEMPOTENT;
 
@@ -54,13 +62,8 @@ impl<O: Remote> LeaderCall for QueueCall<'_, O> {
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {
-        let (group, call) = self.1.encode();
-        let count = match &call {
-            Call::Settle(it) => it.settlements.len(),
-            _ => 0,
-        };
-        let reply = send(self.0, key, group, call, channel).await?;
-        Ok(reply.and_then(|it| O::Reply::decode(it, count)))
+        let reply = send(self.0, key, self.1.encode(), channel).await?;
+        Ok(reply.and_then(O::Reply::receive))
     }
 
     fn after_unknown_attempt(reply: O::Reply) -> O::Reply {
@@ -93,33 +96,25 @@ impl LeaderCall for Append<'_> {
             batch: self.batch.bytes().clone(),
             is_forwarded: self.is_forwarded,
         });
-        let reply = send(self.queues, key, None, call, channel).await?;
-        Ok(reply.map(|it| Offset::new(it.base_offset)))
+        let reply = send(self.queues, key, message(None, call), channel).await?;
+        Ok(reply.and_then(<Offset as WireReply<Queues>>::receive))
     }
 }
 
 async fn send(
     queues: &Queues,
     key: PartitionKey,
-    group: Option<&GroupId>,
-    call: Call,
+    mut call: peer::QueueCall,
     channel: PeerChannel,
 ) -> PeerReply<QueueReply> {
     let Some(topic) = queues.node.topic_name(key.topic) else {
         return Ok(Err(BrokerError::unknown_topic(&key.topic.to_string())));
     };
-    let call = peer::QueueCall {
-        queue: Some(v1::QueueName {
-            topic: topic.to_string(),
-            group: group.map_or("", GroupId::as_str).to_owned(),
-        }),
-        topic_id: key.topic.as_bytes().to_vec().into(),
-        partition: key.partition.get(),
-        operation: Some(call),
-    };
+    call.queue.get_or_insert_default().topic = topic.to_string();
+    call.topic_id = key.topic.as_bytes().to_vec().into();
+    call.partition = key.partition.get();
     let mut client = QueuesClient::new(channel).max_decoding_message_size(usize::MAX);
-    let mut reply = client.call(call).await?.into_inner();
-    Ok(reply.error.take().map_or(Ok(reply), |it| Err(it.into())))
+    Ok(Ok(client.call(call).await?.into_inner()))
 }
 
 fn encode_progress(progress: QueueProgress) -> peer::QueueProgress {
@@ -136,162 +131,162 @@ pub(super) fn decode_progress(progress: peer::QueueProgress) -> QueueProgress {
     }
 }
 
-impl Remote for Open<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Open<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let start_offset = self.start.map(Offset::get);
         let open = peer::OpenQueue { start_offset };
-        (Some(self.group), Call::Open(open))
+        message(Some(self.group), Call::Open(open))
     }
 }
 
-impl Remote for Take<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Take<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let take = peer::TakeMessages {
             member: Some(self.member.into()),
             max_messages: self.max_messages,
             withholds_retries: self.retries == Retries::Withheld,
             held_last_attempt: self.held_last_attempt,
         };
-        (Some(&self.member.queue.group), Call::Take(take))
+        message(Some(&self.member.queue.group), Call::Take(take))
     }
 }
 
-impl Remote for Wait {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (None, Call::Wait(encode_progress(self.seen)))
+impl Remote<Queues> for Wait {
+    fn encode(&self) -> peer::QueueCall {
+        message(None, Call::Wait(encode_progress(self.seen)))
     }
 }
 
-impl Remote for Settle<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Settle<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let settlements = self.settlements.iter().cloned();
         let request = v1::SettleRequest {
             queue: None,
             member_id: self.member.as_str().to_owned(),
             settlements: settlements.map(encode_settlement).collect(),
         };
-        (Some(self.group), Call::Settle(request))
+        message(Some(self.group), Call::Settle(request))
     }
 }
 
-impl Remote for Claim<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Claim<'_> {
+    fn encode(&self) -> peer::QueueCall {
         // The leader takes the partition from the call.
         let claim = v1::ClaimRequest {
             member: Some(self.member.into()),
             partition: 0,
             offset: self.offset.get(),
         };
-        (Some(&self.member.queue.group), Call::Claim(claim))
+        message(Some(&self.member.queue.group), Call::Claim(claim))
     }
 }
 
-impl Remote for ListPending<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::ListPending(self.from.get()))
+impl Remote<Queues> for ListPending<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(Some(self.group), Call::ListPending(self.from.get()))
     }
 }
 
-impl Remote for ListFinished<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::ListFinished(true))
+impl Remote<Queues> for ListFinished<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(Some(self.group), Call::ListFinished(true))
     }
 }
 
-impl Remote for Remove<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Remove<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let remove = v1::RemoveMessagesRequest {
             ranges: self.ranges.iter().copied().map(encode_range).collect(),
             ..v1::RemoveMessagesRequest::default()
         };
-        (Some(self.group), Call::Remove(remove))
+        message(Some(self.group), Call::Remove(remove))
     }
 }
 
-impl Remote for Describe<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (self.only, Call::Describe(self.only.is_none()))
+impl Remote<Queues> for Describe<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(self.only, Call::Describe(self.only.is_none()))
     }
 }
 
-impl Remote for Purge<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for Purge<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let resume = self.end.map(|it| Call::ResumePurge(it.get()));
-        (Some(self.group), resume.unwrap_or(Call::Purge(false)))
+        message(Some(self.group), resume.unwrap_or(Call::Purge(false)))
     }
 }
 
-impl Remote for Delete<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::Purge(true))
+impl Remote<Queues> for Delete<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(Some(self.group), Call::Purge(true))
     }
 }
 
-impl Remote for UpdateSchedules<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
+impl Remote<Queues> for UpdateSchedules<'_> {
+    fn encode(&self) -> peer::QueueCall {
         let delete = self.delete.clone();
         let update = peer::UpdateSchedules { delete };
-        (Some(self.group), Call::UpdateSchedules(update))
+        message(Some(self.group), Call::UpdateSchedules(update))
     }
 }
 
-impl Remote for ListScheduled<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::ListScheduled(self.from.get()))
+impl Remote<Queues> for ListScheduled<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(Some(self.group), Call::ListScheduled(self.from.get()))
     }
 }
 
-impl Remote for CancelScheduled<'_> {
-    fn encode(&self) -> (Option<&GroupId>, Call) {
-        (Some(self.group), Call::CancelScheduled(self.offset.get()))
+impl Remote<Queues> for CancelScheduled<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        message(Some(self.group), Call::CancelScheduled(self.offset.get()))
     }
 }
 
-impl WireReply for () {
+impl WireReply<Queues> for () {
     fn encode(self, _: &mut QueueReply) {}
 
-    fn decode(_: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(_: QueueReply) -> Result<Self, BrokerError> {
         Ok(())
     }
 }
 
-impl WireReply for Offset {
+impl WireReply<Queues> for Offset {
     fn encode(self, reply: &mut QueueReply) {
         reply.base_offset = self.get();
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(Self::new(reply.base_offset))
     }
 }
 
-impl WireReply for Option<Offset> {
+impl WireReply<Queues> for Option<Offset> {
     fn encode(self, reply: &mut QueueReply) {
         reply.resume_offset = self.map(Offset::get);
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(reply.resume_offset.map(Offset::new))
     }
 }
 
-impl WireReply for u64 {
+impl WireReply<Queues> for u64 {
     fn encode(self, reply: &mut QueueReply) {
         reply.removed = self;
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(reply.removed)
     }
 }
 
-impl WireReply for Finished {
+impl WireReply<Queues> for Finished {
     fn encode(self, reply: &mut QueueReply) {
         reply.base_offset = self.high_watermark.get();
         reply.finished = self.ranges.into_iter().map(encode_range).collect();
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(Self {
             ranges: reply.finished.into_iter().map(decode_range).collect(),
             high_watermark: Offset::new(reply.base_offset),
@@ -299,14 +294,14 @@ impl WireReply for Finished {
     }
 }
 
-impl WireReply for Delivery {
+impl WireReply<Queues> for Delivery {
     fn encode(self, reply: &mut QueueReply) {
         reply.messages = self.messages.into_iter().map(Into::into).collect();
         reply.progress = self.progress.map(encode_progress);
         reply.holds_last_attempt = self.holds_last_attempt;
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(Self {
             messages: reply.messages.into_iter().map(Into::into).collect(),
             progress: reply.progress.map(decode_progress),
@@ -315,43 +310,43 @@ impl WireReply for Delivery {
     }
 }
 
-impl WireReply for Vec<Result<(), BrokerError>> {
+impl WireReply<Queues> for BTreeMap<usize, BrokerError> {
     fn encode(self, reply: &mut QueueReply) {
-        let errors = (0..)
-            .zip(self)
-            .filter_map(|(at, it)| Some((at, it.err()?.into())));
+        let errors = self
+            .into_iter()
+            .map(|(index, error)| (index as u32, error.into()));
         reply.settle_errors = errors.collect();
     }
 
-    fn decode(mut reply: QueueReply, count: usize) -> Result<Self, BrokerError> {
-        let errors = (0..).take(count).map(|at| reply.settle_errors.remove(&at));
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
+        let errors = reply.settle_errors.into_iter();
         Ok(errors
-            .map(|it| it.map_or(Ok(()), |it| Err(it.into())))
+            .map(|(index, error)| (index as usize, error.into()))
             .collect())
     }
 }
 
-impl WireReply for Option<QueueMessage> {
+impl WireReply<Queues> for Option<QueueMessage> {
     fn encode(self, reply: &mut QueueReply) {
         reply.messages = self.into_iter().map(Into::into).collect();
     }
 
-    fn decode(mut reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(mut reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(reply.messages.pop().map(Into::into))
     }
 }
 
-impl WireReply for Vec<PendingRecords> {
+impl WireReply<Queues> for Vec<PendingRecords> {
     fn encode(self, reply: &mut QueueReply) {
         reply.pending = self.into_iter().map(encode_pending).collect();
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         reply.pending.into_iter().map(decode_pending).collect()
     }
 }
 
-impl WireReply for Vec<(GroupId, QueueLength)> {
+impl WireReply<Queues> for Vec<(GroupId, QueueLength)> {
     fn encode(self, reply: &mut QueueReply) {
         let loaded_for = self.iter().filter_map(|it| it.1.loaded_for).min();
         reply.loaded_for_ms = loaded_for.map(|it| it.as_millis() as u64);
@@ -359,7 +354,7 @@ impl WireReply for Vec<(GroupId, QueueLength)> {
         reply.lengths = lengths.collect();
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         let decode = |length: v1::QueueLength| QueueLength {
             loaded_for: reply.loaded_for_ms.map(Duration::from_millis),
             ..length.into()
@@ -371,7 +366,7 @@ impl WireReply for Vec<(GroupId, QueueLength)> {
     }
 }
 
-impl WireReply for Vec<StoredCron> {
+impl WireReply<Queues> for Vec<StoredCron> {
     fn encode(self, reply: &mut QueueReply) {
         for StoredCron { cron, digest } in self {
             let Cron { name, expression } = cron;
@@ -382,7 +377,7 @@ impl WireReply for Vec<StoredCron> {
         }
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         let decode = |v1::Cron { name, expression }| StoredCron {
             digest: reply.schedule_digests.get(&name).copied(),
             cron: Cron { name, expression },
@@ -391,7 +386,7 @@ impl WireReply for Vec<StoredCron> {
     }
 }
 
-impl WireReply for Vec<Record> {
+impl WireReply<Queues> for Vec<Record> {
     fn encode(self, reply: &mut QueueReply) {
         let encode = |record: Record| v1::QueueMessage {
             receipt: Some(v1::Receipt {
@@ -404,7 +399,7 @@ impl WireReply for Vec<Record> {
         reply.messages = self.into_iter().map(encode).collect();
     }
 
-    fn decode(reply: QueueReply, _: usize) -> Result<Self, BrokerError> {
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         let messages = reply.messages.into_iter();
         Ok(messages.map(|it| QueueMessage::from(it).record).collect())
     }

@@ -4,6 +4,6 @@ mod calls;
 mod manage;
 mod service;
 
-pub(crate) use calls::{Append, QueueCall, Remote};
+pub(crate) use calls::{Append, QueueCall};
 pub(crate) use manage::Manage;
 pub use service::QueuesService;

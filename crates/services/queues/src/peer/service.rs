@@ -8,7 +8,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, PartitionId, PartitionKey, TopicId};
-use quipu_node::{LeaderCall, received_batch};
+use quipu_node::{LeaderCall, WireReply, received_batch};
 use quipu_proto::{
     peer::v1::{
         self, ManageQueuesRequest, ManageQueuesResponse, ManagedQueue, managed_partition::Action,
@@ -18,12 +18,12 @@ use quipu_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use super::calls::{Append, QueueCall, Remote, WireReply, decode_progress};
+use super::calls::{Append, QueueCall, decode_progress};
 use crate::{
     messages::{ManagedOffsets, QueueAction, QueueName},
     operations::{
         CancelScheduled, Claim, Delete, Describe, ListFinished, ListPending, ListScheduled, Open,
-        Purge, Remove, Settle, Take, UpdateSchedules, Wait,
+        Operation, Purge, Remove, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::{decode_range, decode_settlement},
@@ -138,17 +138,13 @@ impl QueuesService {
         }
     }
 
-    async fn reply<O: Remote>(
+    async fn reply<O: Operation>(
         &self,
         at: PartitionKey,
         operation: O,
     ) -> Result<v1::QueueReply, BrokerError> {
-        let (call, mut reply) = (
-            QueueCall(&self.queues, operation),
-            v1::QueueReply::default(),
-        );
-        Box::pin(call.perform(at)).await?.encode(&mut reply);
-        Ok(reply)
+        let call = QueueCall(&self.queues, operation);
+        Ok(Box::pin(call.perform(at)).await?.into_message())
     }
 
     async fn manage_own(

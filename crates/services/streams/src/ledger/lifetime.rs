@@ -161,12 +161,12 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use quipu_coordinator::StateMachine;
+    use quipu_coordinator::{Rewritten, StateMachine};
     use quipu_model::TimestampMs;
     use quipu_proto::peer::v1::KeyExpiry;
 
     use super::*;
-    use crate::{ledger::LedgerShare, rewrite::Rewritten};
+    use crate::ledger::LedgerShare;
 
     fn at(ms: u64) -> Now {
         Now {

@@ -8,27 +8,27 @@ use quipu_metadata::{BrokerError, Reason};
 use quipu_storage::{StorageFailure, Store};
 use tokio::time::{Instant, sleep};
 
-use super::attempts::Attempts;
 use crate::{
-    key_state::{
+    attempts::Attempts,
+    keys::{KEYS, Keys},
+    state::{
         numbers::{repeated, spare, spares_for},
         popped::Popped,
         room::Claim,
         withdrawals::{Entry, Withdrawals, max_line_bytes},
     },
-    streams::{KEYS, Streams},
 };
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(300);
 const CLEAR_BACKOFF: Duration = Duration::from_secs(10);
 
-impl Streams {
+impl Keys {
     /// Continues the withdrawals that the last stop has stored.
     pub fn resume_withdrawals<'a>(self: &'a Arc<Self>, store: &'a Arc<Store>) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let entries = self.keys.withdrawals.load(store).await;
+            let entries = self.withdrawals.load(store).await;
             match entries.is_empty() {
-                true => self.keys.numbers.confirm_earlier_sessions(),
+                true => self.numbers.confirm_earlier_sessions(),
                 false => spawn(
                     self,
                     Box::pin(resume(Arc::clone(self), Arc::clone(store), entries)),
@@ -48,7 +48,7 @@ impl Streams {
         Box::pin(async move {
             // The last connections end within a second of the stop, and can add withdrawals.
             self.drain.finished().await;
-            self.keys.withdrawals.save(store).await
+            self.withdrawals.save(store).await
         })
     }
 
@@ -57,7 +57,7 @@ impl Streams {
         let steps = Vec::from_iter(pushes_for(&pops).into_iter().map(Step::Command));
         if !steps.is_empty() {
             let request = Request {
-                origin: self.keys.numbers.take(spares_for(&steps)),
+                origin: self.numbers.take(spares_for(&steps)),
                 steps,
                 is_worker: true,
                 due: DueJobs::default(),
@@ -76,25 +76,22 @@ fn no_room(error: &io::Error, effect: &str) -> String {
 }
 
 /// Claims the room for the withdrawal of a request, if it can need one.
-pub(super) async fn claim_for(
-    streams: &Streams,
-    steps: &[Step],
-) -> Result<Option<Claim>, BrokerError> {
+pub(crate) async fn claim_for(keys: &Keys, steps: &[Step]) -> Result<Option<Claim>, BrokerError> {
     if !steps.iter().any(Step::takes) {
         return Ok(None);
     }
     let commands = || steps.iter().flat_map(Step::commands);
     let pops = commands().filter(|it| it.spec().pops());
     let bytes = max_line_bytes(steps.len() + commands().count(), pops);
-    let claimed = streams.keys.withdrawals.room.claim(bytes).await;
+    let claimed = keys.withdrawals.room.claim(bytes).await;
     let refusal = |it| BrokerError::new(Reason::DiskFull, no_room(&it, "the command has not run"));
     claimed.map(Some).map_err(refusal)
 }
 
 /// Returns the pops of an outcome, with the room to return their jobs. After an error, the caller
 /// must withdraw the request.
-pub(super) async fn take_over(
-    streams: &Streams,
+pub(crate) async fn take_over(
+    keys: &Keys,
     steps: &[Step],
     outcome: &Outcome,
 ) -> Result<Vec<Popped>, BrokerError> {
@@ -102,7 +99,7 @@ pub(super) async fn take_over(
     let pushes = pushes_for(&pops);
     if !pushes.is_empty() {
         let bytes = max_line_bytes(pushes.len(), pushes.iter());
-        let claimed = streams.keys.withdrawals.room.claim(bytes).await;
+        let claimed = keys.withdrawals.room.claim(bytes).await;
         let claim = Arc::new(claimed.map_err(|it| {
             BrokerError::indefinite(Reason::DiskFull, no_room(&it, "it gives them back"))
         })?);
@@ -133,27 +130,27 @@ fn pops_of<'a>(steps: &'a [Step], outcome: &'a Outcome) -> impl Iterator<Item = 
 }
 
 /// Withdraws a request whose outcome is unknown.
-pub(super) fn start(streams: &Arc<Streams>, request: &Request, claim: Claim) {
+pub(crate) fn start(keys: &Arc<Keys>, request: &Request, claim: Claim) {
     let pops = Request {
         steps: request.steps.iter().map(only_pops).collect(),
         ..*request
     };
-    begin(streams, pops, vec![Arc::new(claim)]);
+    begin(keys, pops, vec![Arc::new(claim)]);
 }
 
 /// The request has either pops, or the pushes that undo some.
-fn begin(streams: &Arc<Streams>, request: Request, claims: Vec<Arc<Claim>>) {
-    let entry = streams.keys.withdrawals.add(Arc::new(request), claims);
-    let own = Arc::clone(streams);
-    spawn(streams, Box::pin(async move { finish(&own, entry).await }));
+fn begin(keys: &Arc<Keys>, request: Request, claims: Vec<Arc<Claim>>) {
+    let entry = keys.withdrawals.add(Arc::new(request), claims);
+    let own = Arc::clone(keys);
+    spawn(keys, Box::pin(async move { finish(&own, entry).await }));
 }
 
-fn spawn(streams: &Streams, work: BoxFuture<'static, ()>) {
-    let node = &streams.node;
+fn spawn(keys: &Keys, work: BoxFuture<'static, ()>) {
+    let node = &keys.node;
     if node.stop.is_cancelled() {
         return;
     }
-    let (hold, stop) = (streams.drain.hold(), node.stop.clone());
+    let (hold, stop) = (keys.drain.hold(), node.stop.clone());
     let withdrawing = async move {
         let _hold = hold;
         stop.run_until_cancelled(work).await;
@@ -162,16 +159,16 @@ fn spawn(streams: &Streams, work: BoxFuture<'static, ()>) {
         .spawn("withdrawal of a pop", Box::pin(withdrawing));
 }
 
-async fn resume(streams: Arc<Streams>, store: Arc<Store>, entries: Vec<Entry>) {
+async fn resume(keys: Arc<Keys>, store: Arc<Store>, entries: Vec<Entry>) {
     let requests = entries.len();
-    join_all(entries.into_iter().map(|it| finish(&streams, it))).await;
-    if !streams.node.stop.is_cancelled() {
+    join_all(entries.into_iter().map(|it| finish(&keys, it))).await;
+    if !keys.node.stop.is_cancelled() {
         // A stored push would run again after a crash, once the leader has forgotten its session.
-        while let Err(error) = Withdrawals::clear_file(&store, streams.drain.hold()).await {
+        while let Err(error) = Withdrawals::clear_file(&store, keys.drain.hold()).await {
             tracing::warn!(%error, "the file `withdrawals` cannot be emptied yet: free some space on its disk");
             sleep(CLEAR_BACKOFF).await;
         }
-        streams.keys.numbers.confirm_earlier_sessions();
+        keys.numbers.confirm_earlier_sessions();
         tracing::info!(
             requests,
             "the unanswered pops of the last stop are withdrawn"
@@ -179,20 +176,20 @@ async fn resume(streams: Arc<Streams>, store: Arc<Store>, entries: Vec<Entry>) {
     }
 }
 
-async fn finish(streams: &Arc<Streams>, (id, request): Entry) {
-    if withdraw(streams, &request).await.is_ok() {
-        streams.keys.withdrawals.remove(id);
-        streams.keys.numbers.confirm(request.origin);
+async fn finish(keys: &Arc<Keys>, (id, request): Entry) {
+    if withdraw(keys, &request).await.is_ok() {
+        keys.withdrawals.remove(id);
+        keys.numbers.confirm(request.origin);
     }
 }
 
 /// Makes sure that a request never runs, or returns what it has popped. The pushes use the spare
 /// numbers of the request, so a second withdrawal has no effect.
-async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), BrokerError> {
+async fn withdraw(keys: &Arc<Keys>, request: &Request) -> Result<(), BrokerError> {
     let commands = request.steps.iter().flat_map(Step::commands);
     let mut pushes = Vec::from_iter(commands.filter(|it| it.gives_back()).cloned());
     if pushes.is_empty() {
-        let outcome = insist(streams, request.origin, Vec::new()).await?;
+        let outcome = insist(keys, request.origin, Vec::new()).await?;
         pushes = pushes_for(&Vec::from_iter(pops_of(&request.steps, &outcome)));
     }
     assert!(
@@ -201,7 +198,7 @@ async fn withdraw(streams: &Arc<Streams>, request: &Request) -> Result<(), Broke
     );
     for (index, push) in (0..).zip(pushes) {
         let steps = vec![Step::Command(push.clone())];
-        let outcome = insist(streams, spare(request.origin, index), steps).await?;
+        let outcome = insist(keys, spare(request.origin, index), steps).await?;
         report(&push, outcome.replies.first());
     }
     Ok(())
@@ -231,7 +228,7 @@ fn report(push: &Command, reply: Option<&Reply>) {
 
 /// Runs a request. It fails only if the node stops.
 async fn insist(
-    streams: &Arc<Streams>,
+    keys: &Arc<Keys>,
     origin: Origin,
     steps: Vec<Step>,
 ) -> Result<Outcome, BrokerError> {
@@ -241,7 +238,7 @@ async fn insist(
         is_worker: true,
         due: DueJobs::default(),
     };
-    let (node, attempts) = (&streams.node, Attempts::new(streams, request, None));
+    let (node, attempts) = (&keys.node, Attempts::new(keys, request, None));
     let attempt = || node.try_on_leader(KEYS, &attempts);
     loop {
         match node

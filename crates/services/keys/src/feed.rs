@@ -20,44 +20,43 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{key_state::audience::MAX_QUICK_MATCHING, streams::Streams};
+use crate::{keys::Keys, state::audience::MAX_QUICK_MATCHING};
 
 /// Celery subscribes for each result, so the feed stays for a moment without subscribers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const ANNOUNCEMENT_BACKOFF: Duration = Duration::from_millis(20);
 
 struct Feed<'a> {
-    streams: &'a Arc<Streams>,
+    keys: &'a Arc<Keys>,
     /// The number of the last message that the inboxes have. The first announcement sets it.
     delivered: watch::Sender<Option<u64>>,
     /// Whether the leader needs all subscriptions.
     is_unknown: AtomicBool,
 }
 
-pub(super) async fn run(streams: Arc<Streams>) {
+pub(crate) async fn run(keys: Arc<Keys>) {
     let feed = Feed {
-        streams: &streams,
+        keys: &keys,
         delivered: watch::Sender::new(None),
         is_unknown: AtomicBool::new(true),
     };
     let ended = tokio::select! {
         biased;
-        () = streams.node.stop.cancelled() => Err(BrokerError::shutting_down()),
+        () = keys.node.stop.cancelled() => Err(BrokerError::shutting_down()),
         ended = feed.announce() => ended,
         ended = feed.listen() => ended,
     };
     if let Err(error) = ended {
         let message = format!("the subscriptions have ended: {error}");
         let error = BrokerError::new(error.reason, message);
-        streams.keys.subscriptions.table.lock().fail(&error);
+        keys.subscriptions.table.lock().fail(&error);
     }
 }
 
 impl Feed<'_> {
     /// Returns when the node has no subscribers.
     async fn announce(&self) -> Result<(), BrokerError> {
-        let (subscriptions, mut version) =
-            (&self.streams.keys.subscriptions, rand::random::<u64>());
+        let (subscriptions, mut version) = (&self.keys.subscriptions, rand::random::<u64>());
         let mut waiters = Vec::new();
         loop {
             let is_whole = self.is_unknown.swap(false, Relaxed);
@@ -68,7 +67,7 @@ impl Feed<'_> {
             };
             if is_whole || !counts.is_empty() || !waiters.is_empty() {
                 version = version.wrapping_add(1);
-                let node = self.streams.node.id.get();
+                let node = self.keys.node.id.get();
                 let announcement = AnnounceSubscriptions {
                     node,
                     version,
@@ -76,7 +75,7 @@ impl Feed<'_> {
                     counts,
                 };
                 let reply = self
-                    .streams
+                    .keys
                     .ask_keyspace(Action::Announce(announcement))
                     .await?;
                 if reply.lacks_subscriptions {
@@ -113,10 +112,10 @@ impl Feed<'_> {
 
     /// Returns only errors.
     async fn listen(&self) -> Result<(), BrokerError> {
-        let (node, mut after) = (self.streams.node.id.get(), self.reach(0).await);
+        let (node, mut after) = (self.keys.node.id.get(), self.reach(0).await);
         loop {
             let listen = Action::Listen(ListenForMessages { node, after });
-            let reply = self.streams.ask_keyspace(listen).await?;
+            let reply = self.keys.ask_keyspace(listen).await?;
             if reply.has_gap {
                 let message = "this node has fallen behind the published messages: connect again";
                 return Err(BrokerError::new(Reason::Overloaded, message));
@@ -128,15 +127,15 @@ impl Feed<'_> {
             }
             if reply.lacks_subscriptions {
                 self.is_unknown.store(true, Relaxed);
-                self.streams.keys.subscriptions.changed.notify_one();
+                self.keys.subscriptions.changed.notify_one();
                 sleep(ANNOUNCEMENT_BACKOFF).await;
             }
         }
     }
 
     async fn deliver(&self, messages: Vec<ChannelMessage>) -> Result<(), BrokerError> {
-        let streams = Arc::clone(self.streams);
-        let patterns = Arc::clone(&streams.keys.subscriptions.table.lock().patterns);
+        let keys = Arc::clone(self.keys);
+        let patterns = Arc::clone(&keys.subscriptions.table.lock().patterns);
         let work = patterns.keys().map(|it| it.len() + 1).sum::<usize>()
             * messages
                 .iter()
@@ -146,12 +145,7 @@ impl Feed<'_> {
             for message in &messages {
                 let matching = patterns.iter().filter(|it| it.1.matches(&message.channel));
                 let names = matching.map(|it| it.0.clone()).collect();
-                streams
-                    .keys
-                    .subscriptions
-                    .table
-                    .lock()
-                    .deliver(message, names);
+                keys.subscriptions.table.lock().deliver(message, names);
             }
         };
         if work > MAX_QUICK_MATCHING {

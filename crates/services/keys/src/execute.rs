@@ -5,17 +5,20 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_keyspace::{Command, Outcome, Reply, Step};
 use quipu_metadata::{BrokerError, Reason};
+use quipu_model::PartitionKey;
+use quipu_node::{LeaderCall, PeerChannel, PeerReply, Remote};
 use quipu_proto::peer::v1::{
     CreateKeysTopic, KeyspaceCall, KeyspaceReply, WaitForElement, change_request::Change,
-    keyspace_call::Action,
+    keyspace_call::Action, stream_call::Operation,
 };
 use tokio::time::{Instant, timeout};
 
-use super::{flight::Flight, withdrawal};
 use crate::{
-    key_state::client::{KeyClient, KeyUser, User, writes},
-    operations::{MAX_WAIT, Subject},
-    streams::{KEYS, Streams},
+    flight::Flight,
+    keys::{KEYS, Keys},
+    peer::{self, MAX_WAIT, TIMEOUT},
+    state::client::{KeyClient, KeyUser, User, writes},
+    withdrawal,
 };
 
 /// The time for the leader to report the end of a wait, before this node ends it.
@@ -43,14 +46,39 @@ fn needs_partition(step: &Step) -> bool {
         || names.any(|it| it == "watch" || it.starts_with("eval"))
 }
 
-impl Streams {
+/// A request for the leader that runs no command. Each may be repeated.
+struct Question<'a> {
+    keys: &'a Keys,
+    action: Action,
+}
+
+impl Remote<Keys> for Question<'_> {
+    fn encode(&self) -> Operation {
+        let action = Some(self.action.clone());
+        Operation::Keyspace(KeyspaceCall { action })
+    }
+}
+
+impl LeaderCall for Question<'_> {
+    type Reply = KeyspaceReply;
+
+    async fn perform(&self, _: PartitionKey) -> Result<KeyspaceReply, BrokerError> {
+        self.keys.answer_here(self.action.clone()).await
+    }
+
+    async fn send(&self, _: PartitionKey, channel: PeerChannel) -> PeerReply<KeyspaceReply> {
+        peer::send(self.encode(), channel).await
+    }
+}
+
+impl Keys {
     /// Returns whether this node knows the partition of the keyspace. The first write creates it.
     pub fn knows_keyspace(&self) -> bool {
         self.node.metadata.image().topic_by_id(KEYS.topic).is_some()
     }
 
     /// Returns whether the partition of the keyspace exists. With `creates`, it does afterwards.
-    pub(super) async fn find_keyspace(&self, creates: bool) -> Result<bool, BrokerError> {
+    pub(crate) async fn find_keyspace(&self, creates: bool) -> Result<bool, BrokerError> {
         if self.knows_keyspace() {
             return Ok(true);
         }
@@ -64,12 +92,13 @@ impl Streams {
         Ok(self.knows_keyspace())
     }
 
-    pub(super) fn ask_keyspace(
+    pub(crate) fn ask_keyspace(
         &self,
         action: Action,
     ) -> BoxFuture<'_, Result<KeyspaceReply, BrokerError>> {
-        let action = Some(action);
-        self.call(KEYS.topic, Subject::default(), KeyspaceCall { action })
+        let question = Question { keys: self, action };
+        self.node
+            .on_leader(KEYS, question, Instant::now() + TIMEOUT)
     }
 
     /// Runs the first steps, at least one, and returns a result for each of those. The caller

@@ -11,9 +11,9 @@ use quipu_proto::peer::v1::{
     keyspace_call::Action,
 };
 
-use crate::streams::Streams;
+use crate::keys::Keys;
 
-impl Streams {
+impl Keys {
     /// Asks the leader for its figures. Returns `None` if the cluster has no keyspace.
     pub fn keyspace_statistics(&self) -> BoxFuture<'_, Result<Option<Statistics>, BrokerError>> {
         Box::pin(async move {
@@ -43,7 +43,7 @@ impl Streams {
     }
 }
 
-pub(super) fn encode(statistics: Statistics) -> KeyspaceMeasurement {
+pub(crate) fn encode(statistics: Statistics) -> KeyspaceMeasurement {
     let lists = statistics
         .longest_lists
         .into_iter()

@@ -8,12 +8,11 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use parking_lot::Mutex;
-use quipu_coordinator::{EffectsOf, RequestId};
+use quipu_coordinator::RequestId;
 use quipu_keyspace::{Command, Keyspace, Notice, Statistics};
 use quipu_metadata::{BrokerError, Reason};
-use quipu_node::{CoordinatorHandle, Node, NotificationHandler};
+use quipu_node::{CoordinatorHandle, Machine, Node, NotificationHandler};
 use quipu_proto::peer::v1::{ChannelMessage, KeyspaceReply, ListenForMessages, WaitForElement};
 use quipu_replication::Watchable;
 use tokio::{
@@ -22,10 +21,6 @@ use tokio::{
 };
 
 use super::audience::Audience;
-use crate::{
-    machine::Machine,
-    rewrite::{Rewritten, shorten_log},
-};
 
 const MAX_MEASURED_LISTS: usize = 10;
 /// A reply ends with the message that reaches one of these limits.
@@ -88,16 +83,6 @@ impl NotificationHandler<Notice> for Leadership {
     }
 }
 
-impl Rewritten for Keyspace {
-    fn sizes(&self) -> (usize, usize) {
-        Keyspace::sizes(self)
-    }
-
-    fn rewrite(&mut self, after: Option<Bytes>, effects: &mut EffectsOf<Self>) -> Option<Bytes> {
-        Keyspace::rewrite(self, after, effects)
-    }
-}
-
 /// Removes a waiter whose caller has left, so that an element wakes the next one.
 struct Waiting<'a>(
     &'a CoordinatorHandle<Keyspace>,
@@ -127,7 +112,7 @@ impl KeysReplica {
     pub(crate) async fn tend(self: Arc<Self>) -> Result<(), BrokerError> {
         let measured = self.measure().await.ok();
         *self.measured.lock() = measured.map(|it| (Instant::now(), it));
-        shorten_log(&self.machine.handle, &self.machine.running.partition).await
+        self.machine.shorten_log().await
     }
 
     pub(crate) async fn wait(&self, wait: WaitForElement) -> Result<(), BrokerError> {

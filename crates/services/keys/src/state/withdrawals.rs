@@ -248,7 +248,7 @@ mod tests {
     use quipu_keyspace::{Origin, Step};
 
     use super::*;
-    use crate::key_state::numbers::Numbers;
+    use crate::state::numbers::Numbers;
 
     #[test]
     fn line_keeps_its_request_and_damage_is_noticed() {

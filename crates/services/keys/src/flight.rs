@@ -6,44 +6,45 @@ use quipu_keyspace::{DueJobs, Outcome, Request, Step};
 use quipu_metadata::{BrokerError, Outcome::Definite};
 use tokio::time::Instant;
 
-use super::{attempts::Attempts, withdrawal};
 use crate::{
-    key_state::{client::User, numbers::spares_for, popped::Popped, room::Claim},
+    attempts::Attempts,
+    keys::{KEYS, Keys},
     peer::TIMEOUT,
-    streams::{KEYS, Streams},
+    state::{client::User, numbers::spares_for, popped::Popped, room::Claim},
+    withdrawal,
 };
 
 /// A numbered request. If it is dropped while a pop is in doubt, a task withdraws that pop.
 /// Only a request that can take jobs has a claim, which is for that withdrawal.
-pub(super) struct Flight<'a>(Attempts<'a>, Option<Claim>);
+pub(crate) struct Flight<'a>(Attempts<'a>, Option<Claim>);
 
 impl<'a> Flight<'a> {
-    pub(super) fn new(
-        streams: &'a Arc<Streams>,
+    pub(crate) fn new(
+        keys: &'a Arc<Keys>,
         steps: Vec<Step>,
         user: User,
         worker: Option<DueJobs>,
         claim: Option<Claim>,
     ) -> Self {
         let request = Request {
-            origin: streams.keys.numbers.take(spares_for(&steps)),
+            origin: keys.numbers.take(spares_for(&steps)),
             steps,
             is_worker: worker.is_some(),
             due: worker.unwrap_or_default(),
         };
-        Self(Attempts::new(streams, request, user), claim)
+        Self(Attempts::new(keys, request, user), claim)
     }
 
-    pub(super) fn steps(&self) -> &[Step] {
+    pub(crate) fn steps(&self) -> &[Step] {
         &self.0.request.steps
     }
 
     /// The leader keeps the reply until this node has the room to store its jobs.
-    pub(super) async fn land(&self) -> Result<(Outcome, Vec<Popped>), BrokerError> {
-        let (streams, deadline) = (self.0.streams, Instant::now() + TIMEOUT);
-        let result = match streams.node.on_leader(KEYS, &self.0, deadline).await {
+    pub(crate) async fn land(&self) -> Result<(Outcome, Vec<Popped>), BrokerError> {
+        let (keys, deadline) = (self.0.keys, Instant::now() + TIMEOUT);
+        let result = match keys.node.on_leader(KEYS, &self.0, deadline).await {
             Ok(outcome) => {
-                let pops = withdrawal::take_over(streams, self.steps(), &outcome).await;
+                let pops = withdrawal::take_over(keys, self.steps(), &outcome).await;
                 pops.map(|it| (outcome, it))
             }
             Err(error) => Err(error),
@@ -61,15 +62,13 @@ impl<'a> Flight<'a> {
 
 impl Drop for Flight<'_> {
     fn drop(&mut self) {
-        let Attempts {
-            streams, request, ..
-        } = &self.0;
+        let Attempts { keys, request, .. } = &self.0;
         if self.0.is_in_doubt.load(Relaxed)
             && let Some(claim) = self.1.take()
         {
-            withdrawal::start(streams, request, claim);
+            withdrawal::start(keys, request, claim);
         } else {
-            streams.keys.numbers.confirm(request.origin);
+            keys.numbers.confirm(request.origin);
         }
     }
 }

@@ -2,27 +2,24 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quipu_coordinator::Now;
 use quipu_keyspace::{
     Error, Host, Keyspace, Limits, Need, Outcome, Reply, Request, Statistics, Step,
 };
 use quipu_metadata::{BrokerError, MetadataImage, Reason, stream_names::topic_of};
-use quipu_node::{CoordinatorHandle, Node, RunningReplica, Runtime};
-use quipu_proto::peer::v1::{ExecuteCommands, KeyspaceCall, KeyspaceReply, keyspace_call::Action};
+use quipu_node::{CoordinatorHandle, Machine, Node, RunningReplica, Runtime};
+use quipu_proto::peer::v1::{KeyspaceReply, keyspace_call::Action};
 
-use super::statistics::encode;
 use crate::{
-    key_state::{
+    keys::{KEYS, Keys},
+    peer::MAX_WAIT,
+    state::{
         audience::Audience,
-        client::{KeyUsers, User, writes},
+        client::{User, writes},
         replica::{KeysReplica, Leadership},
     },
-    machine::Machine,
-    operations::{MAX_WAIT, Operation, Target, unknown_operation},
-    streams::Streams,
-    upkeep::{Tending, Work},
+    statistics::encode,
 };
 
 /// What the commands of a request see of the cluster.
@@ -53,13 +50,18 @@ impl Host for Surroundings<'_> {
     }
 }
 
-impl Streams {
-    pub(crate) fn start_keyspace(self: &Arc<Self>, running: &RunningReplica) {
-        let (leadership, streams) = (Arc::<Leadership>::default(), Arc::downgrade(self));
+impl Keys {
+    /// Called when a replica starts. If it stores the keyspace, this node serves that while the
+    /// replica leads.
+    pub fn on_replica_started(self: &Arc<Self>, running: &RunningReplica) {
+        if running.partition.key() != KEYS {
+            return;
+        }
+        let (leadership, keys) = (Arc::<Leadership>::default(), Arc::downgrade(self));
         let handle = CoordinatorHandle::<Keyspace>::new(Arc::clone(&leadership) as _);
         let handle = Arc::new(handle.reading_with_full_disk());
         let create = move || {
-            let max_bytes = streams.upgrade().map(|it| it.max_keyspace_bytes());
+            let max_bytes = keys.upgrade().map(|it| it.max_keyspace_bytes());
             Keyspace::new(max_bytes.unwrap_or_default(), rand::random())
         };
         let topic = MetadataImage::KEYS_TOPIC;
@@ -74,17 +76,19 @@ impl Streams {
             leadership,
             measured: Mutex::default(),
         });
-        *self.keys.replica.write() = Arc::downgrade(&replica);
+        *self.replica.write() = Arc::downgrade(&replica);
         let own = Arc::clone(&replica);
-        let work = move || -> Work { Box::pin(Arc::clone(&own).tend()) };
-        let tending = Tending::of(&replica.machine, Box::new(work));
-        running.start_job("upkeep of the keyspace", tending);
+        replica
+            .machine
+            .start_upkeep("upkeep of the keyspace", move || {
+                Box::pin(Arc::clone(&own).tend())
+            });
     }
 
     /// Returns the limit of the keyspace while this node leads it.
     pub fn max_keyspace_bytes(&self) -> usize {
         let setting = self.node.metadata.image().cluster_config.keyspace_bytes;
-        setting.map_or(self.keys.default_max_bytes, |it| it as usize)
+        setting.map_or(self.default_max_bytes, |it| it as usize)
     }
 
     /// Returns the limits of values and steps.
@@ -95,7 +99,7 @@ impl Streams {
 
     /// Returns the figures of the last second, if this node leads the keyspace.
     pub fn keyspace_figures(&self) -> Option<Statistics> {
-        let replica = self.keys.replica.read().upgrade()?;
+        let replica = self.replica.read().upgrade()?;
         replica.machine.handle.while_active(|| ()).ok()?;
         let (at, mut figures) = replica.measured.lock().clone()?;
         figures.max_bytes = self.max_keyspace_bytes();
@@ -106,28 +110,14 @@ impl Streams {
     }
 
     fn keys_replica(&self) -> Result<Arc<KeysReplica>, BrokerError> {
-        self.keys.replica.read().upgrade().ok_or_else(|| {
+        self.replica.read().upgrade().ok_or_else(|| {
             let message = "the keyspace is starting or stopping on its leader: retry shortly";
             BrokerError::new(Reason::CoordinatorLoading, message)
         })
     }
 
-    /// Returns the packed outcome of another node's request. An insecure node has no `users`.
-    pub(crate) async fn execute_for_peer(
-        &self,
-        call: ExecuteCommands,
-        users: Option<&dyn KeyUsers>,
-    ) -> Result<Bytes, BrokerError> {
-        let request = Request::unpack(call.request).ok_or_else(unknown_operation)?;
-        let user = match call.user.zip(users) {
-            Some((identity, users)) => Some(users.find(&identity).ok_or_else(unknown_operation)?),
-            None => None,
-        };
-        Ok(self.execute_here(Arc::new(request), user).await?.pack())
-    }
-
     /// The request does not run if the future is dropped before its turn.
-    pub(super) async fn execute_here(
+    pub(crate) async fn execute_here(
         &self,
         request: Arc<Request>,
         user: User,
@@ -183,9 +173,9 @@ impl Streams {
     }
 
     /// Returns the reply that a step without scripts gets if there are no keys.
-    pub(super) fn try_on_empty(&self, step: Step) -> Reply {
+    pub(crate) fn try_on_empty(&self, step: Step) -> Reply {
         let request = Request {
-            origin: self.keys.numbers.for_read(),
+            origin: self.numbers.for_read(),
             steps: vec![step],
             is_worker: false,
             due: Default::default(),
@@ -214,13 +204,11 @@ fn channel_bytes(request: &Request) -> usize {
     publishing.map(|it| it.words()[1].len() + 1).sum()
 }
 
-impl Operation for KeyspaceCall {
-    type Reply = KeyspaceReply;
-
-    async fn perform(self, at: Target<'_>) -> Result<KeyspaceReply, BrokerError> {
-        let (replica, mut reply) = (at.streams.keys_replica()?, KeyspaceReply::default());
+impl Keys {
+    pub(crate) async fn answer_here(&self, action: Action) -> Result<KeyspaceReply, BrokerError> {
+        let (replica, mut reply) = (self.keys_replica()?, KeyspaceReply::default());
         let (handle, leadership) = (&replica.machine.handle, Arc::clone(&replica.leadership));
-        match self.action.ok_or_else(unknown_operation)? {
+        match action {
             Action::Wait(wait) => replica.wait(wait).await?,
             Action::Listen(listen) => reply = replica.listen(listen, MAX_WAIT).await?,
             // As an event, so that exactly the later messages count the new subscribers.
@@ -242,7 +230,7 @@ impl Operation for KeyspaceCall {
             }
             Action::Measure(_) => {
                 let mut statistics = replica.measure().await?;
-                statistics.max_bytes = at.streams.max_keyspace_bytes();
+                statistics.max_bytes = self.max_keyspace_bytes();
                 reply.measurement = Some(encode(statistics));
             }
         }

@@ -9,19 +9,19 @@ use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason};
 use tokio::sync::{Notify, oneshot};
 
-use super::feed;
 use crate::{
-    key_state::{
+    feed,
+    keys::Keys,
+    state::{
         audience::Interest,
         subscriptions::{Delivery, Table},
     },
-    streams::Streams,
 };
 
 /// Gets each message of its subscriptions once and in order, until it gets an error.
 #[derive(Debug)]
 pub struct Subscriber {
-    streams: Arc<Streams>,
+    keys: Arc<Keys>,
     id: u64,
     arrived: Arc<Notify>,
     /// Each has the number of the last message before it.
@@ -29,16 +29,11 @@ pub struct Subscriber {
 }
 
 impl Subscriber {
-    pub fn new(streams: &Arc<Streams>) -> Self {
+    pub fn new(keys: &Arc<Keys>) -> Self {
         let arrived = Arc::new(Notify::new());
         Self {
-            streams: Arc::clone(streams),
-            id: streams
-                .keys
-                .subscriptions
-                .table
-                .lock()
-                .open(Arc::clone(&arrived)),
+            keys: Arc::clone(keys),
+            id: keys.subscriptions.table.lock().open(Arc::clone(&arrived)),
             arrived,
             interests: BTreeMap::new(),
         }
@@ -58,17 +53,13 @@ impl Subscriber {
         &self,
         change: impl FnOnce(&mut Table) -> Result<(), BrokerError>,
     ) -> Result<BoxFuture<'static, Result<u64, BrokerError>>, BrokerError> {
-        let (subscriptions, (sender, announced)) =
-            (&self.streams.keys.subscriptions, oneshot::channel());
+        let (subscriptions, (sender, announced)) = (&self.keys.subscriptions, oneshot::channel());
         let mut table = subscriptions.table.lock();
         change(&mut table)?;
         table.waiters.push(sender);
         if !std::mem::replace(&mut table.has_feed, true) {
-            let feeding = Box::pin(feed::run(Arc::clone(&self.streams)));
-            self.streams
-                .node
-                .tasks
-                .spawn("feed of subscribers", feeding);
+            let feeding = Box::pin(feed::run(Arc::clone(&self.keys)));
+            self.keys.node.tasks.spawn("feed of subscribers", feeding);
         }
         subscriptions.changed.notify_one();
         let message =
@@ -85,7 +76,7 @@ impl Subscriber {
         interests: Vec<Interest>,
     ) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(async move {
-            self.streams.find_keyspace(true).await?;
+            self.keys.find_keyspace(true).await?;
             let new = BTreeSet::from_iter(interests.into_iter().filter(|it| !self.has(it)));
             let announcing = self.announce(|table| table.join(self.id, &new))?;
             // The subscriber must leave the table even if the caller stops waiting.
@@ -113,7 +104,7 @@ impl Subscriber {
                 Ok(())
             })?;
             announcing.await?;
-            let mut table = self.streams.keys.subscriptions.table.lock();
+            let mut table = self.keys.subscriptions.table.lock();
             let mut earlier = Vec::new();
             while let Some(delivery) = self.take(&mut table)? {
                 earlier.push(delivery);
@@ -141,7 +132,7 @@ impl Subscriber {
     /// # Errors
     /// Returns an error, also in all later calls, if the subscriber may have missed a message.
     pub fn try_next(&mut self) -> Result<Option<Delivery>, BrokerError> {
-        self.take(&mut self.streams.keys.subscriptions.table.lock())
+        self.take(&mut self.keys.subscriptions.table.lock())
     }
 
     /// Resolves when [`Subscriber::try_next`] may have something after it has returned `None`.
@@ -152,7 +143,7 @@ impl Subscriber {
 
 impl Drop for Subscriber {
     fn drop(&mut self) {
-        let subscriptions = &self.streams.keys.subscriptions;
+        let subscriptions = &self.keys.subscriptions;
         let mut table = subscriptions.table.lock();
         self.interests
             .keys()

@@ -1,0 +1,77 @@
+//! The part of the keyspace that one node has.
+
+use std::{
+    fmt,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use parking_lot::RwLock;
+use quipu_keyspace::session_of;
+use quipu_metadata::MetadataImage;
+use quipu_model::{PartitionId, PartitionKey};
+use quipu_node::Node;
+use quipu_storage::{Store, io::Disk};
+
+use crate::{
+    drain::Drain,
+    state::{
+        numbers::Numbers, replica::KeysReplica, room::Room, subscriptions::Subscriptions,
+        withdrawals::Withdrawals,
+    },
+};
+
+/// The partition that stores the keyspace.
+pub const KEYS: PartitionKey = PartitionKey {
+    topic: MetadataImage::KEYS_TOPIC_ID,
+    partition: PartitionId::new(0),
+};
+
+/// Performs commands at the leader of the keyspace. It allocates nothing until a client uses it.
+pub struct Keys {
+    pub drain: Drain,
+    pub(crate) node: Arc<Node>,
+    /// The upkeep of the replica owns it.
+    pub(crate) replica: RwLock<Weak<KeysReplica>>,
+    pub(crate) numbers: Numbers,
+    pub(crate) withdrawals: Withdrawals,
+    pub(crate) subscriptions: Subscriptions,
+    pub(crate) default_max_bytes: usize,
+}
+
+impl fmt::Debug for Keys {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Keys").finish_non_exhaustive()
+    }
+}
+
+impl Keys {
+    /// The messages that wait for subscribers get an eighth of `memory_bytes`. The keyspace gets a
+    /// quarter, unless the cluster has a setting for it. `store` is the first one of the node.
+    pub fn new(
+        node: Arc<Node>,
+        memory_bytes: usize,
+        store: Arc<Store>,
+        disk: Arc<dyn Disk>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            drain: Drain::new(&node.stop),
+            replica: RwLock::default(),
+            numbers: Numbers::new(session_of(node.id.get(), rand::random())),
+            withdrawals: Withdrawals::new(Room::new(store, disk)),
+            subscriptions: Subscriptions::new(memory_bytes / 8),
+            default_max_bytes: memory_bytes / 4,
+            node,
+        })
+    }
+
+    /// Lets the clients finish their commands, for at most `limit`.
+    pub async fn drain_clients(&self, limit: Duration) {
+        let replica = self.replica.read().upgrade();
+        let is_needed = replica.is_some_and(|it| {
+            let partition = &it.machine.running.partition;
+            !partition.is_asleep() && partition.members().borrow().voters.len() > 1
+        });
+        self.drain.run(is_needed, limit).await;
+    }
+}

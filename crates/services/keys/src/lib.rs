@@ -1,0 +1,35 @@
+//! The keyspace of Redis on a node: brings commands to its leader once, and serves them there.
+//!
+//! The state machine is the crate `quipu-keyspace`. Start at [`Keys::execute`].
+#![forbid(unsafe_code)]
+
+mod attempts;
+mod drain;
+mod execute;
+mod feed;
+mod flight;
+mod keys;
+mod leader;
+mod peer;
+mod presence;
+mod service;
+mod state;
+mod statistics;
+mod subscriber;
+mod withdrawal;
+
+pub use quipu_keyspace as keyspace;
+pub use quipu_proto::peer::v1::SubscriptionCount;
+
+pub use self::{
+    drain::Drain,
+    keys::{KEYS, Keys},
+    service::KeysService,
+    state::{
+        audience::Interest,
+        client::{KeyClient, KeyUser, KeyUsers},
+        popped::Popped,
+        subscriptions::Delivery,
+    },
+    subscriber::Subscriber,
+};
