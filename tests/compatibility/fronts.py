@@ -67,7 +67,8 @@ def write_amqp(writer):
         return amqp_step(*gets, amqp.get_nothing(queue), vhost=vhost)
 
     (writer.directory / "definitions.json").write_text(json.dumps(definitions()))
-    writer.ok("amqp import definitions.json")
+    # On a busy machine, an import can take longer than its command waits.
+    until("the import", lambda: writer.run("amqp import definitions.json").returncode == 0)
     for listing in ("vhosts", "exchanges", "bindings", "policies"):
         writer.stays(writer.recorded(f"amqp {listing} --json"))
 
@@ -101,6 +102,14 @@ def write_amqp(writer):
 
 def declare(writer, name, auto_delete=False):
     queue = {"name": name, "vhost": "/", "durable": True, "auto_delete": auto_delete}
+    (writer.directory / "queue.json").write_text(json.dumps({"queues": [queue]}))
+    writer.ok("amqp import queue.json")
+
+
+def write_queue_on_log(writer):
+    """Its name is no valid name of a group. Up to 0.4, only the topology has stored it."""
+    queue = {"name": "audit:trail", "vhost": "/", "durable": True, "auto_delete": False}
+    queue["arguments"] = {"x-quipu-topic": "read"}
     (writer.directory / "queue.json").write_text(json.dumps({"queues": [queue]}))
     writer.ok("amqp import queue.json")
 

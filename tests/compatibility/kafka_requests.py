@@ -11,6 +11,10 @@ TRANSACTIONAL = 0x10
 NO_PRODUCER = struct.pack(">qh", -1, -1)
 # The end of a response with one partition, which has the index 0 and no error.
 SHARE_GROUP_IS_RESET = b"\2" + bytes(10)
+# The errors NOT_LEADER_OR_FOLLOWER and NOT_COORDINATOR.
+MISDIRECTED = (b"\0\x06", b"\0\x10")
+# The position of the error in the responses that do not end with it, by their API keys.
+ERROR_POSITIONS = {0: -22, 22: 8, 91: 9}
 
 
 def string(text):
@@ -58,12 +62,45 @@ def request(key, version, body):
     return sized(struct.pack(">hhi", key, version, 1) + string("compatibility") + body)
 
 
-def exchange(address, message):
+def exchange_with(address, message):
     host, port = address.split(":")
     with socket.create_connection((host, int(port)), timeout=60) as connection:
         connection.sendall(message)
         stream = connection.makefile("rb")
         return stream.read(struct.unpack(">i", stream.read(4))[0])
+
+
+def exchange(addresses, message):
+    """Returns the response of the leader or the coordinator, among addresses with commas."""
+    position = ERROR_POSITIONS.get(message[5], -2)
+    for address in addresses.split(","):
+        response = exchange_with(address, message)
+        if response[position:][:2] not in MISDIRECTED:
+            break
+    return response
+
+
+def send_all(address, messages):
+    """Sends the requests without waiting for each response."""
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), timeout=60) as connection:
+        stream = connection.makefile("rb")
+        for first in range(0, len(messages), 100):
+            part = messages[first : first + 100]
+            connection.sendall(b"".join(part))
+            for _ in part:
+                stream.read(struct.unpack(">i", stream.read(4))[0])
+
+
+def producer(number):
+    """The encoded id and epoch of a producer that has not asked for them."""
+    return struct.pack(">qh", number, 0)
+
+
+def configure_cluster(name, value):
+    """IncrementalAlterConfigs for the defaults of all brokers."""
+    setting = string(name) + b"\0" + string(str(value))
+    return request(44, 0, one(b"\4" + string("") + one(setting)) + b"\0")
 
 
 def look_up(topic):

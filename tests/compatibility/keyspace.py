@@ -104,6 +104,15 @@ def write_keyspace(writer):
     flushed.stays("KEYS *", ["after"])
 
 
+def write_large_value(writer):
+    """The step that writes this value spans several batches."""
+    db, length = Database(writer, 2), 17 << 20
+    writer.ok("cluster config --set quipu.keyspace.max.value.bytes=32MiB")
+    db.send("SET large first", f"SETRANGE large {length} last")
+    db.stays("GETRANGE large 0 4", "first")
+    db.changes(f"GETRANGE large {length} -1", "last", "APPEND large !", length + 5, "last!")
+
+
 def write_unsent_pop(writer):
     """The reply exceeds the socket's buffers, so a stop stores its jobs in `withdrawals`."""
     db, jobs = Database(writer, 0), 5

@@ -89,11 +89,26 @@ def write_failed_mirror(writer, source):
     writer.stays(refused_step("mirror status west", "west.orders"))
 
 
+def write_late_records(writer, source):
+    """A topic has fetched what its source took after the failover."""
+    source.create("north.orders")
+    source.ok("produce north.orders", "early\n")
+    writer.ok(f"mirror create north --source {SOURCE} --topics 'north.*'")
+    until("the copy", lambda: writer.run("consume north.orders").stdout == "early\n")
+    writer.ok("mirror failover north --topic north.orders --yes")
+    writer.ok("produce north.orders", "local\n")
+    source.ok("produce north.orders", "late\n")
+    writer.ok("mirror fetch-late north")
+    writer.holds("north.orders", ["early", "local", "late"])
+
+
 def write_mirrors(writer):
     with writer.other_cluster(SOURCE) as source:
         fill_source(source)
         write_mirror(writer, source)
         write_failed_mirror(writer, source)
+        if writer.has_level_12:
+            write_late_records(writer, source)
 
 
 def expect_paused_mirror(writer):

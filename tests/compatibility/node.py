@@ -7,6 +7,8 @@ import subprocess
 import sys
 import threading
 import time
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "interop"))
@@ -66,11 +68,11 @@ def kill_commands():
 class Node:
     """The addresses stay the same for each start."""
 
-    def __init__(self, data):
+    def __init__(self, data, address=free_address):
         self.data = data
         self.log = data.with_suffix(".log")
-        self.grpc, self.kafka, self.http, self.sqs = (free_address() for _ in range(4))
-        self.amqp, self.redis, self.schemas = (free_address() for _ in range(3))
+        self.grpc, self.kafka, self.http, self.sqs = (address() for _ in range(4))
+        self.amqp, self.redis, self.schemas = (address() for _ in range(3))
         self.process = None
 
     def start(self, binary, command, *arguments, directory=None):
@@ -88,6 +90,19 @@ class Node:
                 env=environment,
                 cwd=directory,
             )
+
+    def obstacle(self):
+        """Returns why the node is not ready, or None if it is."""
+        try:
+            urllib.request.urlopen(f"http://{self.http}/readyz", timeout=PATIENCE).close()
+        except urllib.error.HTTPError as error:
+            return error.read().decode()
+        except OSError as error:
+            return str(error)
+        return None
+
+    def is_ready(self):
+        return self.obstacle() is None
 
     def wait_healthy(self, binary):
         status = ["cluster", "status"]

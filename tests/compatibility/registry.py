@@ -97,6 +97,16 @@ def write_schemas(writer):
     )
 
 
+def write_lax_schema(writer):
+    """Only the setting admits a default of the wrong type."""
+    writer.ok("cluster config --set schema.validate.new.schemas=false")
+    lax = {"type": "record", "name": "Lax", "fields": [NIGHTS | {"default": "one"}]}
+    (writer.directory / "lax.avsc").write_text(json.dumps(lax))
+    writer.ok("schema register lax lax.avsc")
+    request = "GET /subjects/lax/versions/latest"
+    writer.stays({"kind": "registry", "request": request, "response": call(writer, request)})
+
+
 def expect_next_id(writer):
     """A restore leaves a gap in the ids, but an upgrade does not."""
     writer.checks["written"].append(json_step("schema show new --json", {"id": 501}))

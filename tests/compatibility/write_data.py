@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
 """Writes the archives data/RELEASE-*.tar.gz with a release's binary.
 
-Usage: tests/compatibility/write_data.py RELEASE BINARY
+Usage: tests/compatibility/write_data.py RELEASE BINARY [node|bucket|cluster]…
 
-An archive contains a data directory, and the steps that check it. tests/e2e/tests/compatibility/
-data.rs describes the steps. They must hold at any later date, so no topic has a retention time, and
-no step depends on a lock or a transaction being open.
+An archive contains data directories, and the steps that check them. tests/e2e/tests/compatibility/
+steps.rs describes the steps. They must hold at any later date, so no topic has a retention time,
+and no step depends on a lock or a transaction being open.
 """
 
 import itertools
@@ -19,20 +19,30 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import kafka_requests as kafka
+from archived_cluster import ArchivedCluster, write_lag, write_membership, write_replicated_topics
+from exports import write_export, write_iceberg_table, write_typed_exports
 from fronts import (
     write_amqp,
     write_expiring_streams,
     write_late_signature,
     write_long_name,
+    write_queue_on_log,
     write_redis,
     write_signed_queue,
     write_unacknowledged,
     write_unsigned_queue,
 )
-from keyspace import write_keyspace, write_rewritten_keyspace, write_unsent_pop
+from keyspace import write_keyspace, write_large_value, write_rewritten_keyspace, write_unsent_pop
 from mirrors import expect_paused_mirror, write_mirrors
 from node import Node, run, until
-from registry import expect_next_id, write_schemas
+from queues import (
+    write_backlog,
+    write_due_record,
+    write_one_time_schedules,
+    write_queues,
+    write_share_group,
+)
+from registry import expect_next_id, write_lax_schema, write_schemas
 from steps import json_step, kafka_step, lines, refused_step, text_step, words
 
 FOREVER = 2**63 - 1
@@ -57,6 +67,7 @@ class Writer:
         # The feature levels 9 and 10 came with the same release as this command.
         self.has_level_10 = self.run("cluster release --help").returncode == 0
         self.has_level_11 = "mirror" in self.commands
+        self.has_level_12 = self.run("mirror fetch-late --help").returncode == 0
 
     @contextmanager
     def other_cluster(self, kafka_address):
@@ -108,6 +119,12 @@ class Writer:
         produce = f"produce {topic} --partition {partition} --key-separator :"
         after = json_step(command, *before["output"], new)
         self.changes(before, [text_step(produce, text="new:record\n")], after)
+
+    def metric(self, name):
+        with urllib.request.urlopen(f"http://{self.node.http}/metrics", timeout=60) as response:
+            rows = [it.split() for it in response.read().decode().splitlines()]
+        [value] = [it[1] for it in rows if it[0] == name]
+        return float(value)
 
     def send(self, request):
         return kafka.exchange(self.node.kafka, request)
@@ -256,40 +273,6 @@ def write_users(writer):
     shutil.rmtree(writer.directory / "data/certs")
 
 
-def write_queues(writer):
-    writer.create("jobs")
-    writer.create("jobs.dead")
-    writer.ok("queue create jobs --dead-letter-topic jobs.dead --backoff 1s,2s --max-attempts 7")
-    writer.ok("queue send jobs", lines(["accepted", "dead", "locked"]))
-    assert writer.ok("queue receive jobs --count 1") == "accepted\n"
-    assert writer.ok("queue receive jobs --count 1 --action reject") == "dead\n"
-    received = writer.sqs("ReceiveMessage", "jobs", VisibilityTimeout=43200, WaitTimeSeconds=20)
-    assert [it["Body"] for it in received["Messages"]] == ["locked"]
-    writer.ok("queue send jobs --at 2200-01-01T00:00:00Z", "delayed\n")
-    writer.ok("queue send jobs", "waiting\n")
-    until("the dead letter", lambda: writer.ok("consume jobs.dead") == "dead\n")
-    writer.stays(writer.recorded("dlq list jobs.dead --json"))
-
-    [queue] = writer.recorded("queue describe jobs --json")["output"]
-    kept = {"settings": queue["settings"], "delayed": 1}
-    take = [
-        text_step("queue claim jobs --partition 0 --offset 2 --action accept", "locked\n"),
-        text_step("queue receive jobs --count 1 --wait 60s", "waiting\n"),
-    ]
-    describe = "queue describe jobs --json"
-    writer.changes(
-        json_step(describe, kept), take, json_step(describe, kept | {"waiting": 0, "locked": 0})
-    )
-
-    writer.create("reminders")
-    writer.ok("schedule create reminders backup --cron '0 3 29 2 *' --name leap-day --key k")
-    writer.stays(writer.recorded("schedule list reminders --json"))
-    # The topic stays empty, so the node never calls the URL.
-    writer.create("hooks")
-    writer.ok("push create hooks --url https://hooks.invalid/orders --order key")
-    writer.stays(writer.recorded("push list --json"))
-
-
 def write_transactions(writer):
     address = writer.node.kafka
     writer.create("ledger", "--config segment.bytes=4096")
@@ -358,38 +341,28 @@ def write_open_transaction(writer):
     writer.checks["written"].append(text_step("consume unstable", "before\nbehind\n"))
 
 
-def write_export(writer):
-    """crates/export/tests/export/older_release.rs continues this export."""
+def write_many_producers(writer):
+    """Their table makes `raft-state` so large that a checkpoint writes only its changes."""
+    topic, count = "crowded", 8000
+    writer.create(topic, "--config segment.bytes=65536")
 
-    def produce(partition, numbers):
-        writer.ok(f"produce t --partition {partition}", lines(f'{{"n": {n}}}' for n in numbers))
+    def request(number):
+        return kafka.produce(topic, kafka.record(None, b""), kafka.producer(number), 0)
 
-    writer.create("t", "--partitions 2")
-    produce(0, range(20))
-    produce(1, range(100, 110))
-    writer.ok("export t --out out --from 5")
-    produce(0, range(20, 30))
-
-
-def write_typed_exports(writer):
-    """older_release.rs also continues these exports, without repeating their options."""
-    writer.create("local")
-    rows = [{"at": "2026-03-04 10:00:00", "note": it} for it in ("first", "NA")]
-    writer.ok("produce local", lines(map(json.dumps, rows)))
-    writer.ok("export local --out out --infer-types --time-zone America/Lima --null NA")
-    writer.ok("export visits --out out")
+    kafka.send_all(writer.node.kafka, [request(number) for number in range(count)])
+    writer.ok(f"produce {topic}", "x" * 70_000 + "\nlast\n")
+    writer.ok(f"topic delete-records {topic} --partition 0 --before {count + 1}")
+    for number in (0, count - 1):
+        assert writer.send(request(number)) == kafka.produced(topic, number)
+        writer.stays(kafka_step(request(number), kafka.produced(topic, number)))
+    writer.stays(text_step(f"consume {topic}", "last\n"))
 
 
-def write_one_time_schedules(writer):
-    """One schedule is cancelled, and the test cancels another one by its id."""
-    writer.create("alarms")
-    for day in (1, 2, 3):
-        writer.ok(f"schedule create alarms day-{day} --key k --at 2200-01-0{day}T00:00:00Z")
-    listing = "schedule list alarms --once --json"
-    first, second, third = writer.recorded(listing)["output"]
-    writer.ok(f"schedule delete alarms {second['id']}")
-    cancel = text_step(f"schedule delete alarms {first['id']}")
-    writer.changes(json_step(listing, first, third), [cancel], json_step(listing, third))
+def write_notes(writer):
+    writer.create("noted", "--config quipu.team=payments --config 'quipu.purpose=Paid orders'")
+    notes = {"quipu.team": "payments", "quipu.purpose": "Paid orders"}
+    writer.stays(json_step("topic describe noted --json", {"config": notes}))
+    writer.ok(f"cluster config --set producer.id.expiration.ms={2**31 - 1}")
 
 
 def write_late_group(writer):
@@ -403,31 +376,12 @@ def write_late_group(writer):
     writer.checks["writes"].append(text_step(consume, "added\n"))
 
 
-def write_share_group(writer):
-    """The metadata has the topic of a share group, so no other queue may endanger its records."""
-    for topic in ("shared", "unshared"):
-        writer.create(topic)
-    request = kafka.reset_share_group("sharers", "shared")
-    until("the share group", lambda: writer.send(request).endswith(kafka.SHARE_GROUP_IS_RESET))
-    create = "queue create unshared --group sharers --config quipu.share.overflow=drop-oldest"
-    assert "share group" in (done := writer.run(create)).stderr, done
-    writer.stays(refused_step(create, "share group"))
-
-
-def write_due_record(writer):
-    """The record is due after the node has ended, so the next version must publish it, once."""
-    writer.create("due", "--partitions 1")
-    writer.ok("schedule create due once --delay 15s")
-    writer.stays(text_step("consume due", "once\n"))
-
-
 def write_large_append(writer):
     """Since bbb5521, the write-ahead log has only a reference to such a batch."""
     value = "0123456789" * 70_000
     writer.ok("produce large", lines(["small", value]))
     writer.holds("large", ["small", value])
-    with urllib.request.urlopen(f"http://{writer.node.http}/metrics", timeout=60) as response:
-        assert "quipu_wal_referenced_bytes_total 0" not in response.read().decode().splitlines()
+    assert writer.metric("quipu_wal_referenced_bytes_total") > 0
 
 
 def write_settings(writer):
@@ -436,7 +390,7 @@ def write_settings(writer):
         if (writer.node.data / "metadata-image").exists():
             break
         assert number < 2000, "the node writes no snapshot of the metadata"
-        writer.ok(f"cluster config --set quipu.healing.delay.ms={900_000 + number}")
+        writer.send(kafka.configure_cluster("quipu.healing.delay.ms", 900_000 + number))
     writer.ok("cluster config --set num.partitions=2")
     writer.checks["writes"].append(text_step("topic create defaults"))
     defaults = {"partitions": 2, "config": {"max.message.bytes": "900000"}}
@@ -476,6 +430,9 @@ def write_bucket(writer):
     if writer.has_level_11:
         for part in (write_keyspace, write_schemas, write_mirrors):
             part(writer)
+    if writer.has_level_12:
+        for part in (write_large_value, write_lax_schema, write_notes):
+            part(writer)
     writer.stays(text_step("remote verify --all-bytes"))
     writer.ok("remote save")
     restore = text_step(f"cluster restore --from {BUCKET} --take-over --yes")
@@ -508,8 +465,10 @@ def write(writer):
             part(writer)
     # A log uses references only after a checkpoint.
     writer.create("large")
+    if writer.has_level_12:
+        write_many_producers(writer)
     writer.node.stop()
-    writer.start()
+    writer.start(*(["--memory", "16MiB"] if writer.has_level_12 else []))
     write_topics(writer, values)
     # Deleting records and topics has caused the last checkpoint. If the node is killed, the next
     # version must replay all further data.
@@ -542,6 +501,9 @@ def write(writer):
             write_long_name,
         ):
             part(writer)
+    if writer.has_level_12:
+        for part in (write_backlog, write_iceberg_table, write_notes):
+            part(writer)
     if "amqp" in writer.commands:
         write_settings(writer)
     if writer.has_level_10:
@@ -551,30 +513,80 @@ def write(writer):
     write_large_append(writer)
 
 
-def main(release, binary):
-    kinds = [(release, write)]
-    if "remote" in run(binary, "", ["--help"]).stdout.split():
-        kinds.append((f"{release}-bucket", write_bucket))
-    endings = [("stopped", Node.stop), ("killed", Node.kill)]
-    for (kind, fill), (ending, end) in itertools.product(kinds, endings):
+def write_cluster(writer):
+    """Three nodes with replicated data."""
+    writer.node.start()
+    write_replicated_topics(writer)
+    write_membership(writer)
+    write_producer(writer, "logged")
+    write_groups(writer)
+    for is_offered, parts in [
+        ("queue" in writer.commands, [write_queues, write_transactions]),
+        ("amqp" in writer.commands, [write_redis, write_amqp, write_queue_on_log]),
+        (writer.has_level_10, [write_roles, write_signed_queue]),
+        (writer.has_level_11, [write_keyspace, write_schemas, write_one_time_schedules]),
+        (writer.has_level_12, [write_notes]),
+    ]:
+        for part in parts if is_offered else []:
+            part(writer)
+
+
+def pack(directory, checks, name):
+    (directory / "checks.json").write_text(json.dumps(checks))
+    for log in directory.glob("*.log"):
+        log.unlink()
+    # Most bytes are the zeros of reserved space.
+    for file in directory.rglob("*"):
+        if file.is_file() and file.stat().st_size >= 1 << 20:
+            subprocess.run(["fallocate", "--dig-holes", file], check=True)
+    archive = Path(__file__).parent / "data" / f"{name}.tar.gz"
+    options = ["--sparse", "--sort=name", "--numeric-owner"]
+    subprocess.run(["tar", *options, "-czf", archive, "-C", directory, "."], check=True)
+    print(f"{archive}: {archive.stat().st_size} bytes", flush=True)
+
+
+def archive_node(binary, prefix, fill):
+    for ending in ("stopped", "killed"):
         with tempfile.TemporaryDirectory() as name:
-            directory = Path(name)
-            writer = Writer(Path(binary).resolve(), directory, is_killed=end is Node.kill)
+            writer = Writer(binary, Path(name), is_killed=ending == "killed")
             try:
                 fill(writer)
-                end(writer.node)
+                if not writer.is_killed:
+                    writer.node.stop()
             finally:
                 writer.node.kill()
-            writer.node.log.unlink()
-            (directory / "checks.json").write_text(json.dumps(writer.checks))
-            archive = Path(__file__).parent / "data" / f"{kind}-{ending}.tar.gz"
-            # Most bytes are the zeros of reserved space.
-            options = ["--sparse", "--hole-detection=raw", "--sort=name", "--numeric-owner"]
-            subprocess.run(["tar", *options, "-czf", archive, "-C", directory, "."], check=True)
-            print(f"{archive}: {archive.stat().st_size} bytes")
+            pack(writer.directory, writer.checks, f"{prefix}-{ending}")
+
+
+def archive_cluster(binary, prefix):
+    with tempfile.TemporaryDirectory() as stopped, tempfile.TemporaryDirectory() as killed:
+        writer = Writer(binary, Path(stopped), is_killed=False)
+        cluster = writer.node = ArchivedCluster(writer)
+        try:
+            write_cluster(writer)
+            write_lag(writer, killed)
+            cluster.end([1, 2], killed)
+        finally:
+            cluster.kill()
+        # The steps read these files.
+        for file in filter(Path.is_file, writer.directory.iterdir()):
+            shutil.copy(file, killed)
+        pack(Path(stopped), writer.checks, f"{prefix}-stopped")
+        pack(Path(killed), writer.checks, f"{prefix}-killed")
+
+
+def main(release, binary, *selected):
+    binary = Path(binary).resolve()
+    kinds = {
+        "node": lambda: archive_node(binary, release, write),
+        "bucket": lambda: archive_node(binary, f"{release}-bucket", write_bucket),
+        "cluster": lambda: archive_cluster(binary, f"{release}-cluster"),
+    }
+    for kind in selected or kinds:
+        kinds[kind]()
 
 
 if __name__ == "__main__":
-    if len(sys.argv) != 3:
+    if len(sys.argv) < 3:
         sys.exit(__doc__)
     main(*sys.argv[1:])

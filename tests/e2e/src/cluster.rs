@@ -30,14 +30,19 @@ impl Cluster {
     /// # Errors
     /// Returns an error if no port is available.
     pub fn prepare(directory: PathBuf) -> Result<Self> {
-        let addresses =
-            (1..=Self::INITIAL_NODES).map(|node| Ok((node, free_address()?.to_string())));
-        Ok(Self {
+        let addresses = (1..=Self::INITIAL_NODES).map(|_| Ok(free_address()?.to_string()));
+        let addresses = addresses.collect::<Result<_>>()?;
+        Ok(Self::prepare_at(directory, addresses))
+    }
+
+    /// Like [`prepare`](Self::prepare), with the gRPC addresses of the first three nodes.
+    pub fn prepare_at(directory: PathBuf, addresses: Vec<String>) -> Self {
+        Self {
             directory,
-            addresses: addresses.collect::<Result<_>>()?,
+            addresses: (1..).zip(addresses).collect(),
             running: BTreeMap::new(),
             _slot: Slot::take(),
-        })
+        }
     }
 
     /// Starts the first three nodes and waits until they are ready.

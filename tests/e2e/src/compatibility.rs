@@ -14,7 +14,7 @@ use crate::repository;
 
 const UPDATE: &str = "QUIPU_UPDATE_SNAPSHOTS";
 
-/// A list of things that releases have offered, one for each line. It may only grow.
+/// A list of the names that users can depend on, one for each line.
 #[derive(Debug)]
 pub struct Snapshot {
     file: PathBuf,
@@ -40,7 +40,7 @@ impl Snapshot {
     }
 
     /// Compares the snapshot with this build. With `QUIPU_UPDATE_SNAPSHOTS`, it adds new lines to
-    /// the file. It never removes a line.
+    /// the file. It never removes a line, because that needs a decision.
     ///
     /// # Errors
     /// Returns an error that lists the lines which only one side has.
@@ -48,8 +48,9 @@ impl Snapshot {
         let file = self.file.display();
         ensure!(
             self.lines.is_subset(offered),
-            "this build lacks these lines of {file}:\n{}Users of a release depend on them. \
-             Restore them, as deprecated aliases if they have new names.",
+            "this build lacks these lines of {file}:\n{}Programs of users can depend on them. \
+             Restore them. If users gain by the change, give its upgrade step in CHANGELOG.md, and \
+             delete the lines by hand.",
             text(self.lines.difference(offered))
         );
         if env::var_os(UPDATE).is_some() {
@@ -57,8 +58,7 @@ impl Snapshot {
         }
         ensure!(
             offered.is_subset(&self.lines),
-            "{file} lacks these lines:\n{}Run this test with {UPDATE}=1 to add them. After the \
-             next release, they can never be removed.",
+            "{file} lacks these lines:\n{}Run this test with {UPDATE}=1 to add them.",
             text(offered.difference(&self.lines))
         );
         Ok(())
@@ -73,11 +73,11 @@ fn text<'a>(lines: impl IntoIterator<Item = &'a String>) -> String {
 }
 
 /// Returns the directory with the archives that releases have written.
-pub fn archives() -> PathBuf {
+fn archives() -> PathBuf {
     repository().join("tests/compatibility/data")
 }
 
-/// Unpacks one of the [`archives`], such as `bbb5521-killed`, into a directory.
+/// Unpacks one of the archives, such as `bbb5521-killed`, into a directory.
 ///
 /// # Errors
 /// Returns an error if the archive can't be read or the directory can't be written.

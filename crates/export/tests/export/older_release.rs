@@ -8,7 +8,7 @@ use quipu_tests::{Launch, compatibility::unpack, scratch};
 
 use crate::fixture::Fixture;
 
-fn open(archive: &str) -> Fixture {
+pub(crate) fn open(archive: &str) -> Fixture {
     let dir = scratch().unwrap();
     unpack(archive, dir.path()).unwrap();
     let broker = Launch::dev(&dir.path().join("data")).start().unwrap();
@@ -49,6 +49,7 @@ fn an_export_continues_after_an_upgrade() {
     continues_exactly_once("f3b5dd26-stopped");
     continues_exactly_once("23414e22-stopped");
     continues_exactly_once("1c47ca7c-stopped");
+    continues_exactly_once("4bc64fd5-stopped");
 }
 
 #[test]
@@ -57,12 +58,12 @@ fn an_export_continues_after_a_crash_and_an_upgrade() {
     continues_exactly_once("f3b5dd26-killed");
     continues_exactly_once("23414e22-killed");
     continues_exactly_once("1c47ca7c-killed");
+    continues_exactly_once("4bc64fd5-killed");
 }
 
 /// The export has two records with the same local time in Lima. The second has the note `NA`.
-#[test]
-fn an_export_keeps_its_time_zone_and_its_null_markers() {
-    let fixture = open("1c47ca7c-stopped");
+fn keeps_its_time_zone_and_its_null_markers(archive: &str) {
+    let fixture = open(archive);
     fixture.write("row", r#"{"at": "2026-03-04 10:00:00", "note": "NA"}"#);
     fixture.ok("produce local row");
     fixture.ok("export local --out out");
@@ -77,12 +78,23 @@ fn an_export_keeps_its_time_zone_and_its_null_markers() {
 }
 
 #[test]
-fn an_export_keeps_decoding_with_the_registry_of_its_cluster() {
-    let fixture = open("1c47ca7c-killed");
+fn an_export_keeps_its_time_zone_and_its_null_markers() {
+    keeps_its_time_zone_and_its_null_markers("1c47ca7c-stopped");
+    keeps_its_time_zone_and_its_null_markers("4bc64fd5-stopped");
+}
+
+fn keeps_decoding(archive: &str) {
+    let fixture = open(archive);
     fixture.write("row", r#"{"city": "Cusco"}"#);
     fixture.ok("produce visits row --encode");
     fixture.ok("export visits --out out");
     let cities = columns(&fixture, "visits", "city");
     let cities = cities.iter().flat_map(|it| it.as_string::<i32>());
     assert_eq!(Vec::from_iter(cities), ["Lima", "Puno", "Cusco"].map(Some));
+}
+
+#[test]
+fn an_export_keeps_decoding_with_the_registry_of_its_cluster() {
+    keeps_decoding("1c47ca7c-killed");
+    keeps_decoding("4bc64fd5-killed");
 }

@@ -1,7 +1,10 @@
-//! Whatever a release offered stays, and its data opens. See `tests/compatibility`.
+//! No name disappears unnoticed, and the data of each release opens. See `tests/compatibility`.
 
+mod cluster;
 mod data;
 mod grpc;
 mod metrics;
+mod migrations;
 mod registry;
 mod routes;
+mod steps;

@@ -216,22 +216,7 @@ impl Fronts {
     }
 
     pub(crate) fn amqp(&self) -> Result<Channel> {
-        let mut channel = Channel(connect(&self.amqp)?);
-        channel.0.write_all(b"AMQP\0\0\x09\x01")?;
-        channel.reply()?;
-        let login = [
-            &[0; 4][..],
-            &short("PLAIN"),
-            &[0, 0, 0, 4],
-            b"\0a\0b",
-            &short("en_US"),
-        ];
-        channel.call(0, [10, 11], &login)?;
-        channel.send(0, [10, 31], &[&[0, 1, 0, 2, 0, 0, 0, 0]])?;
-        channel.call(0, [10, 40], &[&short("/"), &[0, 0]])?;
-        channel.call(1, [20, 10], &[&[0]])?;
-        channel.call(1, [85, 10], &[&[0]])?;
-        Ok(channel)
+        Channel::open(&self.amqp)
     }
 }
 
@@ -261,6 +246,26 @@ fn succeeded(response: &[u8], at: usize) -> Result<()> {
 pub(crate) struct Channel(TcpStream);
 
 impl Channel {
+    /// Logs in as the user `a`.
+    pub(crate) fn open(address: &str) -> Result<Self> {
+        let mut channel = Self(connect(address)?);
+        channel.0.write_all(b"AMQP\0\0\x09\x01")?;
+        channel.reply()?;
+        let login = [
+            &[0; 4][..],
+            &short("PLAIN"),
+            &[0, 0, 0, 4],
+            b"\0a\0b",
+            &short("en_US"),
+        ];
+        channel.call(0, [10, 11], &login)?;
+        channel.send(0, [10, 31], &[&[0, 1, 0, 2, 0, 0, 0, 0]])?;
+        channel.call(0, [10, 40], &[&short("/"), &[0, 0]])?;
+        channel.call(1, [20, 10], &[&[0]])?;
+        channel.call(1, [85, 10], &[&[0]])?;
+        Ok(channel)
+    }
+
     fn frame(&mut self, kind: u8, channel: u8, payload: &[u8]) -> Result<()> {
         let length = (payload.len() as u32).to_be_bytes();
         Ok(self
@@ -315,9 +320,17 @@ impl Channel {
     }
 
     pub(crate) fn publish(&mut self, queue: &str, body: &str) -> Result<()> {
+        self.publish_with(queue, &[0, 0], body)
+    }
+
+    pub(crate) fn publish_with_user_id(&mut self, queue: &str, body: &str) -> Result<()> {
+        self.publish_with(queue, &[&[0, 0x10][..], &short("a")].concat(), body)
+    }
+
+    fn publish_with(&mut self, queue: &str, properties: &[u8], body: &str) -> Result<()> {
         self.send(1, [60, 40], &[&[0, 0, 0], &short(queue), &[0]])?;
         let size = (body.len() as u64).to_be_bytes();
-        self.frame(2, 1, &[&[0, 60, 0, 0][..], &size, &[0, 0]].concat())?;
+        self.frame(2, 1, &[&[0, 60, 0, 0][..], &size, properties].concat())?;
         self.frame(3, 1, body.as_bytes())?;
         self.reply().map(drop)
     }

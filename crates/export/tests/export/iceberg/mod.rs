@@ -7,7 +7,9 @@ mod table;
 use std::{
     fs::{self, File},
     ops::Range,
+    os::unix::fs::symlink,
     path::PathBuf,
+    process::Command,
     time::{Duration, SystemTime},
 };
 
@@ -16,7 +18,10 @@ use quipu_client::{Client, Record};
 use serde_json::{Value, json};
 
 use self::table::{Table, metadata_file};
-use crate::fixture::{Fixture, integers, stderr};
+use crate::{
+    fixture::{Fixture, integers, stderr},
+    older_release,
+};
 
 const EXPORT: &str = "export t --format iceberg --out out";
 const FOLLOW: &str = "export t --format iceberg --out out --follow --interval 5ms";
@@ -389,4 +394,29 @@ fn an_export_inside_of_another_one_is_refused() {
             "name the folder that contains it",
         );
     }
+}
+
+/// The table has the numbers 0 to 19 in two snapshots, and its topic also has 20.
+#[test]
+fn a_table_of_a_release_continues_with_each_record_once() {
+    // The table names its files by their absolute paths. Other test programs wait for the lock.
+    const LAKE: &str = "/tmp/quipu-archived-lake";
+    let lock = File::create(format!("{LAKE}.lock")).unwrap();
+    lock.lock().unwrap();
+    let fixture = older_release::open("4bc64fd5-killed");
+    let directory = fixture.dir.path();
+    // A killed test can have left it.
+    drop(fs::remove_dir_all(LAKE));
+    let mut copy = Command::new("cp");
+    let copy = copy.arg("-R").arg(directory.join("lake")).arg(LAKE);
+    assert!(copy.status().unwrap().success());
+    fs::remove_dir_all(directory.join("out")).unwrap();
+    symlink(LAKE, directory.join("out")).unwrap();
+
+    assert_eq!(Table::of(&fixture, "table").numbers(), list(0..20));
+    for _ in 0..2 {
+        fixture.ok("export table --format iceberg --out out");
+        assert_eq!(Table::of(&fixture, "table").numbers(), list(0..21));
+    }
+    fs::remove_dir_all(LAKE).unwrap();
 }
