@@ -20,7 +20,6 @@ class Tiered(Commands):
     """A record counts as read only once no running node has it on its disk."""
 
     name = "tiered"
-    level = 6
     sending = "produce"
     is_sending = True
 
@@ -62,7 +61,6 @@ class Points(Commands):
     which must have all records that were acknowledged before the point."""
 
     name = "points"
-    level = Tiered.level
     interval = 2
 
     def __init__(self, cluster, tiered):

@@ -14,8 +14,6 @@ class Client:
 
     # The name of the client, and of its topic.
     name = None
-    # The feature level that the old release must have.
-    level = 0
     # The exceptions that a restart can cause. Any other one fails the test.
     interruptions = ()
     interval = 0.2

@@ -14,17 +14,12 @@ from node import until
 
 
 class Clients:
-    def __init__(self, cluster, old_level):
+    def __init__(self, cluster):
         kinds = (Kafka, Group, Follower, Queue, Sqs, Amqp, Stream, Keys)
         kinds += (Jobs, Scheduled, Schemas, Mirror, Export, RolledExport)
         tiered = Tiered(cluster)
         # The audit of the points comes last, because it restores the records of the others.
-        clients = [*(kind(cluster) for kind in kinds), tiered, Points(cluster, tiered)]
-        self.all = [it for it in clients if it.level <= old_level]
-        for client in clients:
-            if client not in self.all:
-                reason = f"needs a release of level {client.level}, and the old one has {old_level}"
-                print(f"omitted the client {client.name} {reason}")
+        self.all = [*(kind(cluster) for kind in kinds), tiered, Points(cluster, tiered)]
 
     def start(self):
         for client in self.all:

@@ -69,8 +69,6 @@ class RolledExport(Export):
     """The exporter changes its release with the last node, and continues the same files."""
 
     name = "rolled-export"
-    # The suite has the exporter of only the last release.
-    level = 11
 
     def program(self):
         if self.cluster.nodes[3].process.args[0] == self.cluster.old:

@@ -26,7 +26,6 @@ class Framework(Commands):
     The nodes stop on SIGTERM and the worker reads each reply, so no pop may lose a job.
     """
 
-    level = 11
 
     def create(self):
         keys = (f"{self.name}:{it}" for it in ("queue", "all", "total"))

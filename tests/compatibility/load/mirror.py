@@ -17,7 +17,6 @@ def place_of(number):
 
 class Mirror(Commands):
     name = "mirror"
-    level = 11
 
     def __init__(self, cluster):
         super().__init__(cluster)

@@ -25,7 +25,6 @@ class Schemas(Client):
     """Each number is a version. Every tenth one is erased, and its id must stay unused."""
 
     name = "schemas"
-    level = 11
     interruptions = (OSError, http.client.HTTPException)
     interval = 0.5
 
