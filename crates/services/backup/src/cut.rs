@@ -15,10 +15,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use quipu_metadata::{
-    BrokerError, CLAIMS_LEVEL, KEYSPACE_LEVEL, MetadataImage, Reason, SCHEMAS_LEVEL, Topic,
-    state_data_key,
-};
+use quipu_metadata::{BrokerError, MetadataImage, Reason, Topic, state_data_key};
 use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs};
 use quipu_proto::{
     internal::v1::TopicPoint,
@@ -59,12 +56,7 @@ impl Tiering {
             point_ms: time.get(),
             ..self.request(scope)
         };
-        // Older nodes know only the two steps that upload.
-        let has_all_steps = before.supports(CLAIMS_LEVEL);
-        let starts = match has_all_steps {
-            true => Some(self.ask_all(step(UploadScope::Hold)).await),
-            false => None,
-        };
+        let starts = self.ask_all(step(UploadScope::Hold)).await;
         let mut state = self.ask_leaders(before, step(UploadScope::State)).await;
         let uploading = self.upload_keyspace(step(UploadScope::Keys), &mut state);
         let image = Box::pin(uploading).await?;
@@ -77,28 +69,23 @@ impl Tiering {
                 });
             }
         }
-        let drops_open_transactions = has_all_steps && {
-            let markers = self.ask_leaders(&image, step(UploadScope::Markers)).await;
-            markers.has_all(&image, UploadScope::Markers)
-        };
+        let markers = self.ask_leaders(&image, step(UploadScope::Markers)).await;
         let records = ReportTiersRequest {
-            drops_open_transactions,
+            drops_open_transactions: markers.has_all(&image, UploadScope::Markers),
             ..step(UploadScope::Records)
         };
         let mut reports = self.ask_leaders(&image, records).await;
-        if let Some(starts) = starts {
-            mark_deletions(&mut reports, &starts, |key| {
-                let topic = image.topic_by_id(key.topic);
-                topic.is_some_and(|it| it.config.remote.is_uploaded)
-            });
-        }
+        mark_deletions(&mut reports, &starts, |key| {
+            let topic = image.topic_by_id(key.topic);
+            topic.is_some_and(|it| it.config.remote.is_uploaded)
+        });
         reports.partitions.append(&mut state);
         let has_schemas =
             |it: &MetadataImage| it.topic_by_id(MetadataImage::SCHEMAS_TOPIC_ID).is_some();
         if has_schemas(&image) {
             let mut schemas = self.ask_leaders(&image, step(UploadScope::Schemas)).await;
             reports.partitions.append(&mut schemas.partitions);
-        } else if self.node.metadata.image().supports(SCHEMAS_LEVEL) {
+        } else {
             self.confirm_image().await?;
             if has_schemas(&self.node.metadata.image()) {
                 let message = "the first schema was registered during the restore point: retry";
@@ -121,7 +108,7 @@ impl Tiering {
             topic: MetadataImage::KEYS_TOPIC_ID,
             partition: PartitionId::new(0),
         };
-        if !image.supports(KEYSPACE_LEVEL) || image.assignment(key).is_none() {
+        if image.assignment(key).is_none() {
             return Ok(image);
         }
         let mut report = None;

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use quipu_bucket::{PointName, append_unstable, read_owner};
 use quipu_metadata::{
-    Assignment, BrokerError, BucketConfig, CLAIMS_LEVEL, MetadataImage, UpkeepPlan, with_missed,
+    Assignment, BrokerError, BucketConfig, MetadataImage, UpkeepPlan, with_missed,
 };
 use quipu_model::{Offset, PartitionId, PartitionKey, Term, TopicId};
 use quipu_proto::internal::v1::{
@@ -28,9 +28,7 @@ impl Backup {
     /// Returns whether a plan has recoveries that can take records from a bucket.
     pub fn is_needed(image: &MetadataImage, plan: &[Record]) -> bool {
         let is_recovery = |it: &Record| matches!(it, Record::PartitionRecovered(_));
-        image.cluster_config.bucket.url.is_some()
-            && image.supports(CLAIMS_LEVEL)
-            && plan.iter().any(is_recovery)
+        image.cluster_config.bucket.url.is_some() && plan.iter().any(is_recovery)
     }
 
     /// Adds what the restore point has and the survivors lack.

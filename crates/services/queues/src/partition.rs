@@ -9,7 +9,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{Effects, FullAt, QueueCoordinator, QueueNotification},
 };
-use quipu_metadata::{BrokerError, Metadata, PARKING_LEVEL, SettingsVersion};
+use quipu_metadata::{BrokerError, Metadata, SettingsVersion};
 use quipu_model::{Offset, PartitionKey};
 use quipu_node::{CoordinatorHandle, NotificationHandler, Resting};
 use quipu_replication::{Watchable, Watched};
@@ -208,9 +208,6 @@ impl QueueEvents {
     fn follow_metadata(&self, queues: &mut QueueCoordinator, now: Now, effects: &mut Effects) {
         let image = self.metadata.image();
         queues.settings_changed(image.group_configs.queues(), effects);
-        if image.used_feature_level >= PARKING_LEVEL {
-            queues.allow_parking();
-        }
         if let Some(assignment) = image.assignment(self.data)
             && let Some(end) = assignment.recovered_end
         {

@@ -1,23 +1,17 @@
 //! Reads the attributes of records for the groups of a partition that this node leads.
 
-use std::time::Duration;
-
 use quipu_coordinator::{
     group::GroupId,
     queue::{QueueCoordinator, QueueError, ScanKind, ScanPlan},
 };
-use quipu_metadata::{BrokerError, PARKING_LEVEL};
+use quipu_metadata::BrokerError;
 use quipu_model::Offset;
-use quipu_proto::peer::v1::change_request::Change;
-use tokio::time::timeout;
 
 use crate::{inspect::inspect, led::LedQueue};
 
 /// The maximum number of scans for one request. It bounds the latency of a large backlog.
 pub(crate) const MAX_SCANS: usize = 32;
 const MAX_SCAN_BYTES: usize = 4 << 20;
-/// Queues go on without the metadata, and a later scan asks again.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl LedQueue<'_> {
     /// Scans the records that are new or due. Returns whether none remain.
@@ -38,39 +32,21 @@ impl LedQueue<'_> {
             first.is_some_and(|it| self.data.is_evicted(it.first))
         };
         for _ in 0..MAX_SCANS {
-            let turn = self.queue.turn(group).await;
+            let _turn = self.queue.turn(group).await;
             let own = group.clone();
             let planning = self.queue.prepare(move |queues, now, effects| {
                 queues.log_start_moved(now, log_start, effects);
                 let later = queues.describe(&own)?.next.since(end);
                 queues.drop_overflow(now, &own, end, later, effects)?;
-                let plan = queues.plan_scan(now, &own, end, effects)?;
-                Ok((plan, queues.needs_parking(&own, end)))
+                queues.plan_scan(now, &own, end, effects)
             });
             match planning.await? {
-                Ok((Some(plan), _)) if !is_costly(&plan) => _ = self.scan(group, plan).await?,
-                Ok((None, true)) => {
-                    drop(turn);
-                    if !Box::pin(self.begin_parking()).await {
-                        return Ok(true);
-                    }
-                }
+                Ok(Some(plan)) if !is_costly(&plan) => _ = self.scan(group, plan).await?,
                 Ok(_) | Err(QueueError::UnknownGroup(_)) => return Ok(true),
                 Err(error) => return Err(error.into()),
             }
         }
         Ok(false)
-    }
-
-    /// Makes the cluster refuse the nodes that cannot read parked records. Returns whether it does.
-    async fn begin_parking(&self) -> bool {
-        let node = &self.queues.node;
-        if !node.metadata.image().supports(PARKING_LEVEL) {
-            return false;
-        }
-        let change = Change::UseFeatureLevel(PARKING_LEVEL);
-        let changing = async { node.controller()?.change_and_wait(change, None).await };
-        matches!(timeout(LEVEL_TIMEOUT, changing).await, Ok(Ok(())))
     }
 
     /// Returns whether the scan had all records that were new or due at its plan.

@@ -52,9 +52,7 @@ impl Coordinator {
             clock: cluster.clock(node)?,
             history: Arc::clone(&cluster.queue_history),
         });
-        let history = cluster.queue_history.lock();
-        let (memory_bytes, may_park) = (history.memory_bytes, history.may_park);
-        drop(history);
+        let memory_bytes = cluster.queue_history.lock().memory_bytes;
         let limits = match cluster.mutant {
             Some(Mutant::IgnoresMemoryLimit) => QueueLimits::default(),
             _ => QueueLimits::new(memory_bytes),
@@ -64,11 +62,7 @@ impl Coordinator {
         let queues = StandaloneQueues::start(node, state.clone(), clock, move || {
             note!(trace, "node {node} loads the queues");
             loads.store(true, Ordering::Relaxed);
-            let mut queues = QueueCoordinator::new(limits.clone(), Arc::new(settings()));
-            if may_park {
-                queues.allow_parking();
-            }
-            queues
+            QueueCoordinator::new(limits.clone(), Arc::new(settings()))
         });
         Some(Arc::new(Self {
             queues,

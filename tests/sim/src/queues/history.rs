@@ -37,8 +37,6 @@ pub(crate) struct History {
     pub(crate) times: Vec<TimestampMs>,
     /// The memory of each coordinator.
     pub(crate) memory_bytes: usize,
-    /// Whether the coordinators may park messages.
-    pub(crate) may_park: bool,
     /// The offset from which the last coordinator refused messages.
     pub(crate) full_at: Option<Offset>,
 }
@@ -47,7 +45,6 @@ impl History {
     pub(crate) fn new(mut rng: Rng) -> Self {
         Self {
             memory_bytes: *rng.pick(&[48 << 10, 80 << 10, 128 << 10]),
-            may_park: rng.per_mille(800),
             ..Self::default()
         }
     }

@@ -51,8 +51,6 @@ pub struct QueueCoordinator {
     /// Boxed, because the map allocates room for eleven, and most partitions have one.
     pub(super) groups: BTreeMap<GroupId, Box<Group>>,
     pub(super) gaps: OffsetGaps,
-    /// Whether all nodes can read the change that parks records.
-    pub(super) may_park: bool,
     /// The time from which locks count. A pause of the node postpones it.
     pub(super) loaded_at: Duration,
     /// The time of the last change or tick. It relates times of day to the monotonic clock.
@@ -143,7 +141,6 @@ impl QueueCoordinator {
             settings,
             groups: BTreeMap::new(),
             gaps: OffsetGaps::default(),
-            may_park: false,
             loaded_at: Duration::ZERO,
             last_time: (Duration::ZERO, TimestampMs::NONE),
             advanced_at: TimestampMs::NONE,
@@ -166,11 +163,6 @@ impl QueueCoordinator {
             .notifications
             .extend(changed.cloned().map(QueueNotification::Available));
         self.report_full_at(effects);
-    }
-
-    /// Lets the groups park records. Without that, they scan only what fits into their windows.
-    pub fn allow_parking(&mut self) {
-        self.may_park = true;
     }
 
     /// Returns the approximate memory of all groups, in bytes.

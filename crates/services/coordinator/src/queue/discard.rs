@@ -170,7 +170,7 @@ impl QueueCoordinator {
         // A scan may find that new records are filtered or duplicates, so they count only if the
         // group cannot scan them.
         let known = self.find(group)?;
-        let can_scan = known.backlog() < LARGE_BACKLOG && self.room_for_new(now, known) > 0;
+        let can_scan = known.backlog() < LARGE_BACKLOG && known.room_for_new(now) > 0;
         let end = match settings.scans && can_scan {
             true => Offset::ZERO,
             false => high_watermark,

@@ -78,7 +78,7 @@ impl QueueCoordinator {
             return Ok(Some(plan));
         }
         let known = self.find(group)?;
-        let max = self.room_to_scan(known);
+        let max = MAX_SCAN_RECORDS;
         let due = [&known.soon, &known.later].map(|it| it.due(now.wall).take(max as usize));
         let mut due: Vec<_> = due.into_iter().flatten().collect();
         due.sort_unstable();
@@ -90,7 +90,7 @@ impl QueueCoordinator {
         let mut count = due.len() as u64;
         if self.settings.of(group).scans {
             let new = OffsetRange::new(known.next, high_watermark);
-            let new = new.take(self.room_for_new(now, known).saturating_sub(count));
+            let new = new.take(known.room_for_new(now).saturating_sub(count));
             push_range(&mut ranges, new);
             count += new.len();
         }
@@ -99,19 +99,11 @@ impl QueueCoordinator {
             (false, true) => ScanKind::Part,
             (false, false) => ScanKind::Ahead,
         };
-        if due.is_empty() && max > 0 {
+        if due.is_empty() {
             self.find_mut(group)?.is_scan_requested = false;
         }
         let time = now.wall;
         Ok((count > 0).then_some(ScanPlan { ranges, kind, time }))
-    }
-
-    /// Returns whether a group scans no further, only because it may not park records.
-    pub fn needs_parking(&self, group: &GroupId, high_watermark: Offset) -> bool {
-        self.find(group).is_ok_and(|known| {
-            let has_new = self.settings.of(group).scans && known.next < high_watermark;
-            has_new && self.room_to_scan(known) == 0
-        })
     }
 
     /// Like [`Self::plan_scan`], but only for parked records.
@@ -141,7 +133,7 @@ impl QueueCoordinator {
             // This cannot fail, because the group exists.
             let _ = self.forget_ids(now, id, end(id), effects);
             // The batch that a group publishes consists of waiting records, and must not change.
-            let may_park = self.may_park && !self.settings.of(id).publishes;
+            let may_park = !self.settings.of(id).publishes;
             let known = self.find(id).ok().filter(|_| may_park);
             let parking = known.and_then(|it| self.window(it).shrink());
             self.store(now, id, parking.into_iter().collect(), effects);
@@ -155,22 +147,6 @@ impl QueueCoordinator {
         Window { group, max_bytes }
     }
 
-    /// Returns the number of due or new records that the next scan may have.
-    fn room_to_scan(&self, group: &Group) -> u64 {
-        match group.backlog() {
-            _ if self.may_park => MAX_SCAN_RECORDS,
-            LARGE_BACKLOG.. => 0,
-            _ => self.window(group).room_without_parking(),
-        }
-    }
-
-    pub(super) fn room_for_new(&self, now: Now, group: &Group) -> u64 {
-        match now.elapsed < group.scans_paused_until {
-            true => 0,
-            false => self.room_to_scan(group),
-        }
-    }
-
     /// Removes the ids that no later record can duplicate.
     fn forget_ids(
         &mut self,
@@ -180,12 +156,11 @@ impl QueueCoordinator {
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
         let (window, loaded_at) = (self.settings.of(group).dedup_window, self.loaded_at);
-        let may_park = self.may_park;
         let known = self.find_mut(group)?;
         if known.next < high_watermark {
             return Ok(());
         }
-        known.has_caught_up = may_park;
+        known.has_caught_up = true;
         // A producer can send a record with an old timestamp and repeat it a moment later.
         let is_idle = now.elapsed > known.last_id_at.max(loaded_at) + window;
         let last = if !known.account.takes_records() {
@@ -236,10 +211,7 @@ impl QueueCoordinator {
             known.last_id_at = now.elapsed;
             known.ids.note_arrival(last.end, now.elapsed, window);
         }
-        let mut sorting = self.window(self.find(group)?);
-        if !self.may_park {
-            sorting.max_bytes = usize::MAX;
-        }
+        let sorting = self.window(self.find(group)?);
         let mut changes = Vec::from(classify(sorting, scanned, read.time, records, window));
         let has_waiting =
             matches!(&changes[0], Change::Scan { waiting, .. } if !waiting.is_empty());
@@ -250,6 +222,14 @@ impl QueueCoordinator {
 }
 
 impl Group {
+    /// Returns the number of new records that the next scan may have.
+    pub(super) fn room_for_new(&self, now: Now) -> u64 {
+        match now.elapsed < self.scans_paused_until {
+            true => 0,
+            false => MAX_SCAN_RECORDS,
+        }
+    }
+
     /// Returns the offset up to which the windows of all ids have ended.
     fn last_id_outside(&self, window: Duration, now: TimestampMs) -> Option<Offset> {
         let ids = self.ids.within(OffsetRange::ALL);

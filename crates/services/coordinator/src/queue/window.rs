@@ -64,14 +64,6 @@ impl<'a> Window<'a> {
         }
     }
 
-    /// Returns the number of records that a group may scan if it cannot park any.
-    pub(super) fn room_without_parking(self) -> u64 {
-        match self.group.waiting.records() < self.step() {
-            true => self.room().max(self.step()),
-            false => self.room(),
-        }
-    }
-
     /// Returns the parked records to scan next, in ascending order.
     pub(super) fn refill(self) -> Vec<OffsetRange> {
         let Group { parked, order, .. } = self.group;

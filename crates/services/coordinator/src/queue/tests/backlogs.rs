@@ -20,7 +20,6 @@ fn queue(settings: GroupSettings) -> Queue {
     let mut harness = Harness::adjusted(settings, |queues| {
         queues.limits = QueueLimits::new(MEMORY_BYTES);
         queues.snapshots.min_changed_bytes = 2000;
-        queues.allow_parking();
     });
     harness.create(&group(), 0);
     let log = Vec::new();

@@ -171,7 +171,6 @@ fn each_record_ends_once_despite_crashes() {
         let adjust: [fn(&mut QueueCoordinator); 2] = [snapshot_often, |queues| {
             snapshot_often(queues);
             queues.limits = QueueLimits::new(8 << 10);
-            queues.allow_parking();
         }];
         let mut harness = Harness::adjusted(settings(), adjust[seed as usize % 2]);
         harness.create(&group(), 0);
