@@ -196,11 +196,6 @@ impl BrokerApi {
         self.services.access.as_ref()?.config.max_session
     }
 
-    /// Returns whether all nodes run a version with transactions.
-    pub fn supports_transactions(&self) -> bool {
-        self.services.node.check_transactions_supported().is_ok()
-    }
-
     /// Returns the phase before [`Self::stopping`] in which Redis clients finish their commands.
     pub fn redis_drain(&self) -> &redis::Drain {
         &self.services.keys.drain

@@ -16,8 +16,6 @@ pub struct IgnoredSetting {
     pub default: Option<&'static str>,
     /// The values that Kafka accepts.
     pub values: SettingValues,
-    /// The lowest feature level whose nodes treat the setting as this version does.
-    pub level: u32,
 }
 
 /// The values that a setting accepts.
@@ -44,7 +42,6 @@ const fn setting(
         name,
         default: Some(default),
         values,
-        level: 0,
     }
 }
 
@@ -55,26 +52,20 @@ const fn optional_setting(name: &'static str, values: SettingValues) -> IgnoredS
         name,
         default: None,
         values,
-        level: 0,
     }
 }
 
 /// The setting that lets Redis clients list, trim and delete a topic.
 pub const REDIS_STREAM: &str = "redis.stream.enable";
 
-/// An older node would accept any record.
-const VALIDATION_LEVEL: u32 = 11;
-/// An older controller would refuse each change of the topic's settings.
-const NOTES_LEVEL: u32 = 12;
-
 const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.gzip.level", "-1", SettingValues::Int(-1)),
     setting("compression.lz4.level", "9", SettingValues::Int(1)),
     setting("compression.zstd.level", "3", SettingValues::Int(-131_072)),
-    optional_setting(SchemaRules::SWITCHES[0], SettingValues::Boolean).since(VALIDATION_LEVEL),
-    optional_setting(SchemaRules::STRATEGIES[0], SettingValues::Text).since(VALIDATION_LEVEL),
-    optional_setting(SchemaRules::SWITCHES[1], SettingValues::Boolean).since(VALIDATION_LEVEL),
-    optional_setting(SchemaRules::STRATEGIES[1], SettingValues::Text).since(VALIDATION_LEVEL),
+    optional_setting(SchemaRules::SWITCHES[0], SettingValues::Boolean),
+    optional_setting(SchemaRules::STRATEGIES[0], SettingValues::Text),
+    optional_setting(SchemaRules::SWITCHES[1], SettingValues::Boolean),
+    optional_setting(SchemaRules::STRATEGIES[1], SettingValues::Text),
     setting(
         "errors.deadletterqueue.group.enable",
         "true",
@@ -98,8 +89,8 @@ const SETTINGS: &[IgnoredSetting] = &[
     optional_setting("message.downconversion.enable", SettingValues::Boolean),
     optional_setting("message.format.version", SettingValues::Text),
     setting("preallocate", "true", SettingValues::Boolean),
-    optional_setting(TopicNotes::PURPOSE, SettingValues::Text).since(NOTES_LEVEL),
-    optional_setting(TopicNotes::TEAM, SettingValues::Text).since(NOTES_LEVEL),
+    optional_setting(TopicNotes::PURPOSE, SettingValues::Text),
+    optional_setting(TopicNotes::TEAM, SettingValues::Text),
     optional_setting(REDIS_STREAM, SettingValues::Boolean),
     setting("remote.copy.lag.bytes", "0", SettingValues::Long(-1)),
     setting("remote.copy.lag.ms", "0", SettingValues::Long(-1)),
@@ -122,10 +113,6 @@ const SETTINGS: &[IgnoredSetting] = &[
 impl IgnoredSetting {
     /// All ignored settings, sorted by name.
     pub const ALL: &'static [Self] = SETTINGS;
-
-    const fn since(self, level: u32) -> Self {
-        Self { level, ..self }
-    }
 
     /// Returns the setting with this name, if there is one.
     pub fn find(name: &str) -> Option<&'static Self> {

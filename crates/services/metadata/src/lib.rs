@@ -52,11 +52,7 @@ pub use decide::{
     partitions_to_replicate, shortened_topics, validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{
-    AMQP_LEVEL, CLAIMS_LEVEL, CUTOVER_LEVEL, FEATURE_LEVEL, KEYSPACE_LEVEL, LARGE_STEPS_LEVEL,
-    LIFECYCLE_LEVEL, MIRROR_LEVEL, OPERATIONS_LEVEL, PARKING_LEVEL, REDIS_LEVEL, ROLES_LEVEL,
-    SCHEMAS_LEVEL, STREAM_EXPIRY_LEVEL, TRANSACTIONS_LEVEL, UPGRADE_ADVICE, USAGE_QUOTAS_LEVEL,
-};
+pub use features::{FEATURE_LEVEL, UPGRADE_ADVICE};
 pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,

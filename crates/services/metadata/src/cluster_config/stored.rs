@@ -2,7 +2,7 @@
 
 use quipu_model::{ConfigError, IgnoredSetting, NodeId, SettingValues};
 
-use crate::{features::LIFECYCLE_LEVEL, settings::MIN_INSYNC_REPLICAS};
+use crate::settings::MIN_INSYNC_REPLICAS;
 
 /// The throttle that limits what a node sends to replicas that catch up.
 pub(crate) const LEADER_THROTTLE: &str = "leader.replication.throttled.rate";
@@ -60,7 +60,6 @@ pub(crate) fn find(key: &str) -> Option<(Option<NodeId>, IgnoredSetting)> {
             name,
             default: None,
             values,
-            level: LIFECYCLE_LEVEL,
         })
     };
     let throttle = |name| among(&THROTTLES, name, SettingValues::Long(0));
@@ -71,7 +70,6 @@ pub(crate) fn find(key: &str) -> Option<(Option<NodeId>, IgnoredSetting)> {
     let setting = match STORED_DEFAULTS.iter().find(|it| it.0 == key) {
         Some((name, of_topic)) => IgnoredSetting {
             name,
-            level: LIFECYCLE_LEVEL,
             ..*IgnoredSetting::find(of_topic)?
         },
         None => throttle(key)

@@ -4,9 +4,7 @@ use std::fmt;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{
-    BrokerError, Controller, MetadataImage, NodeAddress, Reason, TRANSACTIONS_LEVEL, UPGRADE_ADVICE,
-};
+use quipu_metadata::{BrokerError, Controller, MetadataImage, NodeAddress, Reason};
 use quipu_model::{PartitionId, PartitionKey, TransactionalId};
 use quipu_proto::peer::v1::{CreateOffsetsTopic, CreateTransactionsTopic, change_request::Change};
 
@@ -40,22 +38,6 @@ fn partition_of(name: &str, partitions: usize) -> PartitionId {
 }
 
 impl Node {
-    /// Checks that all nodes run a version with transactions.
-    pub fn check_transactions_supported(&self) -> Result<(), BrokerError> {
-        let image = self.metadata.image();
-        let older = image
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.feature_level < TRANSACTIONS_LEVEL);
-        let Some(node) = older.map(|(id, _)| id).min() else {
-            return Ok(());
-        };
-        // A starting node may not have applied the newest registrations.
-        self.check_ready()?;
-        let message = format!("node {node} runs a version without transactions: {UPGRADE_ADVICE}");
-        Err(BrokerError::new(Reason::UpgradeRequired, message))
-    }
-
     /// Returns the partition with the state of a name, or `None` if its topic does not exist yet.
     pub fn coordinator_key(&self, of: Coordinated<'_>) -> Option<PartitionKey> {
         let (name, topic) = match of {
@@ -81,7 +63,6 @@ impl Node {
             let create = match of {
                 Coordinated::Group(_) => Change::CreateOffsetsTopic(CreateOffsetsTopic {}),
                 Coordinated::Transaction(_) => {
-                    self.check_transactions_supported()?;
                     Change::CreateTransactionsTopic(CreateTransactionsTopic {})
                 }
             };
