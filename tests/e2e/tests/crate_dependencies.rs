@@ -343,7 +343,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 46] = [
 ];
 
 /// Crates that only test others. No crate may depend on them.
-const TEST_CRATES: [&str; 7] = [
+const TEST_CRATES: [&str; 8] = [
     "quipu-builds",
     "quipu-tests",
     "quipu-benches",
@@ -351,6 +351,7 @@ const TEST_CRATES: [&str; 7] = [
     "quipu-sim",
     "quipu-chaos",
     "quipu-outbox",
+    "quipu-guides",
 ];
 
 /// The libraries that a crate must not use, not even through other dependencies.
