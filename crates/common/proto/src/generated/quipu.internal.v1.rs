@@ -592,7 +592,7 @@ pub struct PartitionAssignment {
     /// Whether an operator has chosen the replicas.
     #[prost(bool, tag = "2")]
     pub pinned: bool,
-    /// The number of replicas that the partition should have, if it is greater. From feature level 10.
+    /// The number of replicas that the partition should have, if it is greater.
     #[prost(uint32, tag = "3")]
     pub replication_factor: u32,
 }

@@ -2765,7 +2765,7 @@ pub struct LedPartitions {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, repeated, tag = "2")]
     pub partitions: ::prost::alloc::vec::Vec<u32>,
-    /// The voters of each of these partitions. Nodes below feature level 9 do not name them.
+    /// The voters of each of these partitions.
     #[prost(message, repeated, tag = "3")]
     pub voter_sets: ::prost::alloc::vec::Vec<VoterSet>,
 }
@@ -2782,7 +2782,6 @@ pub struct NodeUsage {
     pub free_bytes: u64,
     #[prost(message, repeated, tag = "4")]
     pub replicas: ::prost::alloc::vec::Vec<ReplicaUsage>,
-    /// Nodes below feature level 9 report only the sums.
     #[prost(message, repeated, tag = "5")]
     pub disks: ::prost::alloc::vec::Vec<DiskUsage>,
     /// Whether the node's rate for catch-ups delays what it sends.
@@ -2828,10 +2827,10 @@ pub struct ReplicaUsage {
     /// The index of its disk in NodeUsage.
     #[prost(uint32, tag = "10")]
     pub disk: u32,
-    /// The term of the last entry. 0 from a node below feature level 10.
+    /// The term of the last entry.
     #[prost(uint64, tag = "11")]
     pub last_term: u64,
-    /// The first offset on the disk. A node of 0.5 or before does not report it.
+    /// The first offset on the disk.
     #[prost(uint64, optional, tag = "12")]
     pub local_start_offset: ::core::option::Option<u64>,
     /// The size of an unfinished copy beside the log.
@@ -2864,7 +2863,7 @@ pub struct NodeTiers {
     pub partitions: ::prost::alloc::vec::Vec<PartitionTiers>,
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Identifies the bucket key of the node. Empty if it has none, and unset before feature level 10.
+    /// Identifies the bucket key of the node. Empty if it has none.
     #[prost(bytes = "bytes", optional, tag = "3")]
     pub key_fingerprint: ::core::option::Option<::prost::bytes::Bytes>,
 }
@@ -2902,7 +2901,7 @@ pub struct PartitionTiers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum CopyLimit {
-    /// No copy runs, or the node is of 0.5 or before.
+    /// No copy runs.
     Unspecified = 0,
     Source = 1,
     Disk = 2,
@@ -2947,9 +2946,9 @@ pub enum UploadScope {
     /// The coordinators of transactions wait for the markers of those that they have decided. The
     /// report has their partitions.
     Markers = 4,
-    /// The schema registry. From feature level 11.
+    /// The schema registry.
     Schemas = 5,
-    /// The keyspace, which is also part of the scope `STATE`. From feature level 11.
+    /// The keyspace, which is also part of the scope `STATE`.
     Keys = 6,
 }
 impl UploadScope {
@@ -3562,7 +3561,7 @@ pub struct Backlog {
     /// Where the reader began. Unset if the leader has assumed a position instead.
     #[prost(uint64, optional, tag = "8")]
     pub reader_start: ::core::option::Option<u64>,
-    /// The size of the replica. Unset up to 0.4.0.
+    /// The size of the replica.
     #[prost(uint64, optional, tag = "9")]
     pub size_bytes: ::core::option::Option<u64>,
     /// Whether the timestamp is unset because the node could not read it.

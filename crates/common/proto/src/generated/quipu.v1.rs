@@ -9072,8 +9072,7 @@ pub mod queue_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Claim"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the offsets of a partition that the queue does not deliver any more. This call and the
-        /// next one fail with UPGRADE_REQUIRED below feature level 11.
+        /// Lists the offsets of a partition that the queue does not deliver any more.
         pub async fn list_finished(
             &mut self,
             request: impl tonic::IntoRequest<super::ListFinishedRequest>,
@@ -9173,7 +9172,7 @@ pub mod queue_client {
                 .insert(GrpcMethod::new("quipu.v1.Queue", "ListSchedules"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lists the records that wait to be published once. Needs feature level 11.
+        /// Lists the records that wait to be published once.
         pub async fn list_one_time_schedules(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOneTimeSchedulesRequest>,
@@ -9384,8 +9383,7 @@ pub mod queue_server {
             &self,
             request: tonic::Request<super::ClaimRequest>,
         ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status>;
-        /// Lists the offsets of a partition that the queue does not deliver any more. This call and the
-        /// next one fail with UPGRADE_REQUIRED below feature level 11.
+        /// Lists the offsets of a partition that the queue does not deliver any more.
         async fn list_finished(
             &self,
             request: tonic::Request<super::ListFinishedRequest>,
@@ -9417,7 +9415,7 @@ pub mod queue_server {
             tonic::Response<super::ListSchedulesResponse>,
             tonic::Status,
         >;
-        /// Lists the records that wait to be published once. Needs feature level 11.
+        /// Lists the records that wait to be published once.
         async fn list_one_time_schedules(
             &self,
             request: tonic::Request<super::ListOneTimeSchedulesRequest>,

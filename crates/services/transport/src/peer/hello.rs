@@ -14,10 +14,6 @@ use super::NodeIdentity;
 /// handle.
 const PROTOCOL_VERSION: u32 = 1;
 
-/// The end of the reason with which a node rejects its own hello. A node that has rejoined has the
-/// address of its former id.
-pub(super) const LEADS_BACK: &str = "leads back to this node";
-
 pub(super) fn new_hello(own: &NodeIdentity, target: NodeId) -> Hello {
     Hello {
         version: PROTOCOL_VERSION,
@@ -55,7 +51,9 @@ pub(super) fn check_hello(
     if hello.target_node_id != here.get() {
         let meant = hello.target_node_id;
         if node == here {
-            return Err(format!("the address of node {meant} {LEADS_BACK}"));
+            return Err(format!(
+                "the address of node {meant} leads back to this node"
+            ));
         }
         return Err(format!(
             "this is node {here}, but node {node} looks for node {meant} at this address: unless node {here} has taken its place, correct the address of node {meant}"
