@@ -4,7 +4,6 @@ import contextlib
 import functools
 import itertools
 import json
-import os
 import pathlib
 import socket
 import subprocess
@@ -228,22 +227,6 @@ class Cluster:
             }  # fmt: skip
             file.write_text(json.dumps(settings, indent=1))
         self.start([[tools.nats_server(CACHE), "-c", file] for file in files])
-
-    def start_rabbitmq(self, script: pathlib.Path) -> None:
-        # RabbitMQ would otherwise start a port mapper that outlives it.
-        mapper = next(self.addresses)
-        self.spawn("epmd", "-address", "127.0.0.1", "-port", port_of(mapper))
-        self.await_port(mapper)
-        (self.folder / "rabbitmq.conf").write_text(f"listeners.tcp.1 = {self.clients[0]}\n")
-        self.start([[
-            "env", "-i", f"PATH={os.environ['PATH']}", "LANG=C.UTF-8", f"HOME={self.folder}", f"ERL_EPMD_PORT={port_of(mapper)}",
-            "RABBITMQ_NODENAME=bench@localhost", f"RABBITMQ_DIST_PORT={port_of(self.inner[0])}",
-            f"RABBITMQ_CONFIG_FILE={self.folder}/rabbitmq.conf", f"RABBITMQ_ENABLED_PLUGINS_FILE={self.folder}/plugins",
-            f"RABBITMQ_MNESIA_BASE={self.folder}/data", f"RABBITMQ_LOG_BASE={self.folder}",
-            "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS=-kernel inet_dist_use_interface {127,0,0,1}",
-            # With this variable, the script replaces itself with the broker instead of forking.
-            "RUNNING_UNDER_SYSTEMD=true", script,
-        ]])  # fmt: skip
 
 
 def port_of(address: str) -> int:

@@ -265,10 +265,6 @@ def transactions(turn: Turn) -> Figures:
     return {name: float(value) for name, value in re.findall(r"^[\d.:]+\t(.+)\t(.+)$", output, re.MULTILINE)}
 
 
-def quorum_queue(turn: Turn) -> Figures:
-    return last_json(turn.cluster.run(program("amqp"), f"-address={turn.cluster.clients[0]}", f"-scale={turn.seconds / 20}"))
-
-
 ALL_LOGS = ("quipu", "kafka", "kafka-sync", "nats")
 # Neighbours with the same setup share their brokers.
 SCENARIOS = {
@@ -294,5 +290,4 @@ ON_REQUEST = {
     "beside-replay": Scenario("Batches beside a cold replay", beside_replay, ("p99 ms beside a cold replay",), nodes=1, partitions=16, rate=60_000),
     "rebalance": Scenario("A member joins and leaves", rebalance, ("longest ms while a member joins",), nodes=1, partitions=60),
     "tls": Scenario("One broker with TLS", light, peers=("quipu",), tls=True, nodes=1, partitions=16),
-    "quorum-queue": Scenario("A quorum queue", quorum_queue, ("one channel with prefetch 256, messages/s",), ("rabbitmq",), nodes=1),
 }
