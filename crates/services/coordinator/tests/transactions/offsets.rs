@@ -282,7 +282,7 @@ fn offsets_of_a_transaction_are_limited_until_it_ends() {
     let refused = group.try_send(A, large.clone()).unwrap();
     assert!(matches!(refused[0].1, GroupError::LimitReached { .. }));
     let other = group.try_send(B, large);
-    assert!(matches!(other, Err(GroupError::LimitReached { .. })));
+    assert!(matches!(other, Err(GroupError::CoordinatorFull { .. })));
     group.end(A, Abort);
     group.send(NEXT_OF_A, 7);
 }
