@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import machine
 import tools
-from clusters import CACHE, HERE, NATS, Cluster, Setup, java, program
+from clusters import CACHE, HERE, NATS, Cluster, Setup, java
 from machine import Figures
 
 # Clients that need a number of records get this many bytes for each second of a turn.
