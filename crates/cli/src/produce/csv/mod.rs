@@ -151,7 +151,8 @@ impl CsvArgs {
         };
         ensure!(
             row.cells.iter().any(is_key) || !title::is_doubtful(&sample, title_rows),
-            "the header can be line {first_line} ({first_text:?}), with names missing, or line {line}, below a title: if it is line {line}, give --header-line {line}; otherwise name each column, and put quotes around cells with a delimiter"
+            "the header can be line {first_line} ({first_text:?}), with names missing, or line {line} (which begins with {:?}), below a title: only if line {line} has the names of the columns, give --header-line {line}; otherwise add the missing names to line {first_line} of the file, and put quotes around cells with a delimiter",
+            String::from_utf8_lossy(row.cells.first().map_or(&[][..], Vec::as_slice))
         );
         let header = Header::new(&row, line, key_column)?;
         if let (None, None, Some(number)) = (self.header_line, key_column, header.number()) {
