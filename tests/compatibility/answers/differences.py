@@ -64,7 +64,7 @@ def listed():
 def expect_parts(parts):
     """No part would ever check a line with a misspelled part."""
     for line in listed():
-        assert line.split(" | ")[0] in parts, f"this line of {LIST.name} names no part: {line}"
+        assert line.split(" | ")[0] in (*parts, WILDCARD), f"this line of {LIST.name} names no part: {line}"
 
 
 def matches(line, difference):
@@ -73,7 +73,7 @@ def matches(line, difference):
 
 def review(part, found):
     """Returns the differences that the list lacks, and its lines that match none."""
-    lines = [it for it in listed() if it.startswith(f"{part} | ")]
+    lines = [it for it in listed() if it.startswith((f"{part} | ", f"{WILDCARD} | "))]
     unlisted = [it for it in found if not any(matches(line, it) for line in lines)]
     stale = [line for line in lines if not any(matches(line, it) for it in found)]
     return [f"not listed: {it}" for it in unlisted] + [f"does not occur: {it}" for it in stale]
