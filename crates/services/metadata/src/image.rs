@@ -394,7 +394,17 @@ impl MetadataImage {
     fn add_partitions(&mut self, added: &PartitionsAdded) -> Result<(), ImageError> {
         let id = topic_id(&added.topic_id, "PartitionsAdded")?;
         let old = self.topics.get(&id).ok_or(ImageError::NoSuchTopic { id })?;
-        let new = added.partitions.iter().map(Assignment::from);
+        let new = added.partitions.iter().map(|added| {
+            let mut assignment = Assignment::from(added);
+            // A partition on lost nodes comes from a restore point, and has records.
+            if !assignment
+                .holders()
+                .any(|it| self.removed_nodes.contains(&it))
+            {
+                assignment.begin_after(&old.assignments);
+            }
+            assignment
+        });
         let topic = Topic {
             assignments: old.assignments.iter().cloned().chain(new).collect(),
             is_automatic: false,

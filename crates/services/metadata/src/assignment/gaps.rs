@@ -60,6 +60,17 @@ impl Assignment {
         self.skipped_term = self.skipped_term.max(Term::new(recovered.skipped_term));
     }
 
+    /// Lets a new partition begin after the gaps of the others in its topic. The lost metadata can
+    /// have had a partition with its number.
+    pub(crate) fn begin_after(&mut self, others: &[Self]) {
+        let last = others.iter().filter_map(|it| it.gaps.last());
+        let start = Offset::ZERO;
+        let last = last.max_by_key(|it| it.end);
+        self.gaps = last.iter().map(|it| OffsetGap { start, ..**it }).collect();
+        let terms = others.iter().map(|it| it.skipped_term);
+        self.skipped_term = last.and(terms.max()).unwrap_or_default();
+    }
+
     /// Returns the gaps as the metadata and restore points store them, if there are any.
     pub fn stored_gaps(&self) -> Option<stored::OffsetGaps> {
         let gaps = self.gaps.iter().map(|it| stored::OffsetGap {
