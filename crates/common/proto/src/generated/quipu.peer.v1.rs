@@ -684,6 +684,10 @@ pub struct Snapshot {
     /// copy.
     #[prost(bytes = "bytes", tag = "6")]
     pub manifest: ::prost::bytes::Bytes,
+    /// What the log remembers about removed records and the order of its timestamps, in the encoding
+    /// of the log. Empty if it knows nothing.
+    #[prost(bytes = "bytes", tag = "7")]
+    pub recollection: ::prost::bytes::Bytes,
 }
 /// Asks a replica to take over the leadership.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -3975,7 +3979,7 @@ pub struct QueueCall {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(
         oneof = "queue_call::Operation",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16, 17, 18"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14, 15, 16, 17, 18, 19"
     )]
     pub operation: ::core::option::Option<queue_call::Operation>,
 }
@@ -4022,6 +4026,9 @@ pub mod queue_call {
         /// Removes the scheduled record at this offset, unless it is due.
         #[prost(uint64, tag = "18")]
         CancelScheduled(u64),
+        /// Needs feature level 13.
+        #[prost(message, tag = "19")]
+        Redrive(super::super::super::v1::RedriveRequest),
     }
 }
 /// Creates the group unless it exists.
@@ -4112,6 +4119,9 @@ pub struct QueueReply {
         ::prost::alloc::string::String,
         u64,
     >,
+    /// For the first letters of a redrive, whether the group delivers them.
+    #[prost(bool, repeated, tag = "15")]
+    pub redriven: ::prost::alloc::vec::Vec<bool>,
 }
 /// Generated client implementations.
 pub mod queues_client {
@@ -4416,6 +4426,9 @@ pub struct RecordsCall {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "2")]
     pub partition: u32,
+    /// For an append: the time at which its token was issued. A node of release 0.6 sends none.
+    #[prost(int64, optional, tag = "6")]
+    pub issued_at_ms: ::core::option::Option<i64>,
     #[prost(oneof = "records_call::Operation", tags = "3, 4, 5")]
     pub operation: ::core::option::Option<records_call::Operation>,
 }
@@ -4441,6 +4454,11 @@ pub struct ReadPartition {
     pub max_bytes: u32,
     #[prost(uint32, tag = "7")]
     pub max_wait_ms: u32,
+    #[prost(message, optional, tag = "8")]
+    pub baseline: ::core::option::Option<super::super::v1::Baseline>,
+    /// As in quipu.v1.ListOffsetsRequest.
+    #[prost(bool, tag = "9")]
+    pub refuse_deleted: bool,
     #[prost(oneof = "read_partition::Start", tags = "1, 2, 3, 4")]
     pub start: ::core::option::Option<read_partition::Start>,
 }
@@ -4496,6 +4514,8 @@ pub struct OwnedPartition {
     /// The next offset to read. Unset if the group has not read the partition.
     #[prost(uint64, optional, tag = "2")]
     pub offset: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "3")]
+    pub baseline: ::core::option::Option<super::super::v1::Baseline>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordsReply {
@@ -4516,6 +4536,8 @@ pub struct RecordsReply {
     /// The member after its heartbeat, with the committed offsets.
     #[prost(message, optional, tag = "7")]
     pub member: ::core::option::Option<PollingMember>,
+    #[prost(message, optional, tag = "8")]
+    pub baseline: ::core::option::Option<super::super::v1::Baseline>,
 }
 /// A token that a client passes from one call to the next. Its CRC-32C follows it, in big-endian
 /// order. The client can change each field, so no field grants a right.

@@ -255,6 +255,35 @@ pub struct ProduceResponse {
     #[prost(uint32, tag = "5")]
     pub throttle_time_ms: u32,
 }
+/// The losses of a partition that do not concern a reader, because it began after them or has
+/// accepted them. A fetch with a baseline fails with OFFSET_OUT_OF_RANGE if compaction has removed
+/// another tombstone that the reader has not received, or if it reaches the records that another
+/// forced recovery has lost.
+///
+/// Take the first baseline from ListOffsets, and each further one from the last response. An empty
+/// baseline accepts nothing, except at offset 0. The largest values accept all losses so far.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Baseline {
+    /// The tombstones before this offset delete no record that the reader has received.
+    #[prost(uint64, tag = "1")]
+    pub compacted_before: u64,
+    /// The reader passes the gaps of forced recoveries up to this offset.
+    #[prost(uint64, tag = "2")]
+    pub recovered_before: u64,
+}
+/// The offsets that a forced recovery has skipped. They have no records, so a lag leaves them out.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct OffsetGap {
+    /// The end of the records that the recovery has kept.
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    /// The offset of the first record after the recovery.
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    /// Milliseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub recovered_at_ms: i64,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchRequest {
     #[prost(string, tag = "1")]
@@ -284,6 +313,9 @@ pub struct FetchRequest {
     /// instead of reading a later topic with the same name.
     #[prost(string, tag = "9")]
     pub topic_id: ::prost::alloc::string::String,
+    /// If it is unset, the fetch reports only the losses by retention.
+    #[prost(message, optional, tag = "10")]
+    pub baseline: ::core::option::Option<Baseline>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchStreamRequest {
@@ -307,8 +339,12 @@ pub struct FetchStreamRequest {
     /// and that replica serves the request.
     #[prost(string, tag = "7")]
     pub rack: ::prost::alloc::string::String,
+    /// As in FetchRequest. If it is set, the first message does not wait for records, so the client
+    /// learns the end of the partition at once.
+    #[prost(message, optional, tag = "8")]
+    pub baseline: ::core::option::Option<Baseline>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchResponse {
     /// Set only in a stream: the error that ends it.
     #[prost(message, optional, tag = "1")]
@@ -334,6 +370,12 @@ pub struct FetchResponse {
     /// The first offset of the oldest open transaction, or the high watermark if there is none.
     #[prost(uint64, optional, tag = "7")]
     pub last_stable_offset: ::core::option::Option<u64>,
+    /// The baseline for the next fetch, if the request had one.
+    #[prost(message, optional, tag = "8")]
+    pub baseline: ::core::option::Option<Baseline>,
+    /// The gaps of the partition, if the request had a baseline.
+    #[prost(message, repeated, tag = "9")]
+    pub gaps: ::prost::alloc::vec::Vec<OffsetGap>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchRecordsResponse {
@@ -358,6 +400,9 @@ pub struct FetchRecordsResponse {
     /// The first offset of the oldest open transaction, or the high watermark if there is none.
     #[prost(uint64, tag = "6")]
     pub last_stable_offset: u64,
+    /// The baseline for the next fetch, if the request had one.
+    #[prost(message, optional, tag = "7")]
+    pub baseline: ::core::option::Option<Baseline>,
 }
 /// A record and its offset.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -379,6 +424,14 @@ pub struct ListOffsetsRequest {
     /// NOT_LEADER. It can be too low, so use it to stop a read, and never to start one.
     #[prost(bool, tag = "7")]
     pub allow_stale: bool,
+    /// With timestamp_ms: fail with OFFSET_OUT_OF_RANGE if a deleted record or a removed tombstone can
+    /// have this timestamp or a later one.
+    #[prost(bool, tag = "8")]
+    pub refuse_deleted: bool,
+    /// With latest: return an earlier offset if no record from there on is older than this time. A
+    /// read of the older records can stop there, and still gets those that arrived late.
+    #[prost(int64, optional, tag = "9")]
+    pub before_timestamp_ms: ::core::option::Option<i64>,
     /// The offset to look up. Required.
     #[prost(oneof = "list_offsets_request::At", tags = "3, 4, 5")]
     pub at: ::core::option::Option<list_offsets_request::At>,
@@ -404,7 +457,7 @@ pub mod list_offsets_request {
         TimestampMs(i64),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResponse {
     #[prost(uint64, tag = "1")]
     pub offset: u64,
@@ -412,6 +465,16 @@ pub struct ListOffsetsResponse {
     /// timestamp found a record.
     #[prost(int64, optional, tag = "2")]
     pub timestamp_ms: ::core::option::Option<i64>,
+    /// The baseline of a reader that starts at this offset.
+    #[prost(message, optional, tag = "3")]
+    pub baseline: ::core::option::Option<Baseline>,
+    /// Whether the search for before_timestamp_ms has stopped early. The offset is valid, and the same
+    /// request continues the search for an earlier one.
+    #[prost(bool, tag = "4")]
+    pub unfinished: bool,
+    /// The gaps of the partition.
+    #[prost(message, repeated, tag = "5")]
+    pub gaps: ::prost::alloc::vec::Vec<OffsetGap>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerIdRequest {}
@@ -4012,6 +4075,1701 @@ pub mod amqp_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.Amqp";
     impl<T> tonic::server::NamedService for AmqpServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueName {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// If it is empty in a request, the group has the name of the topic.
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateQueueRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    /// The number of partitions if the topic is created. 0 means one partition.
+    #[prost(uint32, tag = "2")]
+    pub partitions: u32,
+    /// Settings of the group. They apply to all topics that the group reads.
+    #[prost(map = "string, string", tag = "3")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The offsets at which a new queue starts, by partition. In other partitions, the setting
+    /// share.auto.offset.reset applies.
+    #[prost(map = "uint32, uint64", tag = "4")]
+    pub start_offsets: ::std::collections::HashMap<u32, u64>,
+    /// Ignores the settings for which the group already has its own values.
+    #[prost(bool, tag = "5")]
+    pub keep_existing_settings: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateQueueResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListQueuesRequest {
+    /// If set, only the queues that were created with this group.
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListQueuesResponse {
+    /// Sorted by topic and group, without settings.
+    #[prost(message, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueDescription {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(message, optional, tag = "2")]
+    pub length: ::core::option::Option<QueueLength>,
+    /// All settings, including defaults.
+    #[prost(map = "string, string", tag = "3")]
+    pub settings: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// The numbers of unfinished messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueLength {
+    /// Messages that wait for a member. The broker inspects 100,000 records of a partition in
+    /// advance. All later offsets count as waiting.
+    #[prost(uint64, tag = "1")]
+    pub waiting: u64,
+    /// Messages that members hold.
+    #[prost(uint64, tag = "2")]
+    pub locked: u64,
+    /// Messages that wait for their delivery time or for a retry.
+    #[prost(uint64, tag = "3")]
+    pub delayed: u64,
+    /// Dead letters that are not stored in the dead-letter topic yet.
+    #[prost(uint64, tag = "4")]
+    pub dead: u64,
+    /// The timestamp of the oldest waiting or locked message, in milliseconds since the Unix epoch.
+    /// A delayed message counts from its delivery time.
+    #[prost(int64, optional, tag = "5")]
+    pub oldest_timestamp_ms: ::core::option::Option<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PurgeQueueResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteQueueResponse {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceiveRequest {
+    /// Required in the first request, and ignored in later ones.
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<QueueMember>,
+    /// The number of additional messages that the broker may send.
+    #[prost(uint32, tag = "2")]
+    pub credit: u32,
+    /// The outcomes of deliveries, as in SettleRequest. The broker stores them in one write with the
+    /// locks of the next messages, and then answers in ReceiveResponse.settled. Use this only if the
+    /// first response has accepts_settlements. If the stream ends first, the outcome is unknown.
+    #[prost(message, repeated, tag = "3")]
+    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueMember {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    /// A unique name that the client chooses, such as a UUID.
+    #[prost(string, tag = "2")]
+    pub member_id: ::prost::alloc::string::String,
+    /// How long messages stay locked, at most 12 hours. Default: share.record.lock.duration.ms.
+    #[prost(uint64, optional, tag = "3")]
+    pub lock_ms: ::core::option::Option<u64>,
+    /// In an ordered queue, allows several messages with the same key in one response. The member
+    /// must process them in order, and requeue the rest if one fails.
+    #[prost(bool, tag = "4")]
+    pub batch_keys: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReceiveResponse {
+    /// Messages of one partition. The first response is empty and confirms that the queue exists.
+    #[prost(message, repeated, tag = "1")]
+    pub messages: ::prost::alloc::vec::Vec<QueueMessage>,
+    /// Set once for each request with settlements, in the order of these requests.
+    #[prost(message, optional, tag = "2")]
+    pub settled: ::core::option::Option<SettleResponse>,
+    /// Set in the first response. A broker that does not set it ignores ReceiveRequest.settlements.
+    #[prost(bool, tag = "3")]
+    pub accepts_settlements: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct QueueMessage {
+    #[prost(message, optional, tag = "1")]
+    pub receipt: ::core::option::Option<Receipt>,
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<PlainRecord>,
+    /// The number of earlier deliveries that failed.
+    #[prost(uint32, tag = "3")]
+    pub failures: u32,
+    /// The time of the first failure, in milliseconds since the Unix epoch.
+    #[prost(int64, optional, tag = "4")]
+    pub first_failed_at_ms: ::core::option::Option<i64>,
+}
+/// Identifies one delivery of a message. Return it unchanged.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Receipt {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// The number of the delivery, from 1.
+    #[prost(uint32, tag = "3")]
+    pub delivery: u32,
+    /// Distinguishes the topic from others that had or will have its name. A settlement with the stamp
+    /// of another topic fails with UNKNOWN_TOPIC. 0 means unknown.
+    #[prost(fixed64, tag = "4")]
+    pub stamp: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettleRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(string, tag = "2")]
+    pub member_id: ::prost::alloc::string::String,
+    /// At most 10,000, in a request of at most 1 MiB. They succeed or fail independently. During a
+    /// failover, a RETRY, REJECT or REQUEUE can return NOT_LOCKED although it took effect.
+    #[prost(message, repeated, tag = "3")]
+    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Settlement {
+    #[prost(message, optional, tag = "1")]
+    pub receipt: ::core::option::Option<Receipt>,
+    #[prost(enumeration = "SettleAction", tag = "2")]
+    pub action: i32,
+    /// For RETRY, the delay: at most 366 days; default: quipu.share.backoff.ms. For EXTEND, the new
+    /// duration of the lock: at most 12 hours; default: share.record.lock.duration.ms.
+    #[prost(uint64, optional, tag = "3")]
+    pub duration_ms: ::core::option::Option<u64>,
+    /// For RETRY and REJECT, the cause of the failure. A dead letter keeps the first 1,024 bytes.
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettleResponse {
+    /// The errors, by the index of the settlement in the request.
+    #[prost(map = "uint32, message", tag = "1")]
+    pub errors: ::std::collections::HashMap<u32, Error>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListPendingRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub from_offset: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListPendingResponse {
+    /// At most 1,000, in order. For more, repeat the call from the end of the last range.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<PendingRange>,
+}
+/// Consecutive messages with the same state.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingRange {
+    #[prost(uint64, tag = "1")]
+    pub first_offset: u64,
+    /// The offset after the last message.
+    #[prost(uint64, tag = "2")]
+    pub end_offset: u64,
+    #[prost(uint32, tag = "3")]
+    pub deliveries: u32,
+    #[prost(uint32, tag = "4")]
+    pub failures: u32,
+    /// Unset if the messages wait for a member.
+    #[prost(oneof = "pending_range::State", tags = "5, 6, 7")]
+    pub state: ::core::option::Option<pending_range::State>,
+}
+/// Nested message and enum types in `PendingRange`.
+pub mod pending_range {
+    /// Unset if the messages wait for a member.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum State {
+        #[prost(message, tag = "5")]
+        Locked(super::PendingLock),
+        /// The time of the retry, in milliseconds since the Unix epoch.
+        #[prost(int64, tag = "6")]
+        DelayedUntilMs(i64),
+        /// The cause of dead letters that are not stored in the dead-letter topic yet.
+        #[prost(string, tag = "7")]
+        Dead(::prost::alloc::string::String),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PendingLock {
+    #[prost(string, tag = "1")]
+    pub member_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub remaining_ms: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ClaimRequest {
+    #[prost(message, optional, tag = "1")]
+    pub member: ::core::option::Option<QueueMember>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(uint64, tag = "3")]
+    pub offset: u64,
+}
+/// Consecutive messages.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MessageRange {
+    #[prost(uint64, tag = "1")]
+    pub first_offset: u64,
+    /// The offset after the last message.
+    #[prost(uint64, tag = "2")]
+    pub end_offset: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListFinishedRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListFinishedResponse {
+    /// In ascending order.
+    #[prost(message, repeated, tag = "1")]
+    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RemoveMessagesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// At most 1,000. They are removed in this order. The call fails at a range that follows messages
+    /// which the broker has not inspected yet: see QueueLength.waiting.
+    #[prost(message, repeated, tag = "3")]
+    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveMessagesResponse {
+    /// The number of messages that were unfinished.
+    #[prost(uint64, tag = "1")]
+    pub removed: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateScheduleRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The key selects the partition. The timestamp is set when the record is published.
+    #[prost(message, optional, tag = "2")]
+    pub record: ::core::option::Option<PlainRecord>,
+    #[prost(oneof = "create_schedule_request::When", tags = "3, 4")]
+    pub when: ::core::option::Option<create_schedule_request::When>,
+}
+/// Nested message and enum types in `CreateScheduleRequest`.
+pub mod create_schedule_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum When {
+        /// Publishes the record once, at this time in milliseconds since the Unix epoch.
+        #[prost(int64, tag = "3")]
+        AtMs(i64),
+        /// Publishes the record periodically. Replaces the topic's schedule with the same name.
+        #[prost(message, tag = "4")]
+        Cron(super::Cron),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Cron {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Five fields (minute, hour, day of month, month, day of week), or six with leading seconds.
+    /// Times are in UTC.
+    #[prost(string, tag = "2")]
+    pub expression: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateScheduleResponse {
+    /// The id of a one-time schedule, or the name of a periodic one.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSchedulesRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSchedulesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<Cron>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListOneTimeSchedulesRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The last id of the previous response, or empty.
+    #[prost(string, tag = "2")]
+    pub after_id: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListOneTimeSchedulesResponse {
+    /// At most 1,000, in the order of their creation. The list ends with an empty response.
+    #[prost(message, repeated, tag = "1")]
+    pub schedules: ::prost::alloc::vec::Vec<OneTimeSchedule>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OneTimeSchedule {
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The time of publication, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "2")]
+    pub at_ms: i64,
+    /// Set only for a client with Read and Alter on the topic, because it is not published yet.
+    #[prost(message, optional, tag = "3")]
+    pub record: ::core::option::Option<PlainRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteScheduleRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The name of a periodic schedule, or the id of a one-time schedule that is not due yet.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeleteScheduleResponse {
+    /// Whether the schedule existed.
+    #[prost(bool, tag = "1")]
+    pub deleted: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CreateSubscriptionRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<CreateQueueRequest>,
+    /// An http or https URL without a user name, of at most 2,048 bytes.
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+    /// The key that signs the requests: "whsec_" followed by 24 to 64 bytes in Base64. A new
+    /// subscription requires it. No call returns it.
+    #[prost(string, optional, tag = "3")]
+    pub secret: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateSubscriptionResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListSubscriptionsRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListSubscriptionsResponse {
+    /// Sorted by topic and group.
+    #[prost(message, repeated, tag = "1")]
+    pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
+    /// The subscriptions that deliver nothing, because their endpoint responded with status 410.
+    /// CreateSubscription enables them again.
+    #[prost(message, repeated, tag = "2")]
+    pub disabled: ::prost::alloc::vec::Vec<QueueName>,
+}
+/// A queue whose messages the brokers deliver to an HTTP endpoint.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Subscription {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(string, tag = "2")]
+    pub url: ::prost::alloc::string::String,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum SettleAction {
+    Unspecified = 0,
+    /// The message is processed. This also succeeds if the message is already finished, or if its
+    /// lock has expired and it has become neither a dead letter nor another delivery.
+    Accept = 1,
+    /// The delivery has failed. The message is delivered again after a delay. When it reaches
+    /// share.delivery.count.limit, it becomes a dead letter instead.
+    Retry = 2,
+    /// The message cannot be processed and becomes a dead letter.
+    Reject = 3,
+    /// The member did not try to process the message. This does not count as a failure.
+    Requeue = 4,
+    /// The member needs more time. The lock restarts.
+    Extend = 5,
+}
+impl SettleAction {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SETTLE_ACTION_UNSPECIFIED",
+            Self::Accept => "SETTLE_ACTION_ACCEPT",
+            Self::Retry => "SETTLE_ACTION_RETRY",
+            Self::Reject => "SETTLE_ACTION_REJECT",
+            Self::Requeue => "SETTLE_ACTION_REQUEUE",
+            Self::Extend => "SETTLE_ACTION_EXTEND",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SETTLE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
+            "SETTLE_ACTION_ACCEPT" => Some(Self::Accept),
+            "SETTLE_ACTION_RETRY" => Some(Self::Retry),
+            "SETTLE_ACTION_REJECT" => Some(Self::Reject),
+            "SETTLE_ACTION_REQUEUE" => Some(Self::Requeue),
+            "SETTLE_ACTION_EXTEND" => Some(Self::Extend),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+pub mod queue_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct QueueClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl QueueClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> QueueClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> QueueClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            QueueClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
+        pub async fn create_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/CreateQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_queues(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListQueuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListQueues",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "ListQueues"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn describe_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::QueueDescription>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/DescribeQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "DescribeQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Finishes all messages without delivering them. The records stay in the topic.
+        pub async fn purge_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::PurgeQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/PurgeQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "PurgeQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
+        /// the queue.
+        pub async fn delete_queue(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/DeleteQueue",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteQueue"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Locks messages for a member and streams them, as long as the member has credit. Locks outlast
+        /// the stream, so the member can settle its messages through any node after a failure.
+        ///
+        /// To stop, close the request stream, read the remaining responses, and requeue unused messages.
+        pub async fn receive(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::ReceiveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::ReceiveResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Receive");
+            let mut req = request.into_streaming_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Receive"));
+            self.inner.streaming(req, path, codec).await
+        }
+        /// Reports the outcome of deliveries. Responds after a majority has stored the outcome.
+        pub async fn settle(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SettleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SettleResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Settle");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Settle"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the messages of a partition that were delivered and are not finished.
+        pub async fn list_pending(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListPendingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPendingResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListPending",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListPending"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Locks a pending message for a member, even if another member holds it.
+        pub async fn claim(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ClaimRequest>,
+        ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Claim");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Claim"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the offsets of a partition that the queue does not deliver any more.
+        pub async fn list_finished(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListFinishedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFinishedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListFinished",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListFinished"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like PurgeQueue, for some offsets of a partition.
+        pub async fn remove_messages(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveMessagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMessagesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/RemoveMessages",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "RemoveMessages"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
+        pub async fn create_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/CreateSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateSchedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the periodic schedules of a topic.
+        pub async fn list_schedules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListSchedules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListSchedules"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the records that wait to be published once.
+        pub async fn list_one_time_schedules(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListOneTimeSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOneTimeSchedulesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListOneTimeSchedules",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListOneTimeSchedules"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn delete_schedule(
+            &mut self,
+            request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteScheduleResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/DeleteSchedule",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteSchedule"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes the brokers deliver the messages of a queue to an HTTP endpoint: see docs/webhooks.md.
+        /// Creates the queue if necessary. If the subscription exists, changes it.
+        pub async fn create_subscription(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CreateSubscriptionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSubscriptionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/CreateSubscription",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateSubscription"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn list_subscriptions(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListSubscriptionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSubscriptionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/ListSubscriptions",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "ListSubscriptions"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Like DeleteQueue, but fails if the queue has no subscription.
+        pub async fn delete_subscription(
+            &mut self,
+            request: impl tonic::IntoRequest<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Queue/DeleteSubscription",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteSubscription"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod queue_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with QueueServer.
+    #[trait_variant::make(Send)]
+    pub trait Queue: std::marker::Send + std::marker::Sync + 'static {
+        /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
+        async fn create_queue(
+            &self,
+            request: tonic::Request<super::CreateQueueRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateQueueResponse>,
+            tonic::Status,
+        >;
+        async fn list_queues(
+            &self,
+            request: tonic::Request<super::ListQueuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListQueuesResponse>,
+            tonic::Status,
+        >;
+        async fn describe_queue(
+            &self,
+            request: tonic::Request<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::QueueDescription>,
+            tonic::Status,
+        >;
+        /// Finishes all messages without delivering them. The records stay in the topic.
+        async fn purge_queue(
+            &self,
+            request: tonic::Request<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::PurgeQueueResponse>,
+            tonic::Status,
+        >;
+        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
+        /// the queue.
+        async fn delete_queue(
+            &self,
+            request: tonic::Request<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the Receive method.
+        type ReceiveStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::ReceiveResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Locks messages for a member and streams them, as long as the member has credit. Locks outlast
+        /// the stream, so the member can settle its messages through any node after a failure.
+        ///
+        /// To stop, close the request stream, read the remaining responses, and requeue unused messages.
+        async fn receive(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::ReceiveRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::ReceiveStream>, tonic::Status>;
+        /// Reports the outcome of deliveries. Responds after a majority has stored the outcome.
+        async fn settle(
+            &self,
+            request: tonic::Request<super::SettleRequest>,
+        ) -> std::result::Result<tonic::Response<super::SettleResponse>, tonic::Status>;
+        /// Lists the messages of a partition that were delivered and are not finished.
+        async fn list_pending(
+            &self,
+            request: tonic::Request<super::ListPendingRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListPendingResponse>,
+            tonic::Status,
+        >;
+        /// Locks a pending message for a member, even if another member holds it.
+        async fn claim(
+            &self,
+            request: tonic::Request<super::ClaimRequest>,
+        ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status>;
+        /// Lists the offsets of a partition that the queue does not deliver any more.
+        async fn list_finished(
+            &self,
+            request: tonic::Request<super::ListFinishedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListFinishedResponse>,
+            tonic::Status,
+        >;
+        /// Like PurgeQueue, for some offsets of a partition.
+        async fn remove_messages(
+            &self,
+            request: tonic::Request<super::RemoveMessagesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveMessagesResponse>,
+            tonic::Status,
+        >;
+        /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
+        async fn create_schedule(
+            &self,
+            request: tonic::Request<super::CreateScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateScheduleResponse>,
+            tonic::Status,
+        >;
+        /// Lists the periodic schedules of a topic.
+        async fn list_schedules(
+            &self,
+            request: tonic::Request<super::ListSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSchedulesResponse>,
+            tonic::Status,
+        >;
+        /// Lists the records that wait to be published once.
+        async fn list_one_time_schedules(
+            &self,
+            request: tonic::Request<super::ListOneTimeSchedulesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListOneTimeSchedulesResponse>,
+            tonic::Status,
+        >;
+        async fn delete_schedule(
+            &self,
+            request: tonic::Request<super::DeleteScheduleRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteScheduleResponse>,
+            tonic::Status,
+        >;
+        /// Makes the brokers deliver the messages of a queue to an HTTP endpoint: see docs/webhooks.md.
+        /// Creates the queue if necessary. If the subscription exists, changes it.
+        async fn create_subscription(
+            &self,
+            request: tonic::Request<super::CreateSubscriptionRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CreateSubscriptionResponse>,
+            tonic::Status,
+        >;
+        async fn list_subscriptions(
+            &self,
+            request: tonic::Request<super::ListSubscriptionsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListSubscriptionsResponse>,
+            tonic::Status,
+        >;
+        /// Like DeleteQueue, but fails if the queue has no subscription.
+        async fn delete_subscription(
+            &self,
+            request: tonic::Request<super::QueueName>,
+        ) -> std::result::Result<
+            tonic::Response<super::DeleteQueueResponse>,
+            tonic::Status,
+        >;
+    }
+    #[derive(Debug)]
+    pub struct QueueServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> QueueServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for QueueServer<T>
+    where
+        T: Queue,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Queue/CreateQueue" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::create_queue(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListQueues" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_queues(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/DescribeQueue" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::describe_queue(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/PurgeQueue" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::purge_queue(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/DeleteQueue" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::delete_queue(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/Receive" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReceiveSvc<T: Queue>(pub Arc<T>);
+                    impl<T: Queue> tonic::server::StreamingService<super::ReceiveRequest>
+                    for ReceiveSvc<T> {
+                        type Response = super::ReceiveResponse;
+                        type ResponseStream = T::ReceiveStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::ReceiveRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Queue>::receive(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReceiveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Queue/Settle" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::settle(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListPending" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_pending(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/Claim" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::claim(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListFinished" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_finished(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/RemoveMessages" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::remove_messages(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/CreateSchedule" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::create_schedule(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListSchedules" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_schedules(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListOneTimeSchedules" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_one_time_schedules(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/DeleteSchedule" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::delete_schedule(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/CreateSubscription" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::create_subscription(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/ListSubscriptions" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::list_subscriptions(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Queue/DeleteSubscription" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Queue>::delete_subscription(&inner, request).await
+                    })
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for QueueServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Queue";
+    impl<T> tonic::server::NamedService for QueueServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RedriveRequest {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    /// The partition of the queue's topic from which the letters came.
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    /// At most 1,000.
+    #[prost(message, repeated, tag = "3")]
+    pub letters: ::prost::alloc::vec::Vec<RedrivenLetter>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RedrivenLetter {
+    /// The offset and the timestamp of the message that has failed.
+    #[prost(uint64, tag = "1")]
+    pub origin_offset: u64,
+    #[prost(int64, tag = "2")]
+    pub origin_timestamp_ms: i64,
+    /// The broker sets the timestamp.
+    #[prost(message, optional, tag = "3")]
+    pub record: ::core::option::Option<PlainRecord>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RedriveResponse {
+    /// For the first letters of the request, whether the queue delivers them. Send the others again.
+    /// False means that the offset is missing, or belongs to another unfinished message, because the
+    /// topic was created again.
+    #[prost(bool, repeated, tag = "1")]
+    pub accepted: ::prost::alloc::vec::Vec<bool>,
+}
+/// Generated client implementations.
+pub mod dead_letters_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    #[derive(Debug, Clone)]
+    pub struct DeadLettersClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DeadLettersClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DeadLettersClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DeadLettersClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DeadLettersClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Makes one queue deliver finished messages again, at their original offsets and with the given
+        /// contents. The topic does not change, so no other reader gets them. Needs feature level 13.
+        ///
+        /// Fails with UNKNOWN_GROUP if the group is no queue of the partition, and with QUEUE_FULL if the
+        /// queue cannot take the first letter yet. A repetition has no effect while the message of a
+        /// letter with the same header "quipu-redriven" is unfinished.
+        pub async fn redrive(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RedriveRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RedriveResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.DeadLetters/Redrive",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.DeadLetters", "Redrive"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod dead_letters_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DeadLettersServer.
+    #[trait_variant::make(Send)]
+    pub trait DeadLetters: std::marker::Send + std::marker::Sync + 'static {
+        /// Makes one queue deliver finished messages again, at their original offsets and with the given
+        /// contents. The topic does not change, so no other reader gets them. Needs feature level 13.
+        ///
+        /// Fails with UNKNOWN_GROUP if the group is no queue of the partition, and with QUEUE_FULL if the
+        /// queue cannot take the first letter yet. A repetition has no effect while the message of a
+        /// letter with the same header "quipu-redriven" is unfinished.
+        async fn redrive(
+            &self,
+            request: tonic::Request<super::RedriveRequest>,
+        ) -> std::result::Result<tonic::Response<super::RedriveResponse>, tonic::Status>;
+    }
+    #[derive(Debug)]
+    pub struct DeadLettersServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DeadLettersServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DeadLettersServer<T>
+    where
+        T: DeadLetters,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.DeadLetters/Redrive" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as DeadLetters>::redrive(&inner, request).await
+                    })
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DeadLettersServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.DeadLetters";
+    impl<T> tonic::server::NamedService for DeadLettersServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
@@ -8325,1401 +10083,6 @@ pub mod operations_server {
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueName {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// If it is empty in a request, the group has the name of the topic.
-    #[prost(string, tag = "2")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CreateQueueRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    /// The number of partitions if the topic is created. 0 means one partition.
-    #[prost(uint32, tag = "2")]
-    pub partitions: u32,
-    /// Settings of the group. They apply to all topics that the group reads.
-    #[prost(map = "string, string", tag = "3")]
-    pub settings: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-    /// The offsets at which a new queue starts, by partition. In other partitions, the setting
-    /// share.auto.offset.reset applies.
-    #[prost(map = "uint32, uint64", tag = "4")]
-    pub start_offsets: ::std::collections::HashMap<u32, u64>,
-    /// Ignores the settings for which the group already has its own values.
-    #[prost(bool, tag = "5")]
-    pub keep_existing_settings: bool,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateQueueResponse {}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListQueuesRequest {
-    /// If set, only the queues that were created with this group.
-    #[prost(string, tag = "1")]
-    pub group: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListQueuesResponse {
-    /// Sorted by topic and group, without settings.
-    #[prost(message, repeated, tag = "1")]
-    pub queues: ::prost::alloc::vec::Vec<QueueDescription>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct QueueDescription {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(message, optional, tag = "2")]
-    pub length: ::core::option::Option<QueueLength>,
-    /// All settings, including defaults.
-    #[prost(map = "string, string", tag = "3")]
-    pub settings: ::std::collections::HashMap<
-        ::prost::alloc::string::String,
-        ::prost::alloc::string::String,
-    >,
-}
-/// The numbers of unfinished messages.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueLength {
-    /// Messages that wait for a member. The broker inspects 100,000 records of a partition in
-    /// advance. All later offsets count as waiting.
-    #[prost(uint64, tag = "1")]
-    pub waiting: u64,
-    /// Messages that members hold.
-    #[prost(uint64, tag = "2")]
-    pub locked: u64,
-    /// Messages that wait for their delivery time or for a retry.
-    #[prost(uint64, tag = "3")]
-    pub delayed: u64,
-    /// Dead letters that are not stored in the dead-letter topic yet.
-    #[prost(uint64, tag = "4")]
-    pub dead: u64,
-    /// The timestamp of the oldest waiting or locked message, in milliseconds since the Unix epoch.
-    /// A delayed message counts from its delivery time.
-    #[prost(int64, optional, tag = "5")]
-    pub oldest_timestamp_ms: ::core::option::Option<i64>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PurgeQueueResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteQueueResponse {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ReceiveRequest {
-    /// Required in the first request, and ignored in later ones.
-    #[prost(message, optional, tag = "1")]
-    pub member: ::core::option::Option<QueueMember>,
-    /// The number of additional messages that the broker may send.
-    #[prost(uint32, tag = "2")]
-    pub credit: u32,
-    /// The outcomes of deliveries, as in SettleRequest. The broker stores them in one write with the
-    /// locks of the next messages, and then answers in ReceiveResponse.settled. Use this only if the
-    /// first response has accepts_settlements. If the stream ends first, the outcome is unknown.
-    #[prost(message, repeated, tag = "3")]
-    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct QueueMember {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    /// A unique name that the client chooses, such as a UUID.
-    #[prost(string, tag = "2")]
-    pub member_id: ::prost::alloc::string::String,
-    /// How long messages stay locked, at most 12 hours. Default: share.record.lock.duration.ms.
-    #[prost(uint64, optional, tag = "3")]
-    pub lock_ms: ::core::option::Option<u64>,
-    /// In an ordered queue, allows several messages with the same key in one response. The member
-    /// must process them in order, and requeue the rest if one fails.
-    #[prost(bool, tag = "4")]
-    pub batch_keys: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ReceiveResponse {
-    /// Messages of one partition. The first response is empty and confirms that the queue exists.
-    #[prost(message, repeated, tag = "1")]
-    pub messages: ::prost::alloc::vec::Vec<QueueMessage>,
-    /// Set once for each request with settlements, in the order of these requests.
-    #[prost(message, optional, tag = "2")]
-    pub settled: ::core::option::Option<SettleResponse>,
-    /// Set in the first response. A broker that does not set it ignores ReceiveRequest.settlements.
-    #[prost(bool, tag = "3")]
-    pub accepts_settlements: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct QueueMessage {
-    #[prost(message, optional, tag = "1")]
-    pub receipt: ::core::option::Option<Receipt>,
-    #[prost(message, optional, tag = "2")]
-    pub record: ::core::option::Option<PlainRecord>,
-    /// The number of earlier deliveries that failed.
-    #[prost(uint32, tag = "3")]
-    pub failures: u32,
-    /// The time of the first failure, in milliseconds since the Unix epoch.
-    #[prost(int64, optional, tag = "4")]
-    pub first_failed_at_ms: ::core::option::Option<i64>,
-}
-/// Identifies one delivery of a message. Return it unchanged.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Receipt {
-    #[prost(uint32, tag = "1")]
-    pub partition: u32,
-    #[prost(uint64, tag = "2")]
-    pub offset: u64,
-    /// The number of the delivery, from 1.
-    #[prost(uint32, tag = "3")]
-    pub delivery: u32,
-    /// Distinguishes the topic from others that had or will have its name. A settlement with the stamp
-    /// of another topic fails with UNKNOWN_TOPIC. 0 means unknown.
-    #[prost(fixed64, tag = "4")]
-    pub stamp: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SettleRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(string, tag = "2")]
-    pub member_id: ::prost::alloc::string::String,
-    /// At most 10,000, in a request of at most 1 MiB. They succeed or fail independently. During a
-    /// failover, a RETRY, REJECT or REQUEUE can return NOT_LOCKED although it took effect.
-    #[prost(message, repeated, tag = "3")]
-    pub settlements: ::prost::alloc::vec::Vec<Settlement>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Settlement {
-    #[prost(message, optional, tag = "1")]
-    pub receipt: ::core::option::Option<Receipt>,
-    #[prost(enumeration = "SettleAction", tag = "2")]
-    pub action: i32,
-    /// For RETRY, the delay: at most 366 days; default: quipu.share.backoff.ms. For EXTEND, the new
-    /// duration of the lock: at most 12 hours; default: share.record.lock.duration.ms.
-    #[prost(uint64, optional, tag = "3")]
-    pub duration_ms: ::core::option::Option<u64>,
-    /// For RETRY and REJECT, the cause of the failure. A dead letter keeps the first 1,024 bytes.
-    #[prost(string, tag = "4")]
-    pub cause: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct SettleResponse {
-    /// The errors, by the index of the settlement in the request.
-    #[prost(map = "uint32, message", tag = "1")]
-    pub errors: ::std::collections::HashMap<u32, Error>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListPendingRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, tag = "3")]
-    pub from_offset: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListPendingResponse {
-    /// At most 1,000, in order. For more, repeat the call from the end of the last range.
-    #[prost(message, repeated, tag = "1")]
-    pub ranges: ::prost::alloc::vec::Vec<PendingRange>,
-}
-/// Consecutive messages with the same state.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PendingRange {
-    #[prost(uint64, tag = "1")]
-    pub first_offset: u64,
-    /// The offset after the last message.
-    #[prost(uint64, tag = "2")]
-    pub end_offset: u64,
-    #[prost(uint32, tag = "3")]
-    pub deliveries: u32,
-    #[prost(uint32, tag = "4")]
-    pub failures: u32,
-    /// Unset if the messages wait for a member.
-    #[prost(oneof = "pending_range::State", tags = "5, 6, 7")]
-    pub state: ::core::option::Option<pending_range::State>,
-}
-/// Nested message and enum types in `PendingRange`.
-pub mod pending_range {
-    /// Unset if the messages wait for a member.
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum State {
-        #[prost(message, tag = "5")]
-        Locked(super::PendingLock),
-        /// The time of the retry, in milliseconds since the Unix epoch.
-        #[prost(int64, tag = "6")]
-        DelayedUntilMs(i64),
-        /// The cause of dead letters that are not stored in the dead-letter topic yet.
-        #[prost(string, tag = "7")]
-        Dead(::prost::alloc::string::String),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct PendingLock {
-    #[prost(string, tag = "1")]
-    pub member_id: ::prost::alloc::string::String,
-    #[prost(uint64, tag = "2")]
-    pub remaining_ms: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ClaimRequest {
-    #[prost(message, optional, tag = "1")]
-    pub member: ::core::option::Option<QueueMember>,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    #[prost(uint64, tag = "3")]
-    pub offset: u64,
-}
-/// Consecutive messages.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct MessageRange {
-    #[prost(uint64, tag = "1")]
-    pub first_offset: u64,
-    /// The offset after the last message.
-    #[prost(uint64, tag = "2")]
-    pub end_offset: u64,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListFinishedRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListFinishedResponse {
-    /// In ascending order.
-    #[prost(message, repeated, tag = "1")]
-    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RemoveMessagesRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(uint32, tag = "2")]
-    pub partition: u32,
-    /// At most 1,000. They are removed in this order. The call fails at a range that follows messages
-    /// which the broker has not inspected yet: see QueueLength.waiting.
-    #[prost(message, repeated, tag = "3")]
-    pub ranges: ::prost::alloc::vec::Vec<MessageRange>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct RemoveMessagesResponse {
-    /// The number of messages that were unfinished.
-    #[prost(uint64, tag = "1")]
-    pub removed: u64,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CreateScheduleRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// The key selects the partition. The timestamp is set when the record is published.
-    #[prost(message, optional, tag = "2")]
-    pub record: ::core::option::Option<PlainRecord>,
-    #[prost(oneof = "create_schedule_request::When", tags = "3, 4")]
-    pub when: ::core::option::Option<create_schedule_request::When>,
-}
-/// Nested message and enum types in `CreateScheduleRequest`.
-pub mod create_schedule_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
-    pub enum When {
-        /// Publishes the record once, at this time in milliseconds since the Unix epoch.
-        #[prost(int64, tag = "3")]
-        AtMs(i64),
-        /// Publishes the record periodically. Replaces the topic's schedule with the same name.
-        #[prost(message, tag = "4")]
-        Cron(super::Cron),
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Cron {
-    #[prost(string, tag = "1")]
-    pub name: ::prost::alloc::string::String,
-    /// Five fields (minute, hour, day of month, month, day of week), or six with leading seconds.
-    /// Times are in UTC.
-    #[prost(string, tag = "2")]
-    pub expression: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateScheduleResponse {
-    /// The id of a one-time schedule, or the name of a periodic one.
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListSchedulesRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListSchedulesResponse {
-    #[prost(message, repeated, tag = "1")]
-    pub schedules: ::prost::alloc::vec::Vec<Cron>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListOneTimeSchedulesRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// The last id of the previous response, or empty.
-    #[prost(string, tag = "2")]
-    pub after_id: ::prost::alloc::string::String,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListOneTimeSchedulesResponse {
-    /// At most 1,000, in the order of their creation. The list ends with an empty response.
-    #[prost(message, repeated, tag = "1")]
-    pub schedules: ::prost::alloc::vec::Vec<OneTimeSchedule>,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct OneTimeSchedule {
-    #[prost(string, tag = "1")]
-    pub id: ::prost::alloc::string::String,
-    /// The time of publication, in milliseconds since the Unix epoch.
-    #[prost(int64, tag = "2")]
-    pub at_ms: i64,
-    /// Set only for a client with Read and Alter on the topic, because it is not published yet.
-    #[prost(message, optional, tag = "3")]
-    pub record: ::core::option::Option<PlainRecord>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteScheduleRequest {
-    #[prost(string, tag = "1")]
-    pub topic: ::prost::alloc::string::String,
-    /// The name of a periodic schedule, or the id of a one-time schedule that is not due yet.
-    #[prost(string, tag = "2")]
-    pub name: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeleteScheduleResponse {
-    /// Whether the schedule existed.
-    #[prost(bool, tag = "1")]
-    pub deleted: bool,
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct CreateSubscriptionRequest {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<CreateQueueRequest>,
-    /// An http or https URL without a user name, of at most 2,048 bytes.
-    #[prost(string, tag = "2")]
-    pub url: ::prost::alloc::string::String,
-    /// The key that signs the requests: "whsec_" followed by 24 to 64 bytes in Base64. A new
-    /// subscription requires it. No call returns it.
-    #[prost(string, optional, tag = "3")]
-    pub secret: ::core::option::Option<::prost::alloc::string::String>,
-}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct CreateSubscriptionResponse {}
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListSubscriptionsRequest {}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct ListSubscriptionsResponse {
-    /// Sorted by topic and group.
-    #[prost(message, repeated, tag = "1")]
-    pub subscriptions: ::prost::alloc::vec::Vec<Subscription>,
-    /// The subscriptions that deliver nothing, because their endpoint responded with status 410.
-    /// CreateSubscription enables them again.
-    #[prost(message, repeated, tag = "2")]
-    pub disabled: ::prost::alloc::vec::Vec<QueueName>,
-}
-/// A queue whose messages the brokers deliver to an HTTP endpoint.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Subscription {
-    #[prost(message, optional, tag = "1")]
-    pub queue: ::core::option::Option<QueueName>,
-    #[prost(string, tag = "2")]
-    pub url: ::prost::alloc::string::String,
-}
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum SettleAction {
-    Unspecified = 0,
-    /// The message is processed. This also succeeds if the message is already finished, or if its
-    /// lock has expired and it has become neither a dead letter nor another delivery.
-    Accept = 1,
-    /// The delivery has failed. The message is delivered again after a delay. When it reaches
-    /// share.delivery.count.limit, it becomes a dead letter instead.
-    Retry = 2,
-    /// The message cannot be processed and becomes a dead letter.
-    Reject = 3,
-    /// The member did not try to process the message. This does not count as a failure.
-    Requeue = 4,
-    /// The member needs more time. The lock restarts.
-    Extend = 5,
-}
-impl SettleAction {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "SETTLE_ACTION_UNSPECIFIED",
-            Self::Accept => "SETTLE_ACTION_ACCEPT",
-            Self::Retry => "SETTLE_ACTION_RETRY",
-            Self::Reject => "SETTLE_ACTION_REJECT",
-            Self::Requeue => "SETTLE_ACTION_REQUEUE",
-            Self::Extend => "SETTLE_ACTION_EXTEND",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "SETTLE_ACTION_UNSPECIFIED" => Some(Self::Unspecified),
-            "SETTLE_ACTION_ACCEPT" => Some(Self::Accept),
-            "SETTLE_ACTION_RETRY" => Some(Self::Retry),
-            "SETTLE_ACTION_REJECT" => Some(Self::Reject),
-            "SETTLE_ACTION_REQUEUE" => Some(Self::Requeue),
-            "SETTLE_ACTION_EXTEND" => Some(Self::Extend),
-            _ => None,
-        }
-    }
-}
-/// Generated client implementations.
-pub mod queue_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    #[derive(Debug, Clone)]
-    pub struct QueueClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl QueueClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> QueueClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> QueueClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            QueueClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
-        pub async fn create_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/CreateQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateQueue"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn list_queues(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListQueuesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListQueues",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "ListQueues"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn describe_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::QueueDescription>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/DescribeQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "DescribeQueue"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Finishes all messages without delivering them. The records stay in the topic.
-        pub async fn purge_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::PurgeQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/PurgeQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "PurgeQueue"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
-        /// the queue.
-        pub async fn delete_queue(
-            &mut self,
-            request: impl tonic::IntoRequest<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/DeleteQueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteQueue"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Locks messages for a member and streams them, as long as the member has credit. Locks outlast
-        /// the stream, so the member can settle its messages through any node after a failure.
-        ///
-        /// To stop, close the request stream, read the remaining responses, and requeue unused messages.
-        pub async fn receive(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::ReceiveRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::ReceiveResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Receive");
-            let mut req = request.into_streaming_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Receive"));
-            self.inner.streaming(req, path, codec).await
-        }
-        /// Reports the outcome of deliveries. Responds after a majority has stored the outcome.
-        pub async fn settle(
-            &mut self,
-            request: impl tonic::IntoRequest<super::SettleRequest>,
-        ) -> std::result::Result<tonic::Response<super::SettleResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Settle");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Settle"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the messages of a partition that were delivered and are not finished.
-        pub async fn list_pending(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListPendingRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListPendingResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListPending",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "ListPending"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Locks a pending message for a member, even if another member holds it.
-        pub async fn claim(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ClaimRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Queue/Claim");
-            let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Queue", "Claim"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the offsets of a partition that the queue does not deliver any more.
-        pub async fn list_finished(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListFinishedRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListFinishedResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListFinished",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "ListFinished"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Like PurgeQueue, for some offsets of a partition.
-        pub async fn remove_messages(
-            &mut self,
-            request: impl tonic::IntoRequest<super::RemoveMessagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveMessagesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/RemoveMessages",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "RemoveMessages"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
-        pub async fn create_schedule(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateScheduleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/CreateSchedule",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateSchedule"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the periodic schedules of a topic.
-        pub async fn list_schedules(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSchedulesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListSchedules",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "ListSchedules"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Lists the records that wait to be published once.
-        pub async fn list_one_time_schedules(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListOneTimeSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOneTimeSchedulesResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListOneTimeSchedules",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "ListOneTimeSchedules"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn delete_schedule(
-            &mut self,
-            request: impl tonic::IntoRequest<super::DeleteScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteScheduleResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/DeleteSchedule",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteSchedule"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Makes the brokers deliver the messages of a queue to an HTTP endpoint: see docs/webhooks.md.
-        /// Creates the queue if necessary. If the subscription exists, changes it.
-        pub async fn create_subscription(
-            &mut self,
-            request: impl tonic::IntoRequest<super::CreateSubscriptionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateSubscriptionResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/CreateSubscription",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "CreateSubscription"));
-            self.inner.unary(req, path, codec).await
-        }
-        pub async fn list_subscriptions(
-            &mut self,
-            request: impl tonic::IntoRequest<super::ListSubscriptionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSubscriptionsResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/ListSubscriptions",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "ListSubscriptions"));
-            self.inner.unary(req, path, codec).await
-        }
-        /// Like DeleteQueue, but fails if the queue has no subscription.
-        pub async fn delete_subscription(
-            &mut self,
-            request: impl tonic::IntoRequest<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/quipu.v1.Queue/DeleteSubscription",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("quipu.v1.Queue", "DeleteSubscription"));
-            self.inner.unary(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "server")]
-pub mod queue_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with QueueServer.
-    #[trait_variant::make(Send)]
-    pub trait Queue: std::marker::Send + std::marker::Sync + 'static {
-        /// Creates a queue, and its topic if necessary. If the queue exists, only changes its settings.
-        async fn create_queue(
-            &self,
-            request: tonic::Request<super::CreateQueueRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateQueueResponse>,
-            tonic::Status,
-        >;
-        async fn list_queues(
-            &self,
-            request: tonic::Request<super::ListQueuesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListQueuesResponse>,
-            tonic::Status,
-        >;
-        async fn describe_queue(
-            &self,
-            request: tonic::Request<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::QueueDescription>,
-            tonic::Status,
-        >;
-        /// Finishes all messages without delivering them. The records stay in the topic.
-        async fn purge_queue(
-            &self,
-            request: tonic::Request<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::PurgeQueueResponse>,
-            tonic::Status,
-        >;
-        /// Deletes a queue. The topic and its records stay, unless SQS or AMQP has created the topic for
-        /// the queue.
-        async fn delete_queue(
-            &self,
-            request: tonic::Request<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        >;
-        /// Server streaming response type for the Receive method.
-        type ReceiveStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::ReceiveResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Locks messages for a member and streams them, as long as the member has credit. Locks outlast
-        /// the stream, so the member can settle its messages through any node after a failure.
-        ///
-        /// To stop, close the request stream, read the remaining responses, and requeue unused messages.
-        async fn receive(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::ReceiveRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::ReceiveStream>, tonic::Status>;
-        /// Reports the outcome of deliveries. Responds after a majority has stored the outcome.
-        async fn settle(
-            &self,
-            request: tonic::Request<super::SettleRequest>,
-        ) -> std::result::Result<tonic::Response<super::SettleResponse>, tonic::Status>;
-        /// Lists the messages of a partition that were delivered and are not finished.
-        async fn list_pending(
-            &self,
-            request: tonic::Request<super::ListPendingRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListPendingResponse>,
-            tonic::Status,
-        >;
-        /// Locks a pending message for a member, even if another member holds it.
-        async fn claim(
-            &self,
-            request: tonic::Request<super::ClaimRequest>,
-        ) -> std::result::Result<tonic::Response<super::QueueMessage>, tonic::Status>;
-        /// Lists the offsets of a partition that the queue does not deliver any more.
-        async fn list_finished(
-            &self,
-            request: tonic::Request<super::ListFinishedRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListFinishedResponse>,
-            tonic::Status,
-        >;
-        /// Like PurgeQueue, for some offsets of a partition.
-        async fn remove_messages(
-            &self,
-            request: tonic::Request<super::RemoveMessagesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::RemoveMessagesResponse>,
-            tonic::Status,
-        >;
-        /// Stores a record that the cluster appends to a topic later, exactly once for each due time.
-        async fn create_schedule(
-            &self,
-            request: tonic::Request<super::CreateScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateScheduleResponse>,
-            tonic::Status,
-        >;
-        /// Lists the periodic schedules of a topic.
-        async fn list_schedules(
-            &self,
-            request: tonic::Request<super::ListSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSchedulesResponse>,
-            tonic::Status,
-        >;
-        /// Lists the records that wait to be published once.
-        async fn list_one_time_schedules(
-            &self,
-            request: tonic::Request<super::ListOneTimeSchedulesRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListOneTimeSchedulesResponse>,
-            tonic::Status,
-        >;
-        async fn delete_schedule(
-            &self,
-            request: tonic::Request<super::DeleteScheduleRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteScheduleResponse>,
-            tonic::Status,
-        >;
-        /// Makes the brokers deliver the messages of a queue to an HTTP endpoint: see docs/webhooks.md.
-        /// Creates the queue if necessary. If the subscription exists, changes it.
-        async fn create_subscription(
-            &self,
-            request: tonic::Request<super::CreateSubscriptionRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::CreateSubscriptionResponse>,
-            tonic::Status,
-        >;
-        async fn list_subscriptions(
-            &self,
-            request: tonic::Request<super::ListSubscriptionsRequest>,
-        ) -> std::result::Result<
-            tonic::Response<super::ListSubscriptionsResponse>,
-            tonic::Status,
-        >;
-        /// Like DeleteQueue, but fails if the queue has no subscription.
-        async fn delete_subscription(
-            &self,
-            request: tonic::Request<super::QueueName>,
-        ) -> std::result::Result<
-            tonic::Response<super::DeleteQueueResponse>,
-            tonic::Status,
-        >;
-    }
-    #[derive(Debug)]
-    pub struct QueueServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> QueueServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for QueueServer<T>
-    where
-        T: Queue,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/quipu.v1.Queue/CreateQueue" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::create_queue(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListQueues" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_queues(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/DescribeQueue" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::describe_queue(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/PurgeQueue" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::purge_queue(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/DeleteQueue" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::delete_queue(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/Receive" => {
-                    #[allow(non_camel_case_types)]
-                    struct ReceiveSvc<T: Queue>(pub Arc<T>);
-                    impl<T: Queue> tonic::server::StreamingService<super::ReceiveRequest>
-                    for ReceiveSvc<T> {
-                        type Response = super::ReceiveResponse;
-                        type ResponseStream = T::ReceiveStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::ReceiveRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Queue>::receive(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = ReceiveSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/quipu.v1.Queue/Settle" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::settle(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListPending" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_pending(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/Claim" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::claim(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListFinished" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_finished(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/RemoveMessages" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::remove_messages(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/CreateSchedule" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::create_schedule(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListSchedules" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_schedules(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListOneTimeSchedules" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_one_time_schedules(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/DeleteSchedule" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::delete_schedule(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/CreateSubscription" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::create_subscription(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/ListSubscriptions" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::list_subscriptions(&inner, request).await
-                    })
-                }
-                "/quipu.v1.Queue/DeleteSubscription" => {
-                    let inner = Arc::clone(&self.inner);
-                    crate::unary::serve!(self, req, |request| async move {
-                        <T as Queue>::delete_subscription(&inner, request).await
-                    })
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for QueueServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "quipu.v1.Queue";
-    impl<T> tonic::server::NamedService for QueueServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenProducerRequest {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
@@ -9784,25 +10147,32 @@ pub struct ReadRequest {
     pub max_wait_ms: u32,
     #[prost(enumeration = "Isolation", tag = "9")]
     pub isolation: i32,
+    /// Whether to continue at the next record that exists if unread ones are lost.
+    #[prost(bool, tag = "11")]
+    pub skip_deleted: bool,
     /// The first record to return. If it is unset, the read starts at the oldest record.
-    #[prost(oneof = "read_request::Start", tags = "3, 4, 5")]
+    #[prost(oneof = "read_request::Start", tags = "3, 4, 5, 10")]
     pub start: ::core::option::Option<read_request::Start>,
 }
 /// Nested message and enum types in `ReadRequest`.
 pub mod read_request {
     /// The first record to return. If it is unset, the read starts at the oldest record.
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Start {
-        /// Fails with OFFSET_OUT_OF_RANGE if the offset was deleted, or lies after the end.
+        /// A bare offset does not show when its reader began. So the call also fails for tombstones and
+        /// records that were lost before that.
         #[prost(uint64, tag = "3")]
         Offset(u64),
-        /// The first record with this timestamp or a later one, in milliseconds since the Unix epoch. If
-        /// there is none, the read starts at the end.
+        /// Reads the records with this timestamp or a later one, in milliseconds since the Unix epoch.
+        /// Fails if such a record can have been deleted.
         #[prost(int64, tag = "4")]
         TimestampMs(i64),
         /// The end of the partition.
         #[prost(message, tag = "5")]
         Latest(super::list_offsets_request::Latest),
+        /// The cursor of an earlier response. Fails with UNKNOWN_TOPIC if its topic was deleted.
+        #[prost(string, tag = "10")]
+        Cursor(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9813,7 +10183,8 @@ pub struct ReadResponse {
     /// The offset for the next read. It can advance although there are no records.
     #[prost(uint64, tag = "2")]
     pub next_offset: u64,
-    /// The offset at which a read with this isolation ends at present.
+    /// The offset after the last acknowledged record. A read is complete when next_offset reaches it.
+    /// An open transaction delays that until it ends.
     #[prost(uint64, tag = "3")]
     pub end_offset: u64,
     /// The id of the topic, a UUID in hyphenated form.
@@ -9825,6 +10196,9 @@ pub struct ReadResponse {
     /// The time for which the node delays the client's next read, in milliseconds.
     #[prost(uint32, tag = "6")]
     pub throttle_time_ms: u32,
+    /// The start of the next read. It is the form in which to store the position.
+    #[prost(string, tag = "7")]
+    pub cursor: ::prost::alloc::string::String,
 }
 /// A record and its place.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -9852,8 +10226,8 @@ pub struct OpenConsumerRequest {
     pub group: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub topic: ::prost::alloc::string::String,
-    /// Whether to continue at the oldest record if records were deleted before the group read them.
-    /// Otherwise, Poll fails with OFFSET_OUT_OF_RANGE.
+    /// Whether to continue at the next record that exists if retention, the removal of tombstones or a
+    /// forced recovery has taken unread ones. Otherwise, Poll fails with OFFSET_OUT_OF_RANGE.
     #[prost(bool, tag = "3")]
     pub skip_deleted: bool,
 }
@@ -10051,7 +10425,10 @@ pub mod records_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Append"));
             self.inner.unary(req, path, codec).await
         }
-        /// Returns records of one partition.
+        /// Returns records of one partition. Pass the cursor of each response to the next call.
+        ///
+        /// Fails with OFFSET_OUT_OF_RANGE if retention, the removal of tombstones or a forced recovery has
+        /// taken records that the reader has not received.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadRequest>,
@@ -10181,7 +10558,10 @@ pub mod records_server {
             &self,
             request: tonic::Request<super::AppendRequest>,
         ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status>;
-        /// Returns records of one partition.
+        /// Returns records of one partition. Pass the cursor of each response to the next call.
+        ///
+        /// Fails with OFFSET_OUT_OF_RANGE if retention, the removal of tombstones or a forced recovery has
+        /// taken records that the reader has not received.
         async fn read(
             &self,
             request: tonic::Request<super::ReadRequest>,
