@@ -8,6 +8,7 @@
 pub mod acl;
 mod backoff;
 pub mod batch;
+mod cursor;
 mod gaps;
 pub mod headers;
 mod ids;
@@ -30,6 +31,7 @@ pub mod units;
 
 pub use backoff::Backoff;
 pub use batch::RecordBatch;
+pub use cursor::{Baseline, Cursor, InvalidCursor};
 pub use gaps::{OffsetGap, OffsetGaps};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,

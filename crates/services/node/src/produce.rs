@@ -232,8 +232,8 @@ impl Appender {
 /// Returns an error if the bytes are not a valid batch.
 pub fn received_batch(bytes: Bytes) -> Result<RecordBatch, BrokerError> {
     let batch = RecordBatch::from_bytes(bytes)?;
-    batch.validate_records()?;
-    Ok(batch)
+    let times = batch.validate_records()?;
+    Ok(batch.with_create_time(times))
 }
 
 fn check_size(size: usize, max_bytes: u32, topic: &TopicName) -> Result<(), BrokerError> {
@@ -288,19 +288,20 @@ impl Payload {
             }
             Self::Built(batch) | Self::Forwarded(batch) | Self::Entries(batch) => (batch, true),
         };
-        let max_timestamp = if let Some(schemas) = schemas {
+        let known = batch.known_timestamps().filter(|_| is_validated);
+        let times = if let Some(schemas) = schemas {
             batch.validate_with_schemas(config.cleanup.compact, schemas)?
         } else if config.cleanup.compact {
             batch.validate_keyed_records()?
-        } else if is_validated {
-            batch.header().max_timestamp
+        } else if let Some(times) = known {
+            times
         } else {
             batch.validate_records()?
         };
         if config.timestamp_type == TimestampType::LogAppendTime {
             return Ok(batch);
         }
-        let batch = batch.with_create_time(max_timestamp);
+        let batch = batch.with_create_time(times);
         check_timestamps(&batch, config, now)?;
         Ok(batch)
     }

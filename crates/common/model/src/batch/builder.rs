@@ -14,6 +14,7 @@ pub struct BatchBuilder {
     buffer: Vec<u8>,
     count: u32,
     base_timestamp: TimestampMs,
+    min_timestamp: TimestampMs,
     max_timestamp: TimestampMs,
     producer_id: ProducerId,
     producer_epoch: ProducerEpoch,
@@ -36,6 +37,7 @@ impl BatchBuilder {
             buffer,
             count: 0,
             base_timestamp: TimestampMs::NONE,
+            min_timestamp: TimestampMs::new(i64::MAX),
             max_timestamp: TimestampMs::NONE,
             producer_id: ProducerId::NONE,
             producer_epoch: ProducerEpoch::new(-1),
@@ -68,6 +70,7 @@ impl BatchBuilder {
             self.base_timestamp = timestamp;
             self.max_timestamp = timestamp;
         }
+        self.min_timestamp = self.min_timestamp.min(timestamp);
         self.max_timestamp = self.max_timestamp.max(timestamp);
         let delta = timestamp.get().wrapping_sub(self.base_timestamp.get());
         record::put(&mut self.buffer, delta, index, key, value, headers);
@@ -142,6 +145,7 @@ impl BatchBuilder {
         Ok(RecordBatch {
             header,
             bytes: batch.into(),
+            oldest: Some(self.min_timestamp),
         })
     }
 }

@@ -14,6 +14,7 @@ mod reader;
 mod record;
 mod retain;
 mod snappy;
+mod timestamps;
 mod varint;
 
 use bytes::Bytes;
@@ -29,16 +30,27 @@ pub use reader::RecordIter;
 use reader::{KeyRequirement, RecordValidator};
 pub use record::{Record, RecordHeader};
 pub use retain::{RecordView, RetainResult, RetainedCounts};
+pub use timestamps::Timestamps;
 
 /// The maximum size of a batch's records after decompression, in bytes.
 pub const MAX_UNCOMPRESSED_BYTES: usize = 64 << 20;
 
 /// A record batch with a valid header and CRC.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct RecordBatch {
     header: BatchHeader,
     bytes: Bytes,
+    /// The timestamp of the oldest record, if this process has seen the records.
+    oldest: Option<TimestampMs>,
 }
+
+impl PartialEq for RecordBatch {
+    fn eq(&self, other: &Self) -> bool {
+        self.bytes == other.bytes
+    }
+}
+
+impl Eq for RecordBatch {}
 
 impl RecordBatch {
     /// Parses exactly one batch. Checks the header and the CRC-32C, but not the records.
@@ -63,11 +75,15 @@ impl RecordBatch {
         if stored != computed {
             return Err(BatchError::CrcMismatch { stored, computed });
         }
-        Ok(Self { header, bytes })
+        Ok(Self {
+            header,
+            bytes,
+            oldest: None,
+        })
     }
 
-    /// Checks every record, as a broker does before it accepts a batch. Returns the greatest
-    /// timestamp of the records, which can differ from the one in the header (see
+    /// Checks every record, as a broker does before it accepts a batch. Returns the timestamps
+    /// of the records. The greatest one can differ from the one in the header (see
     /// [`Self::with_create_time`]). The base offset can have any value. No records are built, and
     /// compressed records are decompressed piece by piece.
     ///
@@ -77,7 +93,7 @@ impl RecordBatch {
     /// [`BatchError::BadRecord`] or [`BatchError::BytesAfterRecords`] if the records do not match
     /// the header; [`BatchError::TooLarge`] if they exceed [`MAX_UNCOMPRESSED_BYTES`]; and
     /// [`BatchError::Codec`] if they cannot be decompressed.
-    pub fn validate_records(&self) -> Result<TimestampMs, BatchError> {
+    pub fn validate_records(&self) -> Result<Timestamps, BatchError> {
         self.validate(KeyRequirement::Optional, None)
     }
 
@@ -87,7 +103,7 @@ impl RecordBatch {
     /// # Errors
     /// Returns the errors of [`Self::validate_records`], and [`RecordProblem::MissingKey`] for the
     /// first record without a key.
-    pub fn validate_keyed_records(&self) -> Result<TimestampMs, BatchError> {
+    pub fn validate_keyed_records(&self) -> Result<Timestamps, BatchError> {
         self.validate(KeyRequirement::Required, None)
     }
 
@@ -99,7 +115,7 @@ impl RecordBatch {
         &self,
         needs_keys: bool,
         schemas: &mut SchemaUses,
-    ) -> Result<TimestampMs, BatchError> {
+    ) -> Result<Timestamps, BatchError> {
         let keys = match needs_keys {
             true => KeyRequirement::Required,
             false => KeyRequirement::Optional,
@@ -111,7 +127,7 @@ impl RecordBatch {
         &self,
         keys: KeyRequirement,
         schemas: Option<&mut SchemaUses>,
-    ) -> Result<TimestampMs, BatchError> {
+    ) -> Result<Timestamps, BatchError> {
         self.header.check_producible()?;
         let records = &self.bytes[BatchHeader::LEN..];
         let mut check = RecordValidator::new(&self.header, keys, schemas);
@@ -123,7 +139,7 @@ impl RecordBatch {
                 MAX_UNCOMPRESSED_BYTES,
             )?)?,
         }
-        Ok(check.max_timestamp())
+        Ok(check.timestamps())
     }
 
     /// Decompresses the records and returns an iterator that parses them.
@@ -177,7 +193,7 @@ impl RecordBatch {
             base_sequence: sequence,
             ..self.header
         };
-        Self::with_computed_crc(header, self.bytes.to_vec())
+        self.with_header(header)
     }
 
     /// Copies the batch without its producer and its transaction.
@@ -189,7 +205,7 @@ impl RecordBatch {
             base_sequence: Sequence::new(-1),
             ..self.header
         };
-        Self::with_computed_crc(header, self.bytes.to_vec())
+        self.with_header(header)
     }
 
     /// Creates a batch without records that skips the offsets from `base` up to `next`, or as many
@@ -219,22 +235,23 @@ impl RecordBatch {
             max_timestamp: now,
             ..self.header
         };
-        Self::with_computed_crc(header, self.bytes.to_vec())
+        self.with_header(header)
     }
 
-    /// Marks the timestamps as set by the producer, and writes `max_timestamp` to the header. Some
+    /// Marks the timestamps as set by the producer, and writes the newest one to the header. Some
     /// producers omit this field, but indexes, lookups by time and retention depend on it. The
     /// batch is copied only if the header changes.
-    pub fn with_create_time(self, max_timestamp: TimestampMs) -> Self {
+    pub fn with_create_time(self, times: Timestamps) -> Self {
         let header = BatchHeader {
             attributes: self.header.attributes & !header::TIMESTAMP_IS_LOG_APPEND,
-            max_timestamp,
+            max_timestamp: times.newest,
             ..self.header
         };
-        if header == self.header {
-            return self;
-        }
-        Self::with_computed_crc(header, self.bytes.to_vec())
+        let batch = match header == self.header {
+            true => self,
+            false => self.with_header(header),
+        };
+        batch.with_oldest(Some(times.oldest))
     }
 
     /// Converts the records to another codec. A batch that has this codec is not copied.
@@ -256,7 +273,15 @@ impl RecordBatch {
             attributes: self.header.attributes & !Compression::BITS | codec.bits(),
             ..self.header
         };
-        Ok(Self::with_computed_crc(header, bytes))
+        Ok(Self::with_computed_crc(header, bytes).with_oldest(self.oldest))
+    }
+
+    fn with_header(&self, header: BatchHeader) -> Self {
+        Self::with_computed_crc(header, self.bytes.to_vec()).with_oldest(self.oldest)
+    }
+
+    fn with_oldest(self, oldest: Option<TimestampMs>) -> Self {
+        Self { oldest, ..self }
     }
 
     /// Creates a batch from a header and the records in `bytes`. Writes the header to the start of
@@ -268,6 +293,7 @@ impl RecordBatch {
         Self {
             header,
             bytes: bytes.into(),
+            oldest: None,
         }
     }
 
@@ -283,6 +309,7 @@ impl RecordBatch {
                 ..self.header
             },
             bytes: bytes.into(),
+            oldest: self.oldest,
         }
     }
 }

@@ -6,6 +6,7 @@ use super::{
     BatchError, BatchHeader, MAX_UNCOMPRESSED_BYTES, Record, RecordHeader, RecordProblem,
     compression::Decompressor,
     record::{RawRecord, take_body},
+    timestamps::Timestamps,
     varint,
 };
 use crate::{Offset, SchemaUses, TimestampMs};
@@ -130,13 +131,13 @@ pub(super) enum KeyRequirement {
     Required,
 }
 
-/// Validates the records of a batch and finds their greatest timestamp.
+/// Validates the records of a batch and finds the bounds of their timestamps.
 pub(super) struct RecordValidator<'a> {
     schemas: Option<&'a mut SchemaUses>,
     count: u32,
     keys: KeyRequirement,
     base: i64,
-    max_timestamp: i64,
+    timestamps: Timestamps,
 }
 
 impl<'a> RecordValidator<'a> {
@@ -150,13 +151,12 @@ impl<'a> RecordValidator<'a> {
             count: header.record_count,
             keys,
             base: header.base_timestamp.get(),
-            max_timestamp: i64::MIN,
+            timestamps: Timestamps::EMPTY,
         }
     }
 
-    /// Returns the greatest timestamp of the validated records. There must be at least one.
-    pub(super) fn max_timestamp(&self) -> TimestampMs {
-        TimestampMs::new(self.max_timestamp)
+    pub(super) fn timestamps(&self) -> Timestamps {
+        self.timestamps
     }
 
     /// Validates uncompressed records. They must fill `records` exactly.
@@ -216,9 +216,8 @@ impl<'a> RecordValidator<'a> {
         if self.keys == KeyRequirement::Required && raw.key.is_none() {
             return Err(RecordProblem::MissingKey);
         }
-        self.max_timestamp = self
-            .max_timestamp
-            .max(self.base.wrapping_add(raw.timestamp_delta));
+        let time = TimestampMs::new(self.base.wrapping_add(raw.timestamp_delta));
+        self.timestamps = self.timestamps.with(Timestamps::of(time));
         let Some(schemas) = &mut self.schemas else {
             return raw.visit_headers(|_, _| ());
         };

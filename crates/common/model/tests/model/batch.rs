@@ -138,7 +138,7 @@ proptest! {
         let stamped = built.stamped(Offset::new(base), LeaderEpoch::new(7));
         let batch = RecordBatch::from_bytes(stamped.bytes().clone()).unwrap();
         prop_assert_eq!(&batch, &stamped);
-        prop_assert_eq!(batch.validate_records(), Ok(batch.header().max_timestamp));
+        prop_assert_eq!(batch.validate_records(), batch.read_timestamps());
         prop_assert_eq!(batch.header().compression(), codec);
         prop_assert_eq!(batch.header().next_offset(), Offset::new(base + records.len() as u64));
         let newest = records.iter().map(|r| r.timestamp).max();
@@ -174,17 +174,18 @@ fn missing_max_timestamp_is_taken_from_records() {
             builder.append(TimestampMs::new(time), None, Some(b"x"), &[]);
         }
         let right = builder.build().unwrap();
-        let newest = right.validate_records().unwrap();
-        assert_eq!(newest, TimestampMs::new(90), "{codec}");
+        let times = right.validate_records().unwrap();
+        assert_eq!(times.newest, TimestampMs::new(90), "{codec}");
+        assert_eq!(right.known_timestamps(), Some(times));
         let mut bytes = right.bytes().to_vec();
         // Removes the greatest timestamp and marks the timestamps as set by the log.
         bytes[35..43].copy_from_slice(&(-1i64).to_be_bytes());
         bytes[22] |= 1 << 3;
         let wrong = RecordBatch::from_bytes(with_computed_crc(bytes)).unwrap();
-        assert_eq!(wrong.validate_records(), Ok(newest));
-        assert_eq!(wrong.with_create_time(newest), right);
+        assert_eq!(wrong.validate_records(), Ok(times));
+        assert_eq!(wrong.with_create_time(times), right);
         let as_it_was = right.bytes().as_ptr();
-        assert_eq!(right.with_create_time(newest).bytes().as_ptr(), as_it_was);
+        assert_eq!(right.with_create_time(times).bytes().as_ptr(), as_it_was);
     }
 }
 
