@@ -8,6 +8,7 @@ mod read;
 mod read_committed;
 mod receive;
 mod retention;
+mod times;
 mod usage;
 pub(crate) mod wasted_votes;
 
@@ -22,7 +23,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use openraft::{ServerState, async_runtime::watch::WatchReceiver as _, metrics::WaitError};
-use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TimestampMs, TopicConfig};
+use quipu_model::{LeaderEpoch, NodeId, Offset, PartitionKey, Term, TopicConfig};
 use quipu_runtime::{Job, TaskOwner};
 use quipu_storage::{
     AppendError as LogError, PartitionDamage, PartitionLog, ReadError, ReserveError, Store,
@@ -286,26 +287,6 @@ impl Partition {
     /// Returns the size of this replica's batches in bytes.
     pub fn size_bytes(&self) -> u64 {
         self.log().state().size_bytes
-    }
-
-    /// Returns the first committed record whose timestamp is not before `timestamp`.
-    pub fn offset_for_timestamp(
-        &self,
-        timestamp: TimestampMs,
-    ) -> BoxFuture<'_, Result<Option<TimestampedOffset>, ReadError>> {
-        Box::pin(async move {
-            let up_to = self.inner.replica.high_watermark();
-            self.search_tiers(|tiers| async move {
-                match self.find_evicted(&tiers, timestamp).await? {
-                    None => {
-                        self.blocking(move |log| log.offset_for_timestamp(timestamp, up_to))
-                            .await
-                    }
-                    found => Ok(found),
-                }
-            })
-            .await
-        })
     }
 
     /// Returns the first record with the greatest timestamp. Waits a few seconds for uncommitted

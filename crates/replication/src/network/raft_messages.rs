@@ -126,18 +126,15 @@ impl VoteResponse {
 
 impl SnapshotRequest {
     pub(crate) fn from_raft(vote: RaftVote, snapshot: Snapshot) -> Self {
-        let members = &snapshot.meta.last_membership;
+        let (members, log) = (&snapshot.meta.last_membership, snapshot.snapshot.log);
         Self {
             leader: from_raft_vote(&vote),
             last: from_id(snapshot.meta.last_log_id),
             members_at: from_id(*members.log_id()),
             members: encode_membership(members.membership()),
             next_offset: snapshot.snapshot.next_offset,
-            manifest: snapshot
-                .snapshot
-                .log
-                .map(|log| log.encode())
-                .unwrap_or_default(),
+            manifest: log.as_ref().map(|it| it.encode()).unwrap_or_default(),
+            recollection: log.map(|it| it.recollection).unwrap_or_default(),
         }
     }
 
@@ -156,7 +153,10 @@ impl SnapshotRequest {
                 next_offset: self.next_offset,
                 log: match self.manifest.is_empty() {
                     true => None,
-                    false => Some(quipu_storage::Manifest::decode(self.manifest)?),
+                    false => Some(quipu_storage::Manifest {
+                        recollection: self.recollection,
+                        ..quipu_storage::Manifest::decode(self.manifest)?
+                    }),
                 },
             },
         };
@@ -269,6 +269,7 @@ mod tests {
             members: Bytes::from_static(&[9, 1, 2]),
             next_offset: Offset::ZERO,
             manifest: Bytes::new(),
+            recollection: Bytes::new(),
         };
         assert!(data.into_raft().is_err());
     }

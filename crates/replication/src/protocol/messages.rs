@@ -210,6 +210,8 @@ pub struct SnapshotRequest {
     /// The manifest of the log up to that offset, in the encoding of the storage crate. Empty if
     /// there is nothing to copy.
     pub manifest: Bytes,
+    /// See [`quipu_storage::Manifest::recollection`].
+    pub recollection: Bytes,
 }
 
 /// The response to a [`SnapshotRequest`].

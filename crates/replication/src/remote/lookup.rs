@@ -1,6 +1,6 @@
 //! Looks up evicted records by time.
 
-use quipu_model::{RecordBatch, TimestampMs};
+use quipu_model::{Offset, RecordBatch, TimestampMs};
 use quipu_remote::{BucketError, batch_places};
 use quipu_storage::{ReadError, Tiers, TimestampedOffset};
 
@@ -30,14 +30,16 @@ impl Partition {
         }
     }
 
-    /// Returns the first evicted record whose timestamp is not before `timestamp`.
+    /// Returns the first evicted record from an offset on whose timestamp is not before
+    /// `timestamp`.
     pub(crate) async fn find_evicted(
         &self,
         tiers: &Tiers,
         timestamp: TimestampMs,
+        from: Offset,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
         let key = self.key();
-        let found = self.search_objects(tiers, timestamp).await;
+        let found = self.search_objects(tiers, timestamp, from).await;
         found.map_err(|error| ReadError::Bucket { key, error })
     }
 
@@ -58,11 +60,11 @@ impl Partition {
         let (mut timestamp, mut newest) = (known.unwrap_or(TimestampMs::NONE), None);
         let limit = tiers.remote.objects().first().map(|it| it.max_timestamp);
         if let Some(limit) = limit.filter(|it| *it > timestamp)
-            && let Some(found) = self.find_evicted(tiers, limit).await?
+            && let Some(found) = self.find_evicted(tiers, limit, tiers.log_start).await?
         {
             return Ok(Some(found));
         }
-        while let Some(found) = self.find_evicted(tiers, timestamp).await? {
+        while let Some(found) = self.find_evicted(tiers, timestamp, tiers.log_start).await? {
             newest = Some(found);
             match found.timestamp.get().checked_add(1) {
                 Some(later) => timestamp = TimestampMs::new(later),
@@ -76,9 +78,10 @@ impl Partition {
         &self,
         tiers: &Tiers,
         timestamp: TimestampMs,
+        from: Offset,
     ) -> Result<Option<TimestampedOffset>, BucketError> {
-        let wanted = tiers.log_start..tiers.local_start;
-        let objects = tiers.remote.objects().iter();
+        let wanted = from..tiers.local_start;
+        let objects = tiers.remote.objects_from(from).iter();
         let evicted = objects.take_while(|it| !wanted.is_empty() && it.base < wanted.end);
         for object in evicted.filter(|it| it.max_timestamp >= timestamp) {
             let reader = ObjectReader::new(self, &tiers.remote)?;

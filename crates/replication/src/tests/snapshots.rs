@@ -34,6 +34,7 @@ async fn snapshot_without_copied_log_is_rejected() {
         segments: Vec::new(),
         producers: bytes::Bytes::new(),
         base_producer_snapshot: bytes::Bytes::new(),
+        recollection: bytes::Bytes::new(),
         remote: Default::default(),
     };
     let snapshot = SnapshotContents {

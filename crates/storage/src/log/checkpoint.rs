@@ -202,6 +202,7 @@ impl Inner {
             compacted_to: core.compacted_to,
             base_producer_snapshot: core.base_producer_snapshot.clone(),
             remote: Arc::clone(&core.remote),
+            recollection: core.stored_recollection(),
             set_aside: None,
         }
     }

@@ -23,8 +23,10 @@ use super::{
     marker_index::MAX_INDEXED_MARKERS,
     producers::ProducerTable,
     raft_metadata::{MAX_SEGMENT_CONTROLS, RaftMetadata},
+    recollection::Recollection,
     segment::{Segment, SegmentError, segment_path},
     stamped::StampedBatch,
+    time_spans::TimeSpans,
     types::{Control, ControlKind},
 };
 use crate::io::{Disk, DiskFile, OpenMode};
@@ -88,6 +90,7 @@ pub(super) struct LogCore {
     /// The offset up to which the log is compacted. Of the records below it, only the newest one of
     /// each key remains.
     pub(super) compacted_to: Offset,
+    pub(super) recollection: Recollection,
     /// The number of times that another replica's log has replaced this one.
     pub(super) install_count: u64,
     /// The highest generation that was used in a file name since the node started.
@@ -146,6 +149,7 @@ impl LogCore {
             producers: ProducerTable::default(),
             base_producer_snapshot: Bytes::new(),
             compacted_to: Offset::ZERO,
+            recollection: Recollection::default(),
             install_count: 0,
             newest_generation: 0,
             is_replaying: false,
@@ -259,6 +263,10 @@ impl LogCore {
         self.producers
             .record_batch(header, marker, header.base_offset, now);
         self.end_offset = header.next_offset();
+        if let Some(times) = batch.known_timestamps() {
+            let offsets = header.base_offset..self.end_offset;
+            self.recollection.spans.add_newest(offsets, times);
+        }
         self.record_entry(id);
         self.assert_positions();
         let Some(active) = &mut self.active else {
@@ -406,6 +414,7 @@ impl LogCore {
                 producers: None,
             }));
             self.end_offset = end;
+            self.recollection.spans.keep(Offset::ZERO..end);
         }
         Arc::make_mut(&mut self.raft).truncate_from(next_index_after(last));
         self.last = last.or(self.last_purged);
@@ -435,6 +444,7 @@ impl LogCore {
             self.base_producer_snapshot = Bytes::new();
             self.start_offset = next_offset;
             self.end_offset = next_offset;
+            self.recollection.spans = TimeSpans::default();
             self.compacted_to = Offset::ZERO;
             if let Some((id, bytes)) = membership {
                 self.push_control(*id, Control::copied(ControlKind::Membership, bytes));
@@ -480,6 +490,7 @@ impl LogCore {
         self.active = None;
         self.install_count += 1;
         self.adopt_remote(&manifest.remote);
+        self.recollection.adopt(manifest.recollection());
         self.compacted_to = Offset::ZERO;
         self.start_offset = manifest.start_offset;
         self.end_offset = manifest.end_offset;

@@ -146,7 +146,7 @@ fn newest_record(
 
 /// Returns the greatest timestamp of the records from `start` up to `up_to`. `from` is the position
 /// of the first batch to read.
-fn max_timestamp_from(
+pub(super) fn max_timestamp_from(
     segment: &Segment,
     from: Position,
     start: Offset,

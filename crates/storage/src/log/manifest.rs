@@ -21,6 +21,7 @@ use quipu_remote::RemoteLog;
 
 use super::{
     PartitionLog, ReadError,
+    recollection::Recollection,
     segment::Segment,
     state::{get_bytes, get_log_id, put_bytes, put_log_id},
 };
@@ -65,6 +66,9 @@ pub struct Manifest {
     /// The newest list of objects. It can include entries after `last`, because the segments may
     /// have been evicted after them.
     pub remote: Arc<RemoteLog>,
+    /// What the log remembers about removed records and the order of its timestamps, or nothing. It
+    /// travels beside the encoded manifest, where release 0.6 ignores it.
+    pub recollection: Bytes,
 }
 
 /// The error of decoding an invalid manifest.
@@ -135,6 +139,7 @@ impl Manifest {
             producers: Bytes::new(),
             base_producer_snapshot: Bytes::new(),
             remote: Arc::default(),
+            recollection: Bytes::new(),
         };
         for _ in 0..bytes.try_get_u32_le()? {
             let term = Term::new(bytes.try_get_u64_le()?);
@@ -165,6 +170,14 @@ impl Manifest {
             manifest.remote = Arc::new(remote);
         }
         Ok(Some(manifest))
+    }
+
+    pub(super) fn recollection(&self) -> Recollection {
+        let sealed = self.segments.iter().rfind(|it| it.checksum.is_some());
+        let rewritten_before = sealed.map_or(self.start_offset, |it| it.next_offset);
+        let mut recollection = Recollection::decode(&self.recollection, rewritten_before);
+        recollection.spans.keep(Offset::ZERO..self.end_offset);
+        recollection
     }
 
     pub(super) fn is_consistent(&self) -> bool {
@@ -201,7 +214,7 @@ impl PartitionLog {
     /// Returns an error if the log does not contain this entry or offset, or is damaged.
     pub fn manifest(&self, last: LogId, end: Offset) -> Result<Manifest, ReadError> {
         self.check_undamaged()?;
-        let (start, remote, producer_snapshots, segments, mut terms) = {
+        let (start, remote, recollection, producer_snapshots, segments, mut terms) = {
             let inner = self.inner.lock();
             let core = &inner.core;
             let reaches = core.last.is_some_and(|here| last.index <= here.index);
@@ -213,6 +226,7 @@ impl PartitionLog {
             (
                 core.copied_start().min(end),
                 Arc::clone(&core.remote),
+                core.recollection.encode(),
                 core.producer_snapshots(),
                 segments,
                 terms,
@@ -243,6 +257,7 @@ impl PartitionLog {
             producers: known(end)?,
             base_producer_snapshot: known(base)?,
             remote,
+            recollection,
         })
     }
 
@@ -259,6 +274,7 @@ impl PartitionLog {
             producers: Bytes::new(),
             base_producer_snapshot: Bytes::new(),
             remote,
+            recollection: self.inner.lock().core.recollection.encode(),
         })
     }
 

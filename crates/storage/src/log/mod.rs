@@ -33,6 +33,8 @@ mod raft_metadata;
 mod read;
 mod read_tail;
 mod readers;
+mod recollect;
+mod recollection;
 mod recover;
 mod reference;
 mod remote;
@@ -56,6 +58,7 @@ mod state;
 mod summarize;
 mod summary;
 mod tail;
+mod time_spans;
 mod transactions;
 mod transfer;
 mod truncation;
@@ -100,10 +103,12 @@ pub use self::{
     eviction::DiskPressure,
     manifest::{InvalidManifest, Manifest, ManifestSegment},
     producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS},
+    recollection::{GoneTimes, Tombstones},
     remote::Tiers,
     repair::DamagedLog,
     reservation::Reservation,
     segment_repair::SegmentRepair,
+    time_spans::TimeEnd,
     transfer::{LogTransfer, LogTransferError},
     types::{
         AbortedTransaction, Control, ControlKind, EntryInfo, EntryKind, LogEntry, LogState,

@@ -202,7 +202,9 @@ impl LogCore {
         }
         self.base_producer_snapshot = base_producer_snapshot.1.encode().into();
         let gone = self.closed.partition_point(|c| c.segment.base < base);
-        self.closed.drain(..gone).map(|c| c.segment).collect()
+        let removed: Vec<_> = self.closed.drain(..gone).map(|c| c.segment).collect();
+        self.note_trimmed(&removed);
+        removed
     }
 
     pub(super) fn set_producers(&mut self, rebuilt: RebuiltProducers) {

@@ -100,17 +100,26 @@ impl PartitionLog {
         timestamp: TimestampMs,
         up_to: Offset,
     ) -> Result<Option<TimestampedOffset>, ReadError> {
+        let start = self.inner.lock().core.start_offset;
+        self.find_time(timestamp, start..up_to)
+    }
+
+    /// Like [`Self::offset_for_timestamp`], among some offsets. It also finds deleted records whose
+    /// segment still exists.
+    ///
+    /// # Errors
+    /// Returns an error if the log is damaged or cannot be read.
+    pub fn find_time(
+        &self,
+        timestamp: TimestampMs,
+        offsets: Range<Offset>,
+    ) -> Result<Option<TimestampedOffset>, ReadError> {
         self.check_undamaged()?;
-        let (start, segments) = {
-            let inner = self.inner.lock();
-            (
-                inner.core.start_offset,
-                inner.core.segments().cloned().collect::<Vec<_>>(),
-            )
-        };
+        let (start, up_to) = (offsets.start, offsets.end);
+        let segments: Vec<_> = self.inner.lock().core.segments().cloned().collect();
         for segment in segments
             .iter()
-            .filter(|segment| segment.max_timestamp() >= timestamp)
+            .filter(|it| it.max_timestamp() >= timestamp && it.next_offset() > start)
         {
             self.prepare_index(segment);
             let found = find_timestamp(segment, timestamp, start, up_to);
@@ -441,7 +450,7 @@ pub(super) fn find_timestamp(
     up_to: Offset,
 ) -> Result<Option<TimestampedOffset>, SegmentError> {
     let from = segment
-        .search_from(|entry| entry.max_timestamp_before < timestamp)?
+        .search_from(|entry| entry.max_timestamp_before < timestamp || entry.offset <= start)?
         .position;
     let mut scan = BatchScanner::new(segment, from);
     while let Some((header, position)) = scan.next_header()? {

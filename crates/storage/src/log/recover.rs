@@ -132,6 +132,7 @@ impl RecoveringLog {
         core.vote = state.vote;
         core.min_vote_index = state.min_vote_index;
         core.compacted_to = state.compacted_to;
+        core.recollection = state.recollection();
         core.load_remote(state.remote);
         core.base_producer_snapshot = state.base_producer_snapshot;
         let mut raft = RaftMetadata::from_parts(state.terms, state.controls);

@@ -51,7 +51,11 @@ impl LogCore {
                 && self.remote.is_used()
                 && let Ok(before) = control.bytes[..].try_into().map(u64::from_be_bytes)
             {
-                Arc::make_mut(&mut self.remote).apply_trim(*index, Offset::new(before));
+                let (before, objects) = (Offset::new(before), self.remote.objects().iter());
+                for gone in objects.take_while(|it| it.next <= before) {
+                    (self.recollection).note_deleted(gone.next, gone.max_timestamp);
+                }
+                Arc::make_mut(&mut self.remote).apply_trim(*index, before);
             }
         }
     }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use quipu_model::Offset;
 
 use super::{
-    Inner, PartitionLog, compact::CompactionError, core::ClosedSegment, segment::Segment,
-    state::CompactionInfo, truncation::files_of,
+    Inner, PartitionLog, compact::CompactionError, core::ClosedSegment,
+    recollection::RemovedTombstone, segment::Segment, state::CompactionInfo, truncation::files_of,
 };
 
 /// Checks that a compaction may still change the log.
@@ -31,6 +31,7 @@ impl PartitionLog {
         install_count: u64,
         members: &[Arc<Segment>],
         segment: Arc<Segment>,
+        removed: Option<RemovedTombstone>,
     ) -> Result<(), CompactionError> {
         let mut inner = self.inner.lock();
         check_not_reinstalled(&inner, install_count)?;
@@ -51,6 +52,9 @@ impl PartitionLog {
             producers: None,
         };
         closed.splice(range, [switched]);
+        if let Some(removed) = removed {
+            inner.core.recollection.note_tombstones(removed);
+        }
         inner.obsolete.extend(files_of(members));
         inner.is_captured = false;
         Ok(())

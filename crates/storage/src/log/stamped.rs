@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quipu_model::{
     LeaderEpoch, Offset, RecordBatch,
-    batch::{BatchHeader, Marker},
+    batch::{BatchHeader, Marker, Timestamps},
 };
 
 #[derive(Clone, Debug)]
@@ -49,6 +49,10 @@ impl StampedBatch {
 
     pub(super) fn len(&self) -> u64 {
         self.batch.bytes().len() as u64
+    }
+
+    pub(super) fn known_timestamps(&self) -> Option<Timestamps> {
+        self.batch.known_timestamps()
     }
 
     pub(super) fn marker(&self) -> Option<Marker> {

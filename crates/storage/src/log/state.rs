@@ -31,6 +31,7 @@ use quipu_model::{
 use quipu_remote::RemoteLog;
 
 use super::{
+    recollection::Recollection,
     segment::segment_path,
     types::{Control, ControlKind},
 };
@@ -87,8 +88,11 @@ impl SegmentState {
 /// log that contain partition states store this number.
 pub(crate) const STATE_FORMAT: u32 = 5;
 
-/// The list of objects is stored as a control entry with this index. A state without a bucket
-/// thus has no field for it.
+/// The list of objects is stored as a control entry with this index. A node without a bucket thus
+/// writes a state that earlier releases can read.
+///
+/// The recollection is a blank entry with the same index, before the list. Release 0.6 overwrites
+/// it with the list, so it forgets what it would not keep up to date.
 const REMOTE_LOG_INDEX: RaftIndex = RaftIndex::new(u64::MAX);
 
 /// The files with the records that follow a state. See [`super::unreplayed`].
@@ -149,6 +153,8 @@ pub(crate) struct PartitionState {
     /// The encoded producer state at the start of the first segment.
     pub(crate) base_producer_snapshot: Bytes,
     pub(crate) remote: Arc<RemoteLog>,
+    /// The encoded [`Recollection`], or nothing.
+    pub(crate) recollection: Bytes,
     pub(crate) set_aside: Option<SetAside>,
 }
 
@@ -167,6 +173,13 @@ impl EncodedState {
 }
 
 impl PartitionState {
+    pub(super) fn recollection(&self) -> Recollection {
+        let rewritten = self.segments.iter().rfind(|it| it.may_have_gaps());
+        let evicted = Some(self.start_offset).filter(|_| self.remote.is_used());
+        let before = rewritten.map(|it| it.next_offset).or(evicted);
+        Recollection::decode(&self.recollection, before.unwrap_or_default())
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.encode_body(out);
         out.put_slice(&self.base_producer_snapshot);
@@ -207,13 +220,18 @@ impl PartitionState {
             out.put_u64_le(term.get());
             out.put_u64_le(first.get());
         }
-        let remote = self.remote.is_used().then(|| Control {
+        let recollection = (!self.recollection.is_empty()).then(|| Control {
+            kind: ControlKind::Blank,
+            bytes: self.recollection.clone(),
+        });
+        let remote = (self.remote.is_used() || recollection.is_some()).then(|| Control {
             kind: ControlKind::Remote,
             bytes: self.remote.encode(),
         });
-        let remote = remote.iter().map(|control| (&REMOTE_LOG_INDEX, control));
-        out.put_u32_le((self.controls.len() + remote.len()) as u32);
-        for (index, control) in self.controls.iter().chain(remote) {
+        let extra = recollection.iter().chain(&remote);
+        let extra = extra.map(|control| (&REMOTE_LOG_INDEX, control));
+        out.put_u32_le((self.controls.len() + extra.clone().count()) as u32);
+        for (index, control) in self.controls.iter().chain(extra) {
             out.put_u64_le(index.get());
             out.put_u8(control.kind as u8);
             put_bytes(out, &control.bytes);
@@ -280,13 +298,12 @@ impl PartitionState {
         for _ in 0..bytes.try_get_u32_le()? {
             let index = RaftIndex::new(bytes.try_get_u64_le()?);
             let kind = ControlKind::from_number(bytes.try_get_u8()?).unwrap_or(ControlKind::Blank);
-            state.controls.insert(
-                index,
-                Control {
-                    kind,
-                    bytes: get_bytes(bytes)?,
-                },
-            );
+            let bytes = get_bytes(bytes)?;
+            if index == REMOTE_LOG_INDEX && kind == ControlKind::Blank {
+                state.recollection = bytes;
+            } else {
+                state.controls.insert(index, Control { kind, bytes });
+            }
         }
         if let Some(Control { bytes, .. }) = state.controls.remove(&REMOTE_LOG_INDEX) {
             let invalid = |_| TryGetError {

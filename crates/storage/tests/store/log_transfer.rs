@@ -89,7 +89,8 @@ fn transferred_log_is_complete_and_writable() {
     let (_source_store, from) = source();
     let disk = FaultyDisk::new(2);
     let (store, log) = lagging_log(&disk, &from);
-    let manifest = Manifest::decode(full_manifest(&from).encode()).unwrap();
+    let mut manifest = Manifest::decode(full_manifest(&from).encode()).unwrap();
+    manifest.recollection = full_manifest(&from).recollection;
     assert_eq!(manifest, full_manifest(&from));
     let mut incoming = LogTransfer::open(Arc::clone(&log), manifest).unwrap();
     copy(&from, &mut incoming, usize::MAX).unwrap();

@@ -263,6 +263,7 @@ fn to_snapshot(request: SnapshotRequest) -> v1::Snapshot {
         members: request.members,
         next_offset: request.next_offset.get(),
         manifest: request.manifest,
+        recollection: request.recollection,
     }
 }
 
@@ -274,6 +275,7 @@ fn from_snapshot(snapshot: v1::Snapshot) -> Result<SnapshotRequest, InvalidMessa
         members: snapshot.members,
         next_offset: Offset::new(snapshot.next_offset),
         manifest: snapshot.manifest,
+        recollection: snapshot.recollection,
     })
 }
 

@@ -8,7 +8,7 @@ use quipu_model::{
 };
 
 use super::{markers::NeededMarkers, offset_map::OffsetMap};
-use crate::log::producers::ProducerTable;
+use crate::log::{producers::ProducerTable, recollection::RemovedTombstone};
 
 /// The rules for the batches of one segment.
 pub(super) struct BatchFilter<'a> {
@@ -39,13 +39,23 @@ pub(super) enum FilteredBatch {
     Removed,
 }
 
+/// What becomes of a record.
+enum Fate {
+    Retained,
+    /// A later record has its key.
+    Replaced,
+    /// It is a tombstone, and the last record of its key.
+    Expired,
+}
+
 impl BatchFilter<'_> {
     /// Filters the next batch. Also returns the number of remaining tombstones. `markers` may be
-    /// `None` until the first transactional batch.
+    /// `None` until the first transactional batch. `removed` follows the expired tombstones.
     pub(super) fn apply(
         &self,
         batch: RecordBatch,
         markers: Option<&mut NeededMarkers>,
+        removed: &mut Option<RemovedTombstone>,
     ) -> Result<(FilteredBatch, u64), BatchError> {
         let header = batch.header();
         let marker = Marker::parse(header, batch.bytes());
@@ -60,7 +70,7 @@ impl BatchFilter<'_> {
                 (false, true) => (FilteredBatch::Removed, 0),
             });
         }
-        let (filtered, tombstones) = self.filter_records(batch, needed)?;
+        let (filtered, tombstones) = self.filter_records(batch, needed, removed)?;
         if let Some(markers) = markers
             && let FilteredBatch::Unchanged(batch) | FilteredBatch::Shrunk(batch) = &filtered
         {
@@ -74,6 +84,7 @@ impl BatchFilter<'_> {
         &self,
         batch: RecordBatch,
         needed: bool,
+        removed: &mut Option<RemovedTombstone>,
     ) -> Result<(FilteredBatch, u64), BatchError> {
         let header = batch.header();
         if header.record_count == 0 {
@@ -85,7 +96,15 @@ impl BatchFilter<'_> {
         }
         let retained = match self.aborted.binary_search(&header.base_offset) {
             Ok(_) => RetainResult::None,
-            Err(_) => batch.retain(|record| self.is_retained(record))?,
+            Err(_) => batch.retain(|record| match self.fate(record) {
+                Fate::Retained => true,
+                Fate::Replaced => false,
+                Fate::Expired => {
+                    let (offset, newest) = (record.offset, header.max_timestamp);
+                    *removed = Some(RemovedTombstone { offset, newest }.after(*removed));
+                    false
+                }
+            })?,
         };
         Ok(match retained {
             RetainResult::All(kept) => (FilteredBatch::Unchanged(batch), kept.tombstones.into()),
@@ -97,17 +116,18 @@ impl BatchFilter<'_> {
         })
     }
 
-    fn is_retained(&self, record: RecordView<'_>) -> bool {
+    fn fate(&self, record: RecordView<'_>) -> Fate {
         // A record without a key was written before the topic was compacted. It is always kept.
-        let Some(key) = record.key else { return true };
-        if record.offset >= self.offset_map_end {
-            return true;
+        let Some(key) = record.key.filter(|_| record.offset < self.offset_map_end) else {
+            return Fate::Retained;
+        };
+        if self.offset_map.newest(key) > Some(record.offset) {
+            Fate::Replaced
+        } else if record.is_tombstone && self.tombstones_expired {
+            Fate::Expired
+        } else {
+            Fate::Retained
         }
-        let newest = self.offset_map.newest(key);
-        if newest.is_some_and(|newest| newest > record.offset) {
-            return false;
-        }
-        !(record.is_tombstone && self.tombstones_expired)
     }
 }
 

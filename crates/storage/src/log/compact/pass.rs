@@ -19,8 +19,9 @@ use crate::{
     io::{is_disk_full, read_file},
     log::{
         PartitionLog, ProducerTable, marker_index::MAX_INDEXED_MARKERS,
-        producer_snapshots::load_producer_snapshot, producers::needs_marker, segment::Segment,
-        state::CompactionInfo, transactions::MarkerLookup,
+        producer_snapshots::load_producer_snapshot, producers::needs_marker,
+        recollection::RemovedTombstone, segment::Segment, state::CompactionInfo,
+        transactions::MarkerLookup,
     },
 };
 
@@ -72,6 +73,7 @@ struct MergeGroup {
     /// removed, because a segment that loses no record is kept.
     writer: Option<SegmentWriter>,
     tombstones: u64,
+    removed: Option<RemovedTombstone>,
     /// The transaction markers that must remain. The pass creates this value only at the first
     /// transactional batch, because creating it reads a file.
     markers: Option<NeededMarkers>,
@@ -446,7 +448,7 @@ impl CompactionPass {
                 segment.set_compacted(compacted);
                 segment.set_scrubbed_at(self.log.context.clock.monotonic());
                 self.log
-                    .replace_segments(self.plan.install_count, members, Arc::clone(&segment))
+                    .replace_segments(self.plan.install_count, members, Arc::clone(&segment), group.removed)
                     .map(|()| segment)
             });
         let segment = finished.inspect_err(|_| self.log.context.remove_files_now(&files))?;
@@ -492,6 +494,7 @@ impl MergeGroup {
             writer: None,
             markers: None,
             tombstones: 0,
+            removed: None,
         }
     }
 
@@ -505,7 +508,7 @@ impl MergeGroup {
         (segment, index_interval): (&Segment, u32),
     ) -> Result<bool, CompactionError> {
         for batch in batches {
-            let applied = filter.apply(batch, self.markers.as_mut());
+            let applied = filter.apply(batch, self.markers.as_mut(), &mut self.removed);
             let (filtered, tombstones) = applied.map_err(|error| {
                 CompactionError::Unreadable(batch_io_error(&segment.path, &error))
             })?;

@@ -7,6 +7,7 @@ mod harness;
 mod interruptions;
 mod manual_compactor;
 mod property;
+mod recollection;
 mod repair;
 mod transactions;
 mod uploads;
