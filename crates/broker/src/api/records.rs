@@ -6,13 +6,14 @@ use futures::future::BoxFuture;
 use quipu_coordinator::transaction::TransactionVersion;
 use quipu_metadata::{BrokerError, Topic, Traffic};
 use quipu_model::{
-    Isolation, LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, ProducerId, TopicId,
-    TransactionalId,
+    Baseline, Isolation, LeaderEpoch, NodeId, Offset, PartitionId, PartitionKey, ProducerId,
+    TopicId, TransactionalId,
     acl::{Operation, ResourceType},
 };
 use quipu_node::{
     ClientMemory, EpochEnd, Fetch, Fetched, ListedOffset, MemoryPermit, OffsetQuery,
-    PartitionReader, PollLimits, Prepared, Produce, QuotaClient, Ticket, Work,
+    PartitionReader, PollLimits, Prepared, Produce, QuotaClient, RangeBound, RangeQuery, Ticket,
+    Work,
 };
 
 use super::{
@@ -159,17 +160,19 @@ impl<'a> RecordCalls<'a> {
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
     pub fn fetch(self, request: Fetch<'a>) -> BoxFuture<'a, Result<Fetched, BrokerError>> {
-        self.fetch_with_id(request, None)
+        self.fetch_checked(request, None, None)
     }
 
     /// Like [`Self::fetch`].
     ///
     /// # Errors
-    /// Also returns an error if an id is given and the topic has another one.
-    pub fn fetch_with_id(
+    /// Also returns an error if an id is given and the topic has another one, or if a baseline is
+    /// given and does not accept a loss.
+    pub fn fetch_checked(
         self,
         request: Fetch<'a>,
         topic_id: Option<TopicId>,
+        baseline: Option<Baseline>,
     ) -> BoxFuture<'a, Result<Fetched, BrokerError>> {
         Box::pin(async move {
             let services = self
@@ -178,7 +181,7 @@ impl<'a> RecordCalls<'a> {
             let (topic, may_wait) = (request.topic, !request.max_wait.is_zero());
             let fetched = services
                 .fetcher
-                .fetch(request, topic_id, &self.session.reader())
+                .fetch(request, topic_id, baseline, &self.session.reader())
                 .await?;
             if may_wait {
                 self.session
@@ -191,7 +194,7 @@ impl<'a> RecordCalls<'a> {
     /// Streams a partition from an offset on, up to `end` if it is given. A message has at most
     /// the request's `max_bytes`, or one batch. The stream charges each message to the client's
     /// quota. It skips markers and, with [`Isolation::ReadCommitted`], aborted batches, so a
-    /// message can be empty.
+    /// message can be empty. See [`PartitionReader::checked`] for the baseline.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition. If the offset is out of range,
@@ -199,13 +202,16 @@ impl<'a> RecordCalls<'a> {
     pub fn fetch_stream(
         self,
         request: &Fetch<'_>,
+        baseline: Option<Baseline>,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
         let (reader, services) = (self.open(request, None)?, self.session.unrestricted());
         Ok(FetchStream {
-            stream: services
-                .fetcher
-                .fetch_stream(self.session.quota_client(), reader, end)?,
+            stream: services.fetcher.fetch_stream(
+                self.session.quota_client(),
+                reader.checked(baseline),
+                end,
+            )?,
             grant: self.session.grant(&[(ResourceType::Topic, request.topic)]),
             traffic: self.session.traffic(),
         })
@@ -277,6 +283,26 @@ impl<'a> RecordCalls<'a> {
                 .node
                 .list_offset(topic, partition, query, isolation)
                 .await
+        })
+    }
+
+    /// Like [`Self::list_offset`], for the start or the end of a read.
+    ///
+    /// # Errors
+    /// Also returns an error if the query refuses a range that lacks records.
+    pub fn range_bound(
+        self,
+        topic: &'a str,
+        partition: PartitionId,
+        query: RangeQuery,
+        isolation: Isolation,
+    ) -> BoxFuture<'a, Result<RangeBound, BrokerError>> {
+        Box::pin(async move {
+            let services = self
+                .session
+                .authorize(Operation::Describe, Resource::Topic(topic))?;
+            let node = &services.node;
+            node.range_bound(topic, partition, query, isolation).await
         })
     }
 

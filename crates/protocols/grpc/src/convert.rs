@@ -5,14 +5,14 @@ use std::{collections::HashMap, time::Duration};
 use quipu_broker::{
     BrokerError, Reason,
     api::{
-        Appended, ClusterHealth, Fetched, ListedOffset, Listener, NodeDescription, NodeLoad,
-        OffsetQuery, PartitionDescription, PlannedMove, Resource, Session, Topic,
-        TransactionVersion, TransactionalProducer,
+        Appended, ClusterHealth, Fetched, Listener, NodeDescription, NodeLoad, OffsetQuery,
+        PartitionDescription, PlannedMove, RangeBound, Resource, Session, Topic,
+        TransactionVersion, TransactionalProducer, encode_baseline, encode_gaps,
     },
 };
 use quipu_model::{
-    Isolation, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TopicId, TransactionalId,
-    acl::Operation,
+    Isolation, Offset, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TopicId,
+    TransactionalId, acl::Operation,
 };
 use quipu_proto::v1;
 
@@ -108,13 +108,18 @@ pub(crate) fn fetch_response(fetched: Fetched, throttle: Duration) -> v1::FetchR
         next_offset: Some(fetched.next_offset.get()),
         last_stable_offset: Some(fetched.last_stable_offset.get()),
         throttle_time_ms: throttle_ms(throttle),
+        baseline: fetched.baseline.map(encode_baseline),
+        gaps: encode_gaps(&fetched.gaps, fetched.log_start),
     }
 }
 
-pub(crate) fn list_offsets_response(listed: ListedOffset) -> v1::ListOffsetsResponse {
+pub(crate) fn list_offsets_response(bound: RangeBound) -> v1::ListOffsetsResponse {
     v1::ListOffsetsResponse {
-        offset: listed.offset.get(),
-        timestamp_ms: listed.timestamp.map(|timestamp| timestamp.get()),
+        offset: bound.listed.offset.get(),
+        timestamp_ms: bound.listed.timestamp.map(|timestamp| timestamp.get()),
+        baseline: Some(encode_baseline(bound.baseline)),
+        gaps: encode_gaps(&bound.gaps, Offset::ZERO),
+        unfinished: bound.is_unfinished,
     }
 }
 

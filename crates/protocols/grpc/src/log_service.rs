@@ -5,9 +5,12 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use quipu_broker::{
     BrokerError,
-    api::{Fetch, FetchStream, Fetched, Listener, Resource, Session},
+    api::{
+        Fetch, FetchStream, Fetched, Listener, RangeQuery, Resource, Session, decode_baseline,
+        encode_baseline,
+    },
 };
-use quipu_model::{Offset, PartitionId, acl::Operation};
+use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
 use quipu_proto::v1::{
     FetchRecordsResponse, FetchRequest, FetchResponse, FetchStreamRequest, InitProducerIdRequest,
     InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest,
@@ -74,9 +77,11 @@ impl Log for LogService {
             max_wait: Duration::ZERO,
             rack: &request.rack,
         };
-        let stream = session
-            .records()
-            .fetch_stream(&fetch, request.end_offset.map(Offset::new))?;
+        let stream = session.records().fetch_stream(
+            &fetch,
+            request.baseline.map(decode_baseline),
+            request.end_offset.map(Offset::new),
+        )?;
         // A header arrives even if the stream never has a message.
         let topic_id = stream.topic_id().to_string().try_into();
         let topic_id = topic_id.map_err(|_| Status::internal("the topic id is no valid header"))?;
@@ -121,6 +126,7 @@ impl Log for LogService {
             last_stable_offset: fetched.last_stable_offset.get(),
             log_start_offset: fetched.log_start.get(),
             throttle_time_ms: convert::throttle_ms(throttle),
+            baseline: fetched.baseline.map(encode_baseline),
         });
         response.extensions_mut().insert(held);
         Ok(response)
@@ -133,11 +139,15 @@ impl Log for LogService {
         let (session, request) = accept(request)?;
         session.check(Operation::Describe, Resource::Topic(&request.topic))?;
         let isolation = convert::isolation(request.isolation)?;
-        let query = convert::offset_query(request.at, request.allow_stale)?;
+        let query = RangeQuery {
+            query: convert::offset_query(request.at, request.allow_stale)?,
+            refuses_deleted: request.refuse_deleted,
+            before: request.before_timestamp_ms.map(TimestampMs::new),
+        };
         let partition = PartitionId::new(request.partition);
         let listed = session
             .records()
-            .list_offset(&request.topic, partition, query, isolation)
+            .range_bound(&request.topic, partition, query, isolation)
             .await?;
         Ok(Response::new(convert::list_offsets_response(listed)))
     }
@@ -170,7 +180,11 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
     };
     Ok(session
         .records()
-        .fetch_with_id(fetch, convert::topic_id(&request.topic_id)?)
+        .fetch_checked(
+            fetch,
+            convert::topic_id(&request.topic_id)?,
+            request.baseline.map(decode_baseline),
+        )
         .await?
         .or_redirect()?
         .into_visible())

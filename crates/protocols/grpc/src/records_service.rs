@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use quipu_broker::{
-    BrokerError,
+    BrokerError, Reason,
     api::{Fetch, GroupId, PartitionRead, ReadBatches, ReadFrom, Resource, Traffic, decode_record},
 };
-use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation, batch::Record};
+use quipu_model::{
+    Baseline, Cursor, Offset, PartitionId, TimestampMs, acl::Operation, batch::Record,
+};
 use quipu_proto::v1::{
     AppendRequest, AppendResponse, AppendedRecord, CloseConsumerRequest, CloseConsumerResponse,
     FetchedRecord, OpenConsumerRequest, OpenConsumerResponse, OpenProducerRequest,
@@ -75,23 +77,34 @@ impl Records for RecordsService {
         session.check(Operation::Read, Resource::Topic(&request.topic))?;
         let (records, partition) = (session.records(), PartitionId::new(request.partition));
         let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
+        let start = ReadStart::of(&request)?;
         let read = PartitionRead {
-            from: read_from(request.start),
+            from: start.from,
+            baseline: Some(start.cursor.baseline),
             isolation: convert::isolation(request.isolation)?,
             max_bytes: max_bytes.min(records.max_fetch_bytes()),
             max_wait: Duration::from_millis(request.max_wait_ms.into()),
         };
-        let topic = (
-            request.topic.as_str(),
-            convert::topic_id(&request.topic_id)?,
-        );
-        let (topic, read) = session.plain().read(topic, partition, read).await?;
+        let topic = (request.topic.as_str(), start.cursor.topic_id);
+        let read = session.plain().read(topic, partition, read).await;
+        let (topic, read) = read.map_err(|error| with_advice(error, &request))?;
         let _read = records.take_response_memory(read.batches.len())?;
         let decoded =
             DecodedRecords::new(read.batches, read.offsets, max_bytes, usize::MAX).await?;
         let held = ResponseMemory::from(records.take_response_memory(decoded.bytes)?);
+        let next = Cursor {
+            offset: decoded.next,
+            topic_id: Some(topic.id),
+            baseline: read.baseline,
+            ..start.cursor
+        };
+        let not_before = next.not_before.map(TimestampMs::get);
+        let stored = stored_records(partition, decoded.records);
         let mut response = Response::new(ReadResponse {
-            records: stored_records(partition, decoded.records).collect(),
+            records: stored
+                .filter(|it| not_before.is_none_or(|time| it.timestamp_ms() >= time))
+                .collect(),
+            cursor: next.to_string(),
             next_offset: decoded.next.get(),
             end_offset: read.end.get(),
             topic_id: topic.id.to_string(),
@@ -131,13 +144,16 @@ impl Records for RecordsService {
         for (
             partition,
             ReadBatches {
-                batches, offsets, ..
+                batches,
+                offsets,
+                baseline,
+                ..
             },
         ) in reads
         {
             let (free_bytes, free_records) = (max_bytes - bytes, max_records - records.len());
             let decoded = DecodedRecords::new(batches, offsets, free_bytes, free_records).await?;
-            token.advance(partition, decoded.next);
+            token.advance(partition, Cursor::with_baseline(decoded.next, baseline));
             records.extend(stored_records(partition, decoded.records));
             bytes += decoded.bytes;
             if bytes >= max_bytes || records.len() >= max_records {
@@ -185,13 +201,51 @@ fn records_to_append(
     records.into_iter().map(convert).collect()
 }
 
-fn read_from(start: Option<Start>) -> ReadFrom {
-    match start {
-        None => ReadFrom::NotBefore(Offset::ZERO),
-        Some(Start::Offset(offset)) => ReadFrom::Offset(Offset::new(offset)),
-        Some(Start::TimestampMs(time)) => ReadFrom::Time(TimestampMs::new(time)),
-        Some(Start::Latest(_)) => ReadFrom::Latest,
+/// The start of a `Read`.
+struct ReadStart {
+    from: ReadFrom,
+    /// All that the client knows about its position. The offset counts only in `from`.
+    cursor: Cursor,
+}
+
+impl ReadStart {
+    fn of(request: &ReadRequest) -> Result<Self, BrokerError> {
+        let new = Cursor::with_baseline(Offset::ZERO, Baseline::ANY);
+        let mut cursor = match &request.start {
+            Some(Start::Offset(offset)) => Cursor::at(Offset::new(*offset)),
+            Some(Start::Cursor(text)) => text
+                .parse()
+                .map_err(|error| invalid_request_error(format!("the start is invalid: {error}")))?,
+            Some(Start::TimestampMs(time)) => Cursor {
+                not_before: Some(TimestampMs::new(*time)),
+                ..new
+            },
+            Some(Start::Latest(_)) | None => new,
+        };
+        cursor.topic_id = cursor.topic_id.or(convert::topic_id(&request.topic_id)?);
+        if request.skip_deleted {
+            cursor.baseline = Baseline::ANY;
+        }
+        let from = match (&request.start, request.skip_deleted) {
+            (Some(Start::Latest(_)), _) => ReadFrom::Latest,
+            (Some(Start::TimestampMs(time)), true) => ReadFrom::Time(TimestampMs::new(*time)),
+            (Some(Start::TimestampMs(time)), false) => ReadFrom::WholeTime(TimestampMs::new(*time)),
+            (None, _) | (_, true) => ReadFrom::NotBefore(cursor.offset),
+            (Some(Start::Offset(_) | Start::Cursor(_)), false) => ReadFrom::Offset(cursor.offset),
+        };
+        Ok(Self { from, cursor })
     }
+}
+
+/// Adds the way to continue to the error of a `Read` that has missed records.
+fn with_advice(mut error: BrokerError, request: &ReadRequest) -> BrokerError {
+    if error.reason == Reason::OffsetOutOfRange && !request.skip_deleted {
+        if matches!(request.start, Some(Start::Offset(_))) {
+            error.message += "; pass the cursor of each response instead of its next_offset";
+        }
+        error.message += "; to pass over what is lost, set skip_deleted";
+    }
+    error
 }
 
 fn stored_records(

@@ -1,6 +1,7 @@
 //! Reads partitions for consumers. A [`PartitionReader`] reads one partition, and knows when to
 //! read again. The long poll and the stream are built on it.
 
+pub(crate) mod losses;
 mod poll;
 mod reader;
 mod stream;
@@ -9,7 +10,7 @@ use std::{ops::RangeInclusive, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, NodeAddress, Reason};
-use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId};
+use quipu_model::{Baseline, Isolation, LeaderEpoch, Offset, OffsetGaps, PartitionId, TopicId};
 use quipu_storage::{AbortedTransaction, ReadBatches};
 
 pub use self::{poll::PollLimits, reader::PartitionReader, stream::FetchStream};
@@ -82,6 +83,10 @@ pub struct Fetched {
     /// each time it wakes, and a client that knows an earlier one has missed nothing.
     pub leader_epochs: RangeInclusive<LeaderEpoch>,
     pub stop: ReadStop,
+    /// The baseline for the next fetch, if this one had one.
+    pub baseline: Option<Baseline>,
+    /// The gaps of the partition, if the fetch had a baseline.
+    pub gaps: OffsetGaps,
     has_transactions: bool,
 }
 
@@ -102,6 +107,16 @@ impl Fetched {
             (self.batches, self.aborted) = (Bytes::new(), Vec::new());
             (self.next_offset, self.stop) = (reader.offset, ReadStop::Limit);
         }
+    }
+
+    /// Keeps the batches that start before `end`.
+    fn truncate(&mut self, end: Offset) {
+        let all = ReadBatches {
+            bytes: std::mem::take(&mut self.batches),
+            ..ReadBatches::empty(self.next_offset)
+        };
+        let kept = stream::truncate_batches(all, end);
+        (self.batches, self.next_offset) = (kept.bytes, kept.next_offset);
     }
 
     /// Turns the reference to a nearer replica into an error, for protocols without a field for it.
@@ -146,7 +161,8 @@ pub struct Fetcher {
 
 impl Fetcher {
     /// Returns batches from an offset on, as soon as there are enough bytes, more records follow
-    /// them, or the wait time has passed. The topic must have the id, if one is given.
+    /// them, or the wait time has passed. The topic must have the id, if one is given. See
+    /// [`PartitionReader::checked`] for the baseline.
     ///
     /// # Errors
     /// Returns an error if this node does not serve the partition or the offset is out of range.
@@ -154,9 +170,10 @@ impl Fetcher {
         &self,
         request: Fetch<'_>,
         topic_id: Option<TopicId>,
+        baseline: Option<Baseline>,
         client: &Reader,
     ) -> Result<Fetched, BrokerError> {
-        let reader = self.open(&request, topic_id, client)?;
+        let reader = self.open(&request, topic_id, client)?.checked(baseline);
         let limits = PollLimits {
             min_bytes: request.min_bytes,
             max_bytes: reader.max_bytes,

@@ -7,6 +7,7 @@
 
 mod catalogs;
 mod coordinators;
+mod earlier_losses;
 mod fetch;
 mod groups;
 mod intake;
@@ -37,7 +38,10 @@ pub use catalogs::{
 pub use coordinators::{
     CoordinatorHandle, Machine, NotificationHandler, Runtime, StandaloneRuntime,
 };
-pub use fetch::{Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop};
+pub use fetch::{
+    Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop,
+    losses::{decode_baseline, encode_baseline, encode_gaps},
+};
 pub use groups::{GroupPartitionPosition, Groups, MemberSession, Position, StandaloneCoordinator};
 pub use intake::{Intake, Ticket, Work};
 pub use isolation::{HiddenBatches, LogEnds, batch_places, read_stored, read_visible};
@@ -49,8 +53,8 @@ pub use metrics::Metrics;
 pub use node::{
     ClusterDescription, Coordinated, EpochEnd, Extent, LeaderCall, ListedOffset, Node,
     NodeDescription, NodeLoad, OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PeerReply,
-    PlannedMove, RebalancePlan, RequestPartition, entries_behind, is_nearly_caught_up,
-    is_transient, plan,
+    PlannedMove, RangeBound, RangeQuery, RebalancePlan, RequestPartition, entries_behind,
+    is_nearly_caught_up, is_transient, plan,
 };
 pub use owners::{Ending, Owner, Owners, StoredBatch};
 pub use partitions::{

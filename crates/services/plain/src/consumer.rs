@@ -10,7 +10,7 @@ use futures::{
 };
 use quipu_coordinator::group::{GroupId, MemberId};
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, PartitionId};
+use quipu_model::{Baseline, Cursor, Isolation, PartitionId, shell_word};
 use quipu_node::{Coordinated, is_transient};
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,7 @@ pub struct ConsumerToken {
     pub member: PollingMember,
     /// The partition that the next poll reads first.
     pub turn: PartitionId,
-    /// Whether to continue at the log start offset if unread records were deleted.
+    /// Whether to continue at the next record that exists if unread ones are lost.
     pub skips_deleted: bool,
 }
 
@@ -41,7 +41,7 @@ pub type Reads = Vec<(PartitionId, ReadBatches)>;
 
 impl ConsumerToken {
     /// Notes that the client receives the records of a partition before `next`.
-    pub fn advance(&mut self, partition: PartitionId, next: Offset) {
+    pub fn advance(&mut self, partition: PartitionId, next: Cursor) {
         self.member.owned.insert(partition, Some(next));
         self.turn = PartitionId::new(partition.get().saturating_add(1));
     }
@@ -53,13 +53,17 @@ impl ConsumerToken {
         max_bytes: usize,
         max_wait: Duration,
     ) -> Read<'a> {
-        let from = match self.member.owned[&partition] {
-            Some(offset) if !self.skips_deleted => ReadFrom::Offset(offset),
-            offset => ReadFrom::NotBefore(offset.unwrap_or_default()),
+        let (from, baseline) = match self.member.owned[&partition] {
+            Some(next) if !self.skips_deleted => (ReadFrom::Offset(next.offset), next.baseline),
+            next => (
+                ReadFrom::NotBefore(next.unwrap_or_default().offset),
+                Baseline::ANY,
+            ),
         };
         let sharing = self.member.owned.len().min(MAX_CONCURRENT_READS);
         let request = PartitionRead {
             from,
+            baseline: Some(baseline),
             isolation: Isolation::ReadCommitted,
             max_bytes: max_bytes.div_ceil(sharing),
             max_wait,
@@ -124,9 +128,11 @@ impl ConsumerToken {
     }
 
     fn out_of_range_error(&self, error: BrokerError) -> BrokerError {
+        let PollingMember { group, topic, .. } = &self.member;
         let message = format!(
-            "group {} cannot continue: {}; reset the group's offsets, or set skip_deleted to pass over deleted records",
-            self.member.group, error.message
+            "group {group} cannot continue: {}; to accept the loss, set skip_deleted, or close the consumers and run `quipu group reset-offsets {} --topic {topic} --shift-by 0`",
+            error.message,
+            shell_word(group.as_str())
         );
         BrokerError { message, ..error }
     }

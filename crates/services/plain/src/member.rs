@@ -15,8 +15,10 @@ use quipu_coordinator::{
     },
 };
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName};
-use quipu_node::{LeaderCall, PeerChannel, PeerReply};
+use quipu_model::{
+    Baseline, Cursor, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
+};
+use quipu_node::{LeaderCall, PeerChannel, PeerReply, decode_baseline, encode_baseline};
 use quipu_proto::peer::v1::{self as wire, records_call::Operation};
 
 use crate::{Plain, peer};
@@ -30,8 +32,8 @@ pub struct PollingMember {
     pub epoch: u64,
     pub topic: TopicName,
     pub topic_id: TopicId,
-    /// The member's partitions, each with the next offset to read if the group has read it.
-    pub owned: BTreeMap<PartitionId, Option<Offset>>,
+    /// The member's partitions, each with the next place to read if the group has read it.
+    pub owned: BTreeMap<PartitionId, Option<Cursor>>,
 }
 
 impl PollingMember {
@@ -151,16 +153,21 @@ impl Step {
     ) -> Result<(), GroupError> {
         let member = &self.member;
         let committed = committed(groups, &member.group, &member.keys());
-        let advanced = member.owned.iter().filter_map(|(partition, offset)| {
-            let (key, offset) = (member.key(*partition), (*offset)?);
+        let advanced = member.owned.iter().filter_map(|(partition, next)| {
+            let (
+                key,
+                Cursor {
+                    offset, baseline, ..
+                },
+            ) = (member.key(*partition), (*next)?);
             let value = CommittedOffset {
                 position: CommittedPosition::At(offset),
                 leader_epoch: None,
-                metadata: "".into(),
+                metadata: baseline.to_commit_metadata(offset, "").into(),
                 // The coordinator sets the time when it stores the offset.
                 committed_at: TimestampMs::NONE,
             };
-            (committed.get(&key) < Some(&offset)).then_some((key, value))
+            (committed.get(&key).map(|it| it.offset) < Some(offset)).then_some((key, value))
         });
         let offsets: Vec<_> = advanced.collect();
         if offsets.is_empty() {
@@ -226,10 +233,13 @@ fn committed(
     groups: &GroupCoordinator,
     group: &GroupId,
     keys: &[PartitionKey],
-) -> BTreeMap<PartitionKey, Offset> {
+) -> BTreeMap<PartitionKey, Cursor> {
     let offsets = groups.fetch(group, Some(keys)).into_iter();
     let offsets = offsets.filter_map(|(key, stored)| match stored.position {
-        CommittedPosition::At(offset) => Some((key, offset)),
+        CommittedPosition::At(offset) => {
+            let baseline = Baseline::from_commit_metadata(&stored.metadata);
+            Some((key, Cursor::with_baseline(offset, baseline)))
+        }
         CommittedPosition::ClientDefined(_) => None,
     });
     offsets.collect()
@@ -238,9 +248,10 @@ fn committed(
 impl From<&PollingMember> for wire::PollingMember {
     fn from(member: &PollingMember) -> Self {
         let owned = member.owned.iter();
-        let owned = owned.map(|(partition, offset)| wire::OwnedPartition {
+        let owned = owned.map(|(partition, next)| wire::OwnedPartition {
             partition: partition.get(),
-            offset: offset.map(Offset::get),
+            offset: next.map(|it| it.offset.get()),
+            baseline: next.map(|it| encode_baseline(it.baseline)),
         });
         Self {
             group: member.group.to_string(),
@@ -258,7 +269,11 @@ impl TryFrom<wire::PollingMember> for PollingMember {
 
     fn try_from(member: wire::PollingMember) -> Result<Self, BrokerError> {
         let owned = member.owned.iter();
-        let owned = owned.map(|it| (PartitionId::new(it.partition), it.offset.map(Offset::new)));
+        let owned = owned.map(|it| {
+            let baseline = decode_baseline(it.baseline.unwrap_or_default());
+            let next = |offset| Cursor::with_baseline(Offset::new(offset), baseline);
+            (PartitionId::new(it.partition), it.offset.map(next))
+        });
         Ok(Self {
             group: GroupId::new(&member.group)?,
             id: MemberId::new(&member.id)?,

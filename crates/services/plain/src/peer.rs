@@ -7,10 +7,6 @@ use quipu_node::{PeerChannel, PeerReply};
 use quipu_proto::peer::v1::{
     RecordsCall, RecordsReply, records_call::Operation, records_client::RecordsClient,
 };
-use tonic::Request;
-
-/// The header with the time at which the token of an append was issued, in milliseconds.
-const ISSUED_AT: &str = "quipu-issued-at-ms";
 
 pub(crate) async fn send(
     key: PartitionKey,
@@ -26,27 +22,23 @@ pub(crate) async fn send_append(
     issued_at: TimestampMs,
     channel: PeerChannel,
 ) -> PeerReply<RecordsReply> {
-    let mut request = request(key, Operation::Append(batch));
-    let time = issued_at.get().into();
-    request.metadata_mut().insert(ISSUED_AT, time);
+    let request = RecordsCall {
+        issued_at_ms: Some(issued_at.get()),
+        ..request(key, Operation::Append(batch))
+    };
     call(request, channel).await
 }
 
-/// A node of 0.6 sends no such time.
-pub(crate) fn issued_at(request: &Request<RecordsCall>) -> Option<TimestampMs> {
-    let text = request.metadata().get(ISSUED_AT)?.to_str().ok()?;
-    text.parse().ok().map(TimestampMs::new)
-}
-
-fn request(key: PartitionKey, operation: Operation) -> Request<RecordsCall> {
-    Request::new(RecordsCall {
+fn request(key: PartitionKey, operation: Operation) -> RecordsCall {
+    RecordsCall {
         topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
         partition: key.partition.get(),
         operation: Some(operation),
-    })
+        issued_at_ms: None,
+    }
 }
 
-async fn call(request: Request<RecordsCall>, channel: PeerChannel) -> PeerReply<RecordsReply> {
+async fn call(request: RecordsCall, channel: PeerChannel) -> PeerReply<RecordsReply> {
     let mut client = RecordsClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut reply = client.call(request).await?.into_inner();
     Ok(reply.error.take().map_or(Ok(reply), |it| Err(it.into())))

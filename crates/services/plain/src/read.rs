@@ -5,8 +5,11 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason, Topic};
-use quipu_model::{Isolation, Offset, PartitionId, PartitionKey, TimestampMs, TopicId};
-use quipu_node::{Fetch, LeaderCall, OffsetQuery, PeerChannel, PeerReply, Reader};
+use quipu_model::{Baseline, Isolation, Offset, PartitionId, PartitionKey, TimestampMs, TopicId};
+use quipu_node::{
+    Fetch, LeaderCall, OffsetQuery, PeerChannel, PeerReply, RangeQuery, Reader, decode_baseline,
+    encode_baseline,
+};
 use quipu_proto::peer::v1::{ReadPartition, read_partition::Start, records_call};
 use tokio::time::Instant;
 
@@ -22,6 +25,8 @@ pub enum ReadFrom {
     NotBefore(Offset),
     /// The first record with this timestamp or a later one, or else the end.
     Time(TimestampMs),
+    /// Like `Time`, but fails if deleted records can have such a timestamp.
+    WholeTime(TimestampMs),
     Latest,
 }
 
@@ -29,6 +34,8 @@ pub enum ReadFrom {
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionRead {
     pub from: ReadFrom,
+    /// `None` if a node of release 0.6 has sent the read. Its client could not keep a baseline.
+    pub baseline: Option<Baseline>,
     pub isolation: Isolation,
     /// The first batch is returned whatever its size.
     pub max_bytes: usize,
@@ -44,8 +51,10 @@ pub struct ReadBatches {
     pub batches: Bytes,
     /// From the offset at which the read started to that for the next read.
     pub offsets: Range<Offset>,
-    /// The offset at which a read with this isolation ends at present.
+    /// The high watermark. Open transactions can keep a reader from it for a while.
     pub end: Offset,
+    /// The baseline for the next read.
+    pub baseline: Baseline,
 }
 
 /// A read for a leader.
@@ -71,9 +80,13 @@ impl<'a> Read<'a> {
             from: match read.start? {
                 Start::Offset(offset) => ReadFrom::Offset(Offset::new(offset)),
                 Start::NotBefore(offset) => ReadFrom::NotBefore(Offset::new(offset)),
+                Start::TimestampMs(time) if read.refuse_deleted => {
+                    ReadFrom::WholeTime(TimestampMs::new(time))
+                }
                 Start::TimestampMs(time) => ReadFrom::Time(TimestampMs::new(time)),
                 Start::Latest(_) => ReadFrom::Latest,
             },
+            baseline: read.baseline.map(decode_baseline),
             isolation: match read.read_uncommitted {
                 true => Isolation::ReadUncommitted,
                 false => Isolation::ReadCommitted,
@@ -89,9 +102,11 @@ impl<'a> Read<'a> {
             start: Some(match self.request.from {
                 ReadFrom::Offset(offset) => Start::Offset(offset.get()),
                 ReadFrom::NotBefore(offset) => Start::NotBefore(offset.get()),
-                ReadFrom::Time(time) => Start::TimestampMs(time.get()),
+                ReadFrom::Time(time) | ReadFrom::WholeTime(time) => Start::TimestampMs(time.get()),
                 ReadFrom::Latest => Start::Latest(true),
             }),
+            baseline: self.request.baseline.map(encode_baseline),
+            refuse_deleted: matches!(self.request.from, ReadFrom::WholeTime(_)),
             read_uncommitted: self.request.isolation == Isolation::ReadUncommitted,
             max_bytes: self.request.max_bytes.min(Fetch::MAX_BYTES) as u32,
             max_wait_ms: self.wait().as_millis() as u32,
@@ -107,10 +122,22 @@ impl<'a> Read<'a> {
         let (isolation, found) = (self.request.isolation, node.find_by_id(key)?);
         let (topic, replica) = (found.topic.topic.name.as_str(), &found.running.partition);
         let list = |query| node.list_offset(topic, key.partition, query, isolation);
+        let mut baseline = self.request.baseline;
         let offset = match self.request.from {
             ReadFrom::Offset(offset) => offset,
             ReadFrom::NotBefore(offset) => offset.max(replica.start_offset()),
             ReadFrom::Time(time) => list(OffsetQuery::At(time)).await?.offset,
+            ReadFrom::WholeTime(time) => {
+                let query = RangeQuery {
+                    query: OffsetQuery::At(time),
+                    refuses_deleted: true,
+                    before: None,
+                };
+                let start = node.range_bound(topic, key.partition, query, isolation);
+                let start = start.await?;
+                baseline = Some(start.baseline);
+                start.listed.offset
+            }
             ReadFrom::Latest => list(OffsetQuery::Latest).await?.offset,
         };
         let fetch = Fetch {
@@ -129,7 +156,9 @@ impl<'a> Read<'a> {
             session: 0,
             client_id: "quipu.v1.Records".into(),
         };
-        let fetched = fetcher.fetch(fetch, Some(key.topic), &reader).await;
+        let fetched = fetcher
+            .fetch(fetch, Some(key.topic), baseline, &reader)
+            .await;
         let is_exact = matches!(self.request.from, ReadFrom::Offset(_));
         if fetched.is_err() && !is_exact && offset < replica.start_offset() {
             let message = format!("the start of partition {key} has just moved: retry shortly");
@@ -138,7 +167,8 @@ impl<'a> Read<'a> {
         let fetched = fetched?.into_visible();
         Ok(ReadBatches {
             offsets: offset..fetched.next_offset,
-            end: fetched.readable_end(isolation),
+            end: fetched.high_watermark,
+            baseline: fetched.baseline.unwrap_or_default(),
             batches: fetched.batches,
         })
     }
@@ -169,6 +199,7 @@ impl LeaderCall for Read<'_> {
             batches: it.batches,
             offsets: Offset::new(it.offset)..Offset::new(it.next_offset),
             end: Offset::new(it.end_offset),
+            baseline: decode_baseline(it.baseline.unwrap_or_default()),
         })))
     }
 }
@@ -201,9 +232,10 @@ impl Plain {
             if read.offsets.end >= read.end && !is_confirmed {
                 let latest = PartitionRead {
                     from: ReadFrom::Latest,
+                    baseline: None,
+                    isolation: Isolation::ReadUncommitted,
                     max_bytes: 1,
                     max_wait: Duration::ZERO,
-                    ..request
                 };
                 read.end = read.end.max(on_leader(latest).await??.offsets.start);
             }

@@ -1,7 +1,7 @@
 //! The gRPC service `quipu.peer.v1.Records`.
 
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{PartitionId, PartitionKey};
+use quipu_model::{PartitionId, PartitionKey, TimestampMs};
 use quipu_node::{LeaderCall, Payload};
 use quipu_proto::peer::v1::{
     RecordsCall, RecordsReply, records_call::Operation, records_server::Records,
@@ -10,12 +10,7 @@ use quipu_replication::Opaque;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Plain,
-    append::append_here,
-    member::SyncMember,
-    peer::{issued_at, topic_id},
-    read::Read,
-    until_stop,
+    Plain, append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop,
 };
 
 /// Performs the operations that other nodes send.
@@ -23,8 +18,8 @@ use crate::{
 pub struct RecordsService(pub Opaque<Plain>);
 
 impl RecordsService {
-    async fn perform(&self, request: Request<RecordsCall>) -> Result<RecordsReply, BrokerError> {
-        let (issued_at, call) = (issued_at(&request), request.into_inner());
+    async fn perform(&self, call: RecordsCall) -> Result<RecordsReply, BrokerError> {
+        let issued_at = call.issued_at_ms.map(TimestampMs::new);
         let plain = &*self.0;
         let key = PartitionKey {
             topic: topic_id(&call.topic_id)?,
@@ -63,7 +58,7 @@ fn unknown_operation_error() -> BrokerError {
 
 impl Records for RecordsService {
     async fn call(&self, request: Request<RecordsCall>) -> Result<Response<RecordsReply>, Status> {
-        let performed = self.perform(request).await;
+        let performed = self.perform(request.into_inner()).await;
         Ok(Response::new(performed.unwrap_or_else(|error| {
             RecordsReply {
                 error: Some(error.into()),

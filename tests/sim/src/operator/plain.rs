@@ -16,7 +16,7 @@ use quipu_broker::{
     api::{GroupId, NewTopic, PartitionRead, ReadFrom, Session},
 };
 use quipu_model::{
-    Isolation, Offset, PartitionId,
+    Baseline, Cursor, Isolation, Offset, PartitionId,
     batch::{Record, split_batches},
 };
 use quipu_storage::io::Clock;
@@ -131,6 +131,7 @@ async fn produce(site: &Site, goes_on: &Cell<bool>) -> Result<Contents, Violatio
 async fn check_end(site: &Site, partition: PartitionId, acknowledged: Offset) -> Check {
     let request = PartitionRead {
         from: ReadFrom::Offset(Offset::new(acknowledged.get().saturating_sub(20))),
+        baseline: Some(Baseline::default()),
         isolation: Isolation::ReadCommitted,
         max_bytes: 1 << 20,
         max_wait: Duration::ZERO,
@@ -163,7 +164,10 @@ async fn consume(site: &Site, has_producers: &Cell<bool>) -> Result<Contents, Vi
                         }
                     }
                 }
-                next.advance(partition, read.offsets.end);
+                next.advance(
+                    partition,
+                    Cursor::with_baseline(read.offsets.end, read.baseline),
+                );
             }
             Ok((next, records))
         };

@@ -4,12 +4,12 @@ use std::{ops::RangeInclusive, pin::pin, sync::Arc};
 
 use futures::FutureExt;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, LeaderEpoch, Offset, TopicId};
+use quipu_model::{Baseline, Isolation, LeaderEpoch, Offset, OffsetGaps, TopicId};
 use quipu_replication::Partition;
 use quipu_storage::{AbortedTransaction, ReadBatches};
 use tokio::time::sleep;
 
-use super::{Fetch, Fetched, Fetcher, ROLE_CHECK_INTERVAL, ReadStop};
+use super::{Fetch, Fetched, Fetcher, ROLE_CHECK_INTERVAL, ReadStop, losses};
 use crate::{
     isolation::{LogEnds, batch_places, read_stored, without_empty_batches},
     node::{Node, ReadRole, RequestPartition},
@@ -22,6 +22,7 @@ pub struct PartitionReader {
     pub(super) node: Arc<Node>,
     pub(super) found: RequestPartition,
     pub(super) offset: Offset,
+    pub(super) baseline: Option<Baseline>,
     pub(super) isolation: Isolation,
     pub(super) max_bytes: usize,
     pub(super) rack: Box<str>,
@@ -48,6 +49,7 @@ impl Fetcher {
             .read_starts
             .note(request.partition, client, request.offset);
         let reader = PartitionReader {
+            baseline: None,
             node: Arc::clone(&self.node),
             found,
             offset: request.offset,
@@ -66,6 +68,14 @@ impl Fetcher {
 }
 
 impl PartitionReader {
+    /// With a baseline, reads fail after each loss that it does not accept. A stream then also
+    /// begins with a message at once.
+    #[must_use]
+    pub fn checked(mut self, baseline: Option<Baseline>) -> Self {
+        self.baseline = baseline.map(|it| losses::baseline_at(self.partition(), self.offset, it));
+        self
+    }
+
     pub fn topic(&self) -> &str {
         self.found.topic.topic.name.as_str()
     }
@@ -133,7 +143,10 @@ impl PartitionReader {
         if role == ReadRole::Authority && is_past_end(partition, from, ends.high_watermark) {
             return Err(named(unreadable_offset_error(partition, from).await));
         }
-        let read = self.read_records(ends, max_bytes.min(self.max_bytes)).await;
+        let mut read = self.read_records(ends, max_bytes.min(self.max_bytes)).await;
+        if let Some(baseline) = self.baseline {
+            read = losses::check_read(partition, from, baseline, read);
+        }
         // The log of the leader can start earlier.
         if let Err(error) = &read
             && error.reason == Reason::OffsetOutOfRange
@@ -239,6 +252,8 @@ impl PartitionReader {
             log_start: self.partition().start_offset(),
             leader_epochs: self.leader_epochs(),
             stop,
+            baseline: self.baseline,
+            gaps: OffsetGaps::default(),
             has_transactions: read.has_transactions,
         }
     }

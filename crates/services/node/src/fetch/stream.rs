@@ -45,6 +45,7 @@ impl Fetcher {
             role: reader.role()?,
             epoch: reader.partition().leader().1,
             next_role_check: Instant::now(),
+            owes_ends: reader.baseline.is_some(),
             reader,
             end,
             memory: None,
@@ -69,6 +70,8 @@ pub struct FetchStream {
     /// The leader epoch at the start of the stream.
     epoch: LeaderEpoch,
     next_role_check: Instant,
+    /// Whether the next message must not wait for records, so that the client learns its lag.
+    owes_ends: bool,
     end: Option<Offset>,
     /// The memory of the last message. It is released when the next message is requested, because
     /// the last one has then been written to the socket.
@@ -114,12 +117,7 @@ impl FetchStream {
         self.reader.offset = fetched.next_offset;
         self.read_ahead(ends);
         if let Some(end) = self.end.filter(|end| fetched.next_offset > *end) {
-            let all = ReadBatches {
-                bytes: fetched.batches,
-                ..ReadBatches::empty(fetched.next_offset)
-            };
-            let kept = truncate_batches(all, end);
-            (fetched.batches, fetched.next_offset) = (kept.bytes, kept.next_offset);
+            fetched.truncate(end);
         }
         let bytes = fetched.batches.len();
         self.fetcher.count(&self.reader, started.elapsed(), bytes);
@@ -218,7 +216,8 @@ impl FetchStream {
             let (partition, next) = (self.reader.partition(), self.reader.offset);
             let ends = LogEnds::of(partition);
             let end = ends.readable(self.reader.isolation);
-            if end > next
+            if std::mem::take(&mut self.owes_ends)
+                || end > next
                 || (self.role == ReadRole::Authority
                     && is_past_end(partition, next, ends.high_watermark))
             {
@@ -267,7 +266,7 @@ fn split_off(fetched: &mut Fetched, max_bytes: usize) -> Option<Fetched> {
 }
 
 /// Returns the batches that start before `end`.
-fn truncate_batches(mut read: ReadBatches, end: Offset) -> ReadBatches {
+pub(super) fn truncate_batches(mut read: ReadBatches, end: Offset) -> ReadBatches {
     let dropped = batch_places(&read.bytes).find(|(header, _)| header.base_offset >= end);
     if let Some((header, place)) = dropped {
         read.bytes.truncate(place.start);

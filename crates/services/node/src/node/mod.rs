@@ -38,7 +38,7 @@ pub use self::{
     coordinators::Coordinated,
     lag::{entries_behind, is_nearly_caught_up},
     leader::{LeaderCall, PeerReply},
-    offsets::{EpochEnd, ListedOffset, OffsetQuery},
+    offsets::{EpochEnd, ListedOffset, OffsetQuery, RangeBound, RangeQuery},
     propagation::PROPAGATION_TIMEOUT,
     rebalance::{PlannedMove, RebalancePlan, plan},
     retry::is_transient,

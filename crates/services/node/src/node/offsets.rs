@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use quipu_metadata::{BrokerError, Reason, Topic, internal_topic_error};
-use quipu_model::{Isolation, LeaderEpoch, Offset, PartitionId, PartitionKey, TimestampMs};
+use quipu_model::{
+    Baseline, Isolation, LeaderEpoch, Offset, OffsetGaps, PartitionId, PartitionKey, TimestampMs,
+};
 
 use super::Node;
-use crate::isolation::LogEnds;
+use crate::{earlier_losses, isolation::LogEnds};
 
 /// The offset to look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,6 +28,27 @@ pub enum OffsetQuery {
     /// Like `At`, or like `Latest` without a timestamp, for the place where a read stops. While the
     /// quorum is lost, the result can be too low.
     ReadEnd(Option<TimestampMs>),
+}
+
+/// One end of a range that a reader wants completely.
+#[derive(Clone, Copy, Debug)]
+pub struct RangeQuery {
+    pub query: OffsetQuery,
+    /// For a query with a time: fail if deleted records can be in the range that starts there.
+    pub refuses_deleted: bool,
+    /// Move the result back to an offset from which on no record is older than this time.
+    pub before: Option<TimestampMs>,
+}
+
+/// The result of a [`RangeQuery`].
+#[derive(Clone, Debug)]
+pub struct RangeBound {
+    pub listed: ListedOffset,
+    /// The baseline of a reader that starts there.
+    pub baseline: Baseline,
+    pub gaps: OffsetGaps,
+    /// Whether another lookup can find an earlier offset for `before`.
+    pub is_unfinished: bool,
 }
 
 /// The end offset of a leader epoch.
@@ -147,6 +170,44 @@ impl Node {
             offset: record.offset,
             timestamp: Some(record.timestamp),
         }))
+    }
+
+    /// Like [`Self::list_offset`], for the start or the end of a read.
+    ///
+    /// # Errors
+    /// Also returns an error if the query refuses a range that lacks records.
+    pub async fn range_bound(
+        &self,
+        topic: &str,
+        partition: PartitionId,
+        range: RangeQuery,
+        isolation: Isolation,
+    ) -> Result<RangeBound, BrokerError> {
+        let found = self.find(topic, partition)?;
+        let replica = &found.running.partition;
+        let named = |error| self.with_partition_name(replica.key(), error);
+        let listing = self.list_offset(topic, partition, range.query, isolation);
+        let mut bound = RangeBound {
+            listed: listing.await?,
+            baseline: earlier_losses::present_baseline(replica),
+            gaps: replica.gaps(),
+            is_unfinished: false,
+        };
+        if let OffsetQuery::At(time) | OffsetQuery::ReadEnd(Some(time)) = range.query
+            && range.refuses_deleted
+        {
+            earlier_losses::check_time(replica, time)
+                .await
+                .map_err(named)?;
+        }
+        if let Some(time) = range.before {
+            let end = replica.end_before_time(time, bound.listed.offset).await;
+            match end.map_err(|error| named(error.into()))? {
+                Some(end) => bound.listed.offset = end,
+                None => bound.is_unfinished = true,
+            }
+        }
+        Ok(bound)
     }
 
     /// Looks up the end of a leader epoch. Returns `None` if the epoch is newer than all known
