@@ -5,15 +5,13 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use futures::future::BoxFuture;
 use quipu_model::{Isolation, Offset, TimestampMs};
 use quipu_proto::v1::{
     self, AddPartitionsRequest, AlterTopicConfigRequest, CheckHealthRequest, CreateTopicRequest,
     DeleteRecordsRequest, DeleteTopicRequest, DescribeClusterRequest, DrainNodeRequest,
-    ListOffsetsRequest, ListQuotasRequest, ListTopicsRequest, PlanRebalanceRequest,
-    ReassignPartitionRequest, RemoveNodeRequest, TransferLeaderRequest,
+    ListQuotasRequest, ListTopicsRequest, PlanRebalanceRequest, ReassignPartitionRequest,
+    RemoveNodeRequest, TransferLeaderRequest,
     delete_records_request::{Before, HighWatermark},
-    list_offsets_request::{At, Earliest, Latest},
 };
 pub use quipu_proto::v1::{
     AlterQuotaRequest as QuotaChange, CheckHealthResponse as ClusterHealth,
@@ -22,13 +20,7 @@ pub use quipu_proto::v1::{
     PlannedMove, ProblemKind, Quota, QuotaUser, Topic,
 };
 
-use crate::{
-    Result,
-    cluster::Cluster,
-    error::Error,
-    retry::{Attempt, is_transient, retry},
-    rpc,
-};
+use crate::{Result, cluster::Cluster, error::Error, rpc};
 
 /// The start, the end and the size of a partition, according to its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,6 +173,10 @@ impl Admin {
 
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
+    }
+
+    pub(crate) fn shared_cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.cluster)
     }
 
     /// Creates a topic.
@@ -442,31 +438,6 @@ impl Admin {
             .quotas)
     }
 
-    /// Looks up an offset by position or timestamp.
-    ///
-    /// # Errors
-    /// Returns an error if the partition does not exist or its leader does not respond.
-    pub async fn list_offset(
-        &self,
-        topic: &str,
-        partition: u32,
-        at: OffsetSpec,
-    ) -> Result<ListedOffset> {
-        let isolation = match at {
-            OffsetSpec::LastStable => Isolation::ReadCommitted,
-            _ => Isolation::ReadUncommitted,
-        };
-        list_offset(
-            &self.cluster,
-            topic,
-            partition,
-            at,
-            isolation,
-            self.freshness,
-        )
-        .await
-    }
-
     /// Checks every node and every partition. The cluster is healthy if the result contains no
     /// problems.
     ///
@@ -487,48 +458,6 @@ impl Admin {
             .call_idempotent(&rpc::admin::DESCRIBE_CLUSTER.with(&DescribeClusterRequest {}))
             .await
     }
-}
-
-/// Looks up an offset at the leader of a partition, and follows redirects to a new leader.
-/// `isolation` determines where the partition ends.
-pub(crate) fn list_offset<'a>(
-    cluster: &'a Cluster,
-    topic: &'a str,
-    partition: u32,
-    at: OffsetSpec,
-    isolation: Isolation,
-    freshness: Freshness,
-) -> BoxFuture<'a, Result<ListedOffset>> {
-    Box::pin(async move {
-        let request = ListOffsetsRequest {
-            topic: topic.to_owned(),
-            partition,
-            at: Some(match at {
-                OffsetSpec::Earliest => At::Earliest(Earliest {}),
-                OffsetSpec::Latest | OffsetSpec::LastStable => At::Latest(Latest {}),
-                OffsetSpec::Timestamp(timestamp) => At::TimestampMs(timestamp.get()),
-            }),
-            isolation: isolation_to_proto(isolation).into(),
-            allow_stale: freshness == Freshness::MayBeStale,
-        };
-        let call = &rpc::log::LIST_OFFSETS.with(&request);
-        let look_up = |attempt: Attempt| async move {
-            let leader = match attempt.leader() {
-                Some(leader) => leader.into(),
-                None => {
-                    let (not_before, number) = (attempt.not_before(), attempt.number);
-                    let read_replica = cluster.read_replica(topic, partition, not_before, number);
-                    read_replica.await?
-                }
-            };
-            cluster.call_at(&leader, attempt.deadline, call).await
-        };
-        let answer = retry(cluster.request_timeout(), is_transient, look_up).await?;
-        Ok(ListedOffset {
-            offset: Offset::new(answer.offset),
-            timestamp: answer.timestamp_ms.map(TimestampMs::new),
-        })
-    })
 }
 
 pub(crate) fn isolation_to_proto(isolation: Isolation) -> v1::Isolation {

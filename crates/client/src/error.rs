@@ -65,7 +65,16 @@ pub struct Error {
     outcome: Outcome,
     message: Box<str>,
     leader: Option<Box<str>>,
+    shortfall: Option<Shortfall>,
     source: Option<Undecodable>,
+}
+
+/// Why a read cannot return its whole range.
+#[derive(Clone, Debug)]
+enum Shortfall {
+    /// What is lost, without advice.
+    Lost(Box<str>),
+    HeldBack,
 }
 
 impl From<DecodeError> for Error {
@@ -117,6 +126,36 @@ impl Error {
     /// Returns whether the broker or the feature level of its cluster is too old for the call.
     pub fn needs_upgrade(&self) -> bool {
         self.is_unsupported || self.is(ErrorReason::UpgradeRequired)
+    }
+
+    /// Returns what a read has missed, without the advice to change
+    /// [`offset_reset`](crate::ConsumerConfig::offset_reset). Returns `None` for other errors.
+    pub fn loss(&self) -> Option<&str> {
+        match &self.shortfall {
+            Some(Shortfall::Lost(loss)) => Some(loss),
+            Some(Shortfall::HeldBack) | None => None,
+        }
+    }
+
+    /// Returns whether an open transaction has kept a read from its end until its timeout.
+    pub fn is_held_back(&self) -> bool {
+        matches!(self.shortfall, Some(Shortfall::HeldBack))
+    }
+
+    /// Marks a broker's report as one of missed records, and adds the way to continue.
+    pub(crate) fn into_loss(self, advice: &str) -> Self {
+        Self {
+            message: format!("{}; to accept the loss, {advice}", self.message).into(),
+            shortfall: Some(Shortfall::Lost(self.message)),
+            ..self
+        }
+    }
+
+    pub(crate) fn held_back(message: impl fmt::Display) -> Self {
+        Self {
+            shortfall: Some(Shortfall::HeldBack),
+            ..Self::definite(ErrorKind::TimedOut, true, message)
+        }
     }
 
     /// The address of the node that can handle the call, if the broker named one.
@@ -277,6 +316,7 @@ impl Error {
             outcome: Outcome::Definite,
             message: message.to_string().into(),
             leader: None,
+            shortfall: None,
             source: None,
         }
     }
@@ -296,6 +336,7 @@ impl Error {
             is_unsupported: false,
             leader: error.leader.and_then(node_address),
             message: error.message.into(),
+            shortfall: None,
             source: None,
         }
     }
@@ -327,6 +368,7 @@ impl Error {
             leader: field("leader_address")
                 .filter(|address| !address.is_empty())
                 .map(Into::into),
+            shortfall: None,
             source: None,
         }
     }

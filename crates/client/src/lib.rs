@@ -191,7 +191,7 @@ pub use config::ClientConfig;
 pub use connection_events::{ConnectionEvent, ConnectionEvents};
 pub use consumer::{
     Assignment, Consumer, ConsumerBatch, ConsumerConfig, ConsumerRecord, ConsumerStatistics,
-    EndOffset, OffsetReset, PartitionProgress, StartOffset,
+    EndOffset, OffsetReset, PartitionEnd, PartitionProgress, StartOffset,
 };
 pub use credentials::Credentials;
 pub use dead_letters::{
@@ -219,8 +219,9 @@ pub use queue::{
     QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
 };
 pub use quipu_model::{
-    Decision, Isolation, LeaderEpoch, Offset, ProducerEpoch, ProducerId, ProducerIdentity,
-    TimestampMs, TraceContext, acl,
+    Baseline, Cursor, Decision, InvalidCursor, Isolation, LeaderEpoch, Offset, OffsetGap,
+    OffsetGaps, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TopicId, TraceContext,
+    acl,
     batch::{Compression, Record as StoredRecord, RecordHeader},
 };
 pub use request_reply::{Reply, RequestError, Requester, RequesterConfig, Responder};

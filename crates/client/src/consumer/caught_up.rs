@@ -9,10 +9,8 @@ use futures::future::{BoxFuture, try_join_all};
 use quipu_model::{Isolation, Offset};
 use tokio::sync::watch;
 
-use super::{
-    Consumer, MAX_CONCURRENT_LOOKUPS, StartOffset, partition::AssignedPartition, resolve_start,
-};
-use crate::{Result, admin::Freshness, cluster::Cluster, error::Error};
+use super::{Consumer, MAX_CONCURRENT_LOOKUPS, lookup::Lookup, partition::AssignedPartition};
+use crate::{Error, Result, cluster::Cluster};
 
 type TopicPartition = (Arc<str>, u32);
 
@@ -104,14 +102,10 @@ async fn wait(
         for some in unknown.chunks(MAX_CONCURRENT_LOOKUPS) {
             let mut lookups = Vec::new();
             for (topic, partition) in some {
-                let (all, freshness) = (Isolation::ReadUncommitted, Freshness::Confirmed);
-                let latest = StartOffset::Latest;
-                lookups.push(resolve_start(
-                    &cluster, topic, *partition, latest, all, freshness,
-                ));
+                let lookup = Lookup::new(&cluster, topic, *partition, Isolation::ReadUncommitted);
+                lookups.push(lookup.high_watermark());
             }
-            let found = try_join_all(lookups).await?;
-            ends.extend(some.iter().cloned().zip(found));
+            ends.extend(some.iter().cloned().zip(try_join_all(lookups).await?));
         }
         match unknown.is_empty() {
             true if is_complete => return Ok(()),

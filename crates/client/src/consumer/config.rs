@@ -3,7 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use quipu_model::{
-    Isolation, Offset, TimestampMs, TopicConfig,
+    Cursor, Isolation, Offset, TimestampMs, TopicConfig,
     units::{parse_digits, parse_time},
 };
 
@@ -16,18 +16,37 @@ pub enum StartOffset {
     Earliest,
     /// After the last record that is committed now. Only new records are read.
     Latest,
-    /// At this offset.
+    /// At this offset. Prefer a cursor for a stored position: an offset names no topic, and it also
+    /// fails for tombstones and records that were lost before its reader began.
     Offset(Offset),
+    /// Where an earlier consumer has stopped. See [`Consumer::cursor`](crate::Consumer::cursor).
+    Cursor(Cursor),
     /// At the first record with this timestamp or a later one, or at the current end if there is
-    /// none.
+    /// none. A [`Consumer`](crate::Consumer) leaves out the older records that follow it.
     Timestamp(TimestampMs),
     /// This many offsets before the current end, or at the first retained record if there are
     /// fewer.
     FromEnd(u64),
 }
 
-/// Parses `earliest`, `latest`, an offset, `-N` (N offsets before the end) or `@TIME`, such as
-/// `@-1h` or `@2026-11-24T10:00:00Z`.
+impl StartOffset {
+    /// Returns the position if it needs no lookup.
+    pub fn cursor(self) -> Option<Cursor> {
+        match self {
+            Self::Offset(offset) => Some(Cursor::at(offset)),
+            Self::Cursor(cursor) => Some(cursor),
+            Self::Earliest | Self::Latest | Self::Timestamp(_) | Self::FromEnd(_) => None,
+        }
+    }
+
+    /// Returns whether the position gives way to retention until the read has begun.
+    pub(crate) fn is_oldest(self) -> bool {
+        matches!(self, Self::Earliest | Self::FromEnd(_))
+    }
+}
+
+/// Parses `earliest`, `latest`, an offset, a cursor, `-N` (N offsets before the end) or `@TIME`,
+/// such as `@-1h` or `@2026-11-24T10:00:00Z`.
 impl FromStr for StartOffset {
     type Err = Error;
 
@@ -47,11 +66,9 @@ impl FromStr for StartOffset {
         match text {
             "earliest" => Ok(Self::Earliest),
             "latest" => Ok(Self::Latest),
-            _ => match parse_digits(text) {
-                Some(offset) if i64::try_from(offset).is_ok() => {
-                    Ok(Self::Offset(Offset::new(offset)))
-                }
-                _ => Err(bad()),
+            _ => match text.parse::<Cursor>().map_err(|_| bad())? {
+                bare if bare == Cursor::at(bare.offset) => Ok(Self::Offset(bare.offset)),
+                cursor => Ok(Self::Cursor(cursor)),
             },
         }
     }
@@ -63,14 +80,14 @@ pub enum EndOffset {
     /// Never: the consumer waits for new records.
     #[default]
     Never,
-    /// After the last record that is committed now. While the partition has no quorum, this is the
-    /// last record that a remaining replica knows to be committed.
+    /// After the last record that is acknowledged now, as a quorum confirms. The read waits for the
+    /// open transactions before it, at most for the client's request timeout.
     Latest,
     /// Before this offset. If the partition does not contain it yet, the consumer waits for more
     /// records.
     Offset(Offset),
-    /// Before the first record with this timestamp or a later one, or at the current end if there
-    /// is none.
+    /// Like `Latest`, but leaves out the records with this timestamp or a later one. The read stops
+    /// after the last older record, however late that has arrived.
     Timestamp(TimestampMs),
 }
 
@@ -102,16 +119,16 @@ impl Assignment {
     }
 }
 
-/// What a consumer does if the partition does not contain the next offset, for example because
-/// retention deleted it.
+/// What a consumer does if retention, the removal of tombstones or a forced recovery has taken what
+/// it has not read, or if its offset is after the end.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OffsetReset {
     /// Return an error, because records that the application expects are missing.
     #[default]
     Fail,
-    /// Continue at the first record that the partition retains. Deleted records are skipped.
+    /// Continue at the next record that exists. An offset after the end moves to the first record.
     Earliest,
-    /// Continue after the last committed record. All existing records are skipped.
+    /// Like `Earliest`, but an offset outside of the partition moves to its end.
     Latest,
 }
 
@@ -132,14 +149,26 @@ pub struct ConsumerConfig {
     /// If the buffer is full, the consumer stops receiving, and the broker stops sending. A larger
     /// buffer keeps a fast application busy over a slow network.
     pub prefetch: usize,
-    /// What to do if the partition does not contain the next offset.
+    /// What to do if records that the consumer has not read are lost.
     /// Default: [`OffsetReset::Fail`].
     pub offset_reset: OffsetReset,
     /// Which records of transactions the consumer returns. Default: [`Isolation::ReadCommitted`].
     ///
-    /// By default, a partition ends before its oldest open transaction. This also applies to
-    /// positions such as [`StartOffset::Latest`] and [`EndOffset::Latest`].
+    /// By default, a consumer waits at the oldest open transaction of a partition, and
+    /// [`StartOffset::Latest`] starts there.
     pub isolation: Isolation,
+    /// Whether times select exactly the records with those timestamps. Default: `true`.
+    ///
+    /// With `false`, a time stands for the offset of the first record that has reached it. Such a
+    /// range can lack late records, and have older ones.
+    pub exact_times: bool,
+    /// Whether [`EndOffset::Latest`] includes the records after an open transaction.
+    /// Default: `true`. With `false`, the read ends before the transaction without waiting.
+    pub awaits_transactions: bool,
+    /// Whether positions can come from a replica without a quorum. Default: `false`.
+    ///
+    /// Such a read can lack the newest records. Use it to rescue records from a last node.
+    pub allow_stale: bool,
     /// The delay before the first attempt to reconnect. It doubles with each further one.
     /// Default: 20 ms.
     pub retry_backoff: Duration,
@@ -157,6 +186,9 @@ impl Default for ConsumerConfig {
             prefetch: 2,
             offset_reset: OffsetReset::Fail,
             isolation: Isolation::ReadCommitted,
+            exact_times: true,
+            awaits_transactions: true,
+            allow_stale: false,
             retry_backoff: Duration::from_millis(20),
             retry_backoff_max: Duration::from_secs(1),
         }
@@ -164,6 +196,10 @@ impl Default for ConsumerConfig {
 }
 
 impl ConsumerConfig {
+    pub(crate) fn skips_losses(&self) -> bool {
+        self.offset_reset != OffsetReset::Fail
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
         let largest = TopicConfig::MAX_MESSAGE_BYTES_LIMIT;
         if !(1..=largest).contains(&self.fetch_max_bytes) {

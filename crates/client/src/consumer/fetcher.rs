@@ -3,7 +3,6 @@
 
 use std::{
     collections::HashMap,
-    convert::Infallible,
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -11,7 +10,9 @@ use std::{
 use bytes::Bytes;
 use http::HeaderMap;
 use parking_lot::Mutex;
-use quipu_model::{Isolation, Offset, RecordBatch, TopicId, batch::BatchHeader, shell_word};
+use quipu_model::{
+    Baseline, Isolation, Offset, OffsetGaps, RecordBatch, TopicId, batch::BatchHeader,
+};
 use quipu_proto::v1::{FetchResponse, FetchStreamRequest};
 use tokio::{
     sync::mpsc::{self, error::SendTimeoutError},
@@ -21,12 +22,14 @@ use tokio::{
 use super::{
     ConsumerConfig, OffsetReset,
     buffer::{Buffer, Space},
+    lookup::{Lookup, decode_baseline, decode_gaps, encode_baseline},
+    loss::GroupTopic,
     outage::{Outage, OutageWarnings},
     statistics::FetchCounters,
 };
 use crate::{
     OffsetSpec, Outcome, Result,
-    admin::{Freshness, isolation_to_proto, list_offset},
+    admin::isolation_to_proto,
     backoff::backoff,
     broker_channel::BrokerChannel,
     cluster::Cluster,
@@ -48,9 +51,6 @@ const MAX_STALL: Duration = Duration::from_secs(1);
 /// After this many attempts without progress, the fetcher reads from the leader. The client may be
 /// unable to reach the replica in its rack.
 const MAX_ATTEMPTS_IN_RACK: u32 = 5;
-
-/// A stream sends nothing before its first batch. After this time, a lookup gives the lag.
-const FIRST_MESSAGE_WAIT: Duration = Duration::from_millis(100);
 
 const TOPIC_ID: &str = "quipu-topic-id";
 
@@ -75,6 +75,18 @@ pub(super) struct UncheckedBatch {
     pub(super) bytes: Bytes,
 }
 
+/// What the brokers have told the fetchers of a partition.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Observed {
+    /// The end of the readable records.
+    pub(super) readable_end: Option<Offset>,
+    pub(super) gaps: OffsetGaps,
+    pub(super) baseline: Baseline,
+    /// Whether the read has not begun, and starts at the oldest record. Retention can move that one
+    /// after its lookup.
+    pub(super) wants_oldest: bool,
+}
+
 pub(super) struct Fetcher {
     pub(super) cluster: Arc<Cluster>,
     pub(super) connections: Arc<ConnectionPool>,
@@ -93,7 +105,7 @@ pub(super) struct Fetcher {
     pub(super) outage: Outage,
     pub(super) warnings: Arc<OutageWarnings>,
     pub(super) counters: Arc<FetchCounters>,
-    pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
+    pub(super) observed: Arc<Mutex<Observed>>,
 }
 
 /// Why a stream ended without an error.
@@ -106,6 +118,8 @@ enum StreamEnd {
     Stalled(Result<FetchEvent>),
     /// The buffer of the consumer had no room within [`MAX_STALL`].
     BufferFull,
+    /// An open transaction has kept the read from its end for the whole timeout.
+    HeldBack(Error),
 }
 
 impl Fetcher {
@@ -132,6 +146,11 @@ impl Fetcher {
                 Ok(StreamEnd::BufferFull) => {
                     self.outage.end();
                     continue;
+                }
+                Ok(StreamEnd::HeldBack(error)) => {
+                    // This fails if the consumer is gone.
+                    let _ = batches.send(Err(error)).await;
+                    return;
                 }
                 Ok(StreamEnd::Closed) => None,
                 Err(error) => Some(error),
@@ -204,6 +223,22 @@ impl Fetcher {
         }
     }
 
+    /// Returns an error if the records up to the end exist, but follow an open transaction.
+    async fn open_transaction_error(&self, waited: Duration) -> Option<Error> {
+        let (topic, partition, lookup) = (&self.topic, self.partition, self.lookup());
+        let (end, latest) = (self.end?, lookup.high_watermark().await.ok()?);
+        let stable = lookup.offset(OffsetSpec::Latest).await.ok()?;
+        (stable <= self.position && end <= latest).then(|| {
+            Error::held_back(format_args!(
+                "an open transaction has held back {topic}/{partition} from offset {stable} to {end} for {waited:?}: read again when it has ended, or see `quipu txn list`"
+            ))
+        })
+    }
+
+    fn lookup(&self) -> Lookup<'_> {
+        Lookup::of(&self.cluster, &self.topic, self.partition, &self.config)
+    }
+
     /// Returns whether the error only shows that a broker does not know the partition yet.
     fn may_appear(&self, error: &Error) -> bool {
         let is_unknown =
@@ -241,6 +276,10 @@ impl Fetcher {
             offset: self.position.get(),
             max_bytes: self.config.fetch_max_bytes.min(self.buffer.message_bytes()),
             end_offset: self.end.map(Offset::get),
+            baseline: Some(encode_baseline(match self.config.skips_losses() {
+                true => Baseline::ANY,
+                false => self.observed.lock().baseline,
+            })),
             isolation: isolation_to_proto(self.config.isolation).into(),
             rack: match attempt < MAX_ATTEMPTS_IN_RACK {
                 true => self.cluster.rack.lock().clone(),
@@ -267,11 +306,13 @@ impl Fetcher {
                     None => return Ok(StreamEnd::BufferFull),
                 },
                 () = self.counters.silence(timeout), if self.end.is_some() => {
+                    if let Some(error) = self.open_transaction_error(timeout).await {
+                        return Ok(StreamEnd::HeldBack(error));
+                    }
                     self.warn_of_silence(timeout);
                     continue;
                 }
                 () = batches.closed() => return Ok(StreamEnd::Finished),
-                never = self.learn_end() => match never {},
             };
             let Some(Fetched {
                 response,
@@ -312,29 +353,6 @@ impl Fetcher {
                 else => {}
             }
         }
-    }
-
-    /// Looks up the end of a partition whose streams have not told it.
-    async fn learn_end(&self) -> Infallible {
-        let is_known = self.readable_end.lock().is_some();
-        if !is_known {
-            sleep(FIRST_MESSAGE_WAIT).await;
-            let (at, isolation) = (OffsetSpec::Latest, self.config.isolation);
-            let (topic, freshness) = (&*self.topic, Freshness::MayBeStale);
-            let lookup = list_offset(
-                &self.cluster,
-                topic,
-                self.partition,
-                at,
-                isolation,
-                freshness,
-            );
-            // After an error, the next message or the next stream gives the end.
-            if let Ok(found) = lookup.await {
-                *self.readable_end.lock() = Some(found.offset);
-            }
-        }
-        std::future::pending().await
     }
 
     /// Fails if a stream reads another topic than the one to which the position belongs.
@@ -383,7 +401,14 @@ impl Fetcher {
             (Isolation::ReadCommitted, Some(stable)) => stable,
             _ => message.high_watermark,
         };
-        *self.readable_end.lock() = Some(Offset::new(end));
+        {
+            let mut observed = self.observed.lock();
+            (observed.readable_end, observed.wants_oldest) = (Some(Offset::new(end)), false);
+            if let Some(baseline) = message.baseline {
+                observed.baseline = decode_baseline(baseline);
+                observed.gaps = decode_gaps(&message.gaps);
+            }
+        }
         let mut fetched = Vec::with_capacity(batches.len());
         for bytes in batches {
             let bad = |error| {
@@ -416,32 +441,25 @@ impl Fetcher {
         batches: &mpsc::Sender<Result<FetchEvent>>,
         error: Error,
     ) -> Result<()> {
-        let at = match self.config.offset_reset {
-            OffsetReset::Fail => return Err(self.with_advice(error)),
-            OffsetReset::Earliest => OffsetSpec::Earliest,
-            OffsetReset::Latest => OffsetSpec::Latest,
-        };
-        let isolation = self.config.isolation;
-        let found = list_offset(
-            &self.cluster,
-            &self.topic,
-            self.partition,
-            at,
-            isolation,
-            Freshness::Confirmed,
-        )
-        .await;
-        match found {
-            Ok(found) => {
+        let wants_oldest = self.observed.lock().wants_oldest;
+        if !(wants_oldest || self.config.skips_losses()) {
+            let (group, topic) = (self.group.as_deref(), &*self.topic);
+            return Err(error.with_advice(group.map(|group| GroupTopic { group, topic })));
+        }
+        match self.next_position(wants_oldest).await {
+            // The next stream accepts the loss, or reports it.
+            Ok(None) => {
+                self.observed.lock().wants_oldest = false;
+                Ok(())
+            }
+            Ok(Some(found)) => {
                 tracing::warn!(
-                    topic = %self.topic, partition = self.partition, offset = %self.position, new_offset = %found.offset,
+                    topic = %self.topic, partition = self.partition, offset = %self.position, new_offset = %found,
                     "offset out of range: the consumer continues from a new offset"
                 );
-                self.position = found.offset;
+                self.position = found;
                 // This fails if the consumer is gone, which the caller notices too.
-                let _ = batches
-                    .send(Ok(FetchEvent::PositionReset(found.offset)))
-                    .await;
+                let _ = batches.send(Ok(FetchEvent::PositionReset(found))).await;
                 Ok(())
             }
             // The next stream fails with the same error, so this lookup is repeated.
@@ -452,17 +470,17 @@ impl Fetcher {
         }
     }
 
-    /// Tells a group how to continue after an offset that is out of range.
-    fn with_advice(&self, error: Error) -> Error {
-        let Some(group) = &self.group else {
-            return error;
-        };
-        let message = format!(
-            "{error}: to continue at the nearest offset, stop the group and run `quipu group reset-offsets {} --topic {} --shift-by 0`",
-            shell_word(group),
-            self.topic
-        );
-        Error::refused(ErrorReason::OffsetOutOfRange, message)
+    /// Returns the offset at which to continue, or `None` if the position is inside the partition.
+    async fn next_position(&self, wants_oldest: bool) -> Result<Option<Offset>> {
+        let lookup = self.lookup();
+        let first = lookup.offset(OffsetSpec::Earliest).await?;
+        if self.position >= first && self.position <= lookup.high_watermark().await? {
+            return Ok(None);
+        }
+        Ok(Some(match self.config.offset_reset {
+            OffsetReset::Latest if !wants_oldest => lookup.offset(OffsetSpec::Latest).await?,
+            _ => first,
+        }))
     }
 
     fn channel(&self, address: &str) -> Result<Arc<BrokerChannel>> {

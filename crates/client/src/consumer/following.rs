@@ -10,22 +10,22 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
-use parking_lot::Mutex;
-use quipu_model::Offset;
+use quipu_model::{Cursor, TimestampMs};
 use tokio::time::sleep;
 
 use super::{Consumer, partition::AssignedPartition, topic_ids::SharedTopicId};
-use crate::{Result, error::Error};
+use crate::{Error, Result};
 
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct FollowedTopic {
     name: Arc<str>,
     id: SharedTopicId,
+    not_before: Option<TimestampMs>,
     /// The first partition that the consumer does not read yet.
     next: u32,
     /// The number of partitions at each lookup. It ends when another topic has the name.
-    counts: Mutex<BoxStream<'static, u32>>,
+    counts: parking_lot::Mutex<BoxStream<'static, u32>>,
 }
 
 impl std::fmt::Debug for FollowedTopic {
@@ -67,8 +67,9 @@ impl Consumer {
         let followed = FollowedTopic {
             name,
             id,
+            not_before: last.not_before,
             next: last.partition + 1,
-            counts: Mutex::new(counts.boxed()),
+            counts: counts.boxed().into(),
         };
         self.followed.retain(|it| it.name != followed.name);
         self.followed.push(followed);
@@ -84,17 +85,17 @@ impl Consumer {
                     Poll::Ready(Some(count)) => count,
                     ended => return ended.is_pending(),
                 };
+                let start = Cursor {
+                    not_before: topic.not_before,
+                    ..Cursor::default()
+                };
                 for partition in topic.next..count {
-                    let name = Arc::clone(&topic.name);
-                    let mut assigned = AssignedPartition::new(name, partition, Offset::ZERO, None);
-                    assigned.topic_id = Arc::clone(&topic.id);
-                    added.push(assigned);
+                    let (name, id) = (Arc::clone(&topic.name), Arc::clone(&topic.id));
+                    added.push(AssignedPartition::new(name, id, partition, start));
                 }
                 topic.next = topic.next.max(count);
             }
         });
-        for assigned in added {
-            self.start_reading(assigned);
-        }
+        added.into_iter().for_each(|it| self.start_reading(it));
     }
 }

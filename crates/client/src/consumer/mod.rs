@@ -4,20 +4,21 @@
 //! [`Assignment`] for each partition. It does not commit offsets. To share partitions between
 //! processes or to resume after a restart, use [`groups`](crate::groups).
 
+mod assign;
 mod buffer;
 mod caught_up;
 mod config;
 mod fetcher;
 mod following;
+mod lookup;
+mod loss;
 mod outage;
 mod partition;
 mod record;
-mod start;
 mod statistics;
 mod topic_ids;
 
 use std::{
-    collections::HashSet,
     future::poll_fn,
     ops::Range,
     pin::Pin,
@@ -25,11 +26,8 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures::{
-    Stream,
-    future::{BoxFuture, join_all},
-};
-use quipu_model::{Offset, TopicId, batch::Record as StoredRecord};
+use futures::Stream;
+use quipu_model::{Cursor, Offset, TopicId, batch::Record as StoredRecord};
 use tokio::{
     sync::{mpsc, watch},
     task::coop,
@@ -43,17 +41,17 @@ use self::{
     outage::Outage,
     partition::{AssignedPartition, FetchTask},
     statistics::FetchCounters,
-    topic_ids::{SharedTopicId, TopicIds},
+    topic_ids::TopicIds,
 };
 pub use self::{
     config::{Assignment, ConsumerConfig, EndOffset, OffsetReset, StartOffset},
+    lookup::PartitionEnd,
     record::{ConsumerBatch, ConsumerRecord},
     statistics::{ConsumerStatistics, PartitionProgress},
 };
-pub(crate) use self::{outage::OutageWarnings, start::resolve_start};
+pub(crate) use self::{lookup::Lookup, outage::OutageWarnings};
 use crate::{
-    OffsetSpec, Result,
-    admin::{Freshness, list_offset},
+    Result,
     cluster::Cluster,
     error::{Error, ErrorReason},
 };
@@ -77,6 +75,10 @@ const MAX_CONCURRENT_LOOKUPS: usize = 32;
 /// warning if that takes more than 5 s. A partition with an end fails with
 /// [`TimedOut`](crate::ErrorKind::TimedOut) once its attempts have failed for the client's
 /// [`request_timeout`](crate::ClientConfig::request_timeout). One without an end keeps trying.
+///
+/// A partition fails with [`OffsetOutOfRange`](crate::ErrorReason::OffsetOutOfRange) if retention,
+/// the removal of tombstones or a forced recovery has taken what the consumer has not read. See
+/// [`OffsetReset`].
 ///
 /// An error that the consumer returns belongs to one partition. The consumer does not read that
 /// partition until the application calls [`Consumer::seek`], and continues with the others. A
@@ -190,64 +192,6 @@ impl Consumer {
         self.buffer.set_limit(bytes)
     }
 
-    /// Replaces the assigned partitions and starts to read them.
-    ///
-    /// Positions that are not offsets, such as [`StartOffset::Latest`], are resolved now.
-    ///
-    /// # Errors
-    /// Returns an error if the configuration is invalid, if a partition does not exist or is
-    /// assigned twice, or if its leader does not respond. In that case, the previous assignment
-    /// stays in effect.
-    pub async fn assign(
-        &mut self,
-        assignments: impl IntoIterator<Item = Assignment>,
-    ) -> Result<()> {
-        self.assign_all(assignments.into_iter().collect()).await
-    }
-
-    fn assign_all(&mut self, assignments: Vec<Assignment>) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            self.config.check()?;
-            let mut named = HashSet::new();
-            for Assignment {
-                topic, partition, ..
-            } in &assignments
-            {
-                if !named.insert((topic, partition)) {
-                    return Err(Error::invalid(format_args!(
-                        "{topic}/{partition} is assigned twice"
-                    )));
-                }
-            }
-            let mut partitions = Vec::new();
-            let mut topic_ids = self.topic_ids.continued_by(&assignments);
-            for some in assignments.chunks(MAX_CONCURRENT_LOOKUPS) {
-                let mut lookups = Vec::new();
-                for assignment in some {
-                    let topic_id = topic_ids.get(&self.cluster, &assignment.topic).await;
-                    lookups.push(self.resolve(assignment, topic_id));
-                }
-                for resolved in join_all(lookups).await {
-                    partitions.push(resolved?);
-                }
-            }
-            let mut continued = partitions.iter().filter(|it| it.position > Offset::ZERO);
-            if let Some(it) = continued.find(|it| it.topic_id.get().is_none()) {
-                tracing::warn!(topic = %it.topic, "no broker has identified the topic: the offsets apply to the topic that has this name at the first fetch");
-            }
-            self.buffer.set_partitions(partitions.len());
-            for partition in &mut partitions {
-                partition.fetch_task = self.spawn_fetch_task(partition);
-            }
-            self.partitions = partitions;
-            self.topic_ids = topic_ids;
-            self.followed.clear();
-            self.next_partition = 0;
-            self.current = None;
-            Ok(())
-        })
-    }
-
     /// Stops reading a partition until [`Consumer::resume`], and discards its buffered records.
     ///
     /// # Errors
@@ -273,33 +217,18 @@ impl Consumer {
         Ok(())
     }
 
-    /// Changes the position in a partition. Its end stays the same.
-    ///
-    /// # Errors
-    /// Returns an error if the partition is not assigned or its leader does not respond.
-    pub async fn seek(&mut self, topic: &str, partition: u32, start: StartOffset) -> Result<()> {
-        let mut topic_id = Arc::clone(&self.assigned(topic, partition)?.topic_id);
-        if self.group.is_none() {
-            topic_id = self.topic_ids.get(&self.cluster, topic).await;
-        }
-        let position = self.resolve_start(topic, partition, start).await?;
-        self.drop_current(topic, partition);
-        let assigned = self.assigned(topic, partition)?;
-        assigned.position = position;
-        assigned.topic_id = topic_id;
-        assigned.stop_fetching();
-        if assigned.paused {
-            return Ok(());
-        }
-        self.restart_fetch(topic, partition);
-        Ok(())
-    }
-
     /// Returns the offset at which the consumer continues, or `None` if the partition is not
     /// assigned. The position also moves past transaction markers and aborted records.
     pub fn position(&self, topic: &str, partition: u32) -> Option<Offset> {
         let at = self.partition_index(topic, partition)?;
         Some(self.partitions[at].position)
+    }
+
+    /// Returns the position in the form in which to store it, or `None` if the partition is not
+    /// assigned. Unlike an offset, a cursor lets a later consumer notice what it misses.
+    pub fn cursor(&self, topic: &str, partition: u32) -> Option<Cursor> {
+        let at = self.partition_index(topic, partition)?;
+        Some(self.partitions[at].cursor())
     }
 
     /// Returns the consumer's counters, and its lag in each partition. This sends no request.
@@ -379,16 +308,18 @@ impl Consumer {
         self.partitions.iter().map(|it| (it.name(), it.position))
     }
 
-    /// Adds a partition, starting at `position`.
+    /// Adds a partition of a group member. `is_oldest` says that the member wants the first record
+    /// that the partition retains.
     pub(crate) fn add(
         &mut self,
         (topic, partition): (Arc<str>, u32),
-        topic_id: Option<TopicId>,
-        position: Offset,
+        start: Cursor,
+        is_oldest: bool,
     ) {
         self.remove(&topic, partition);
-        let mut assigned = AssignedPartition::new(topic, partition, position, None);
-        assigned.topic_id = Arc::new(topic_id.map_or_else(OnceLock::new, OnceLock::from));
+        let id = Arc::new(start.topic_id.map_or_else(OnceLock::new, OnceLock::from));
+        let mut assigned = AssignedPartition::new(topic, id, partition, start);
+        assigned.move_to(start, is_oldest);
         self.start_reading(assigned);
     }
 
@@ -505,58 +436,11 @@ impl Consumer {
             outage: Outage::default(),
             warnings: Arc::clone(&self.warnings),
             counters: Arc::clone(&self.counters),
-            readable_end: Arc::clone(&assigned.readable_end),
+            observed: Arc::clone(&assigned.observed),
         };
         let (sender, messages) = mpsc::channel(self.config.prefetch);
         let task = tokio::spawn(fetcher.run(sender));
         Some(FetchTask { messages, task })
-    }
-
-    async fn resolve(
-        &self,
-        assignment: &Assignment,
-        topic_id: SharedTopicId,
-    ) -> Result<AssignedPartition> {
-        let Assignment {
-            topic, partition, ..
-        } = assignment;
-        let position = self
-            .resolve_start(topic, *partition, assignment.start)
-            .await?;
-        let end = self.resolve_end(assignment).await?;
-        let mut assigned = AssignedPartition::new(topic.as_ref().into(), *partition, position, end);
-        assigned.topic_id = topic_id;
-        Ok(assigned)
-    }
-
-    async fn resolve_start(
-        &self,
-        topic: &str,
-        partition: u32,
-        start: StartOffset,
-    ) -> Result<Offset> {
-        resolve_start(
-            &self.cluster,
-            topic,
-            partition,
-            start,
-            self.config.isolation,
-            Freshness::Confirmed,
-        )
-        .await
-    }
-
-    async fn resolve_end(&self, assignment: &Assignment) -> Result<Option<Offset>> {
-        let at = match assignment.end {
-            EndOffset::Never => return Ok(None),
-            EndOffset::Offset(offset) => return Ok(Some(offset)),
-            EndOffset::Latest => OffsetSpec::Latest,
-            EndOffset::Timestamp(timestamp) => OffsetSpec::Timestamp(timestamp),
-        };
-        let (topic, partition) = (&assignment.topic, assignment.partition);
-        let (isolation, freshness) = (self.config.isolation, Freshness::MayBeStale);
-        let found = list_offset(&self.cluster, topic, partition, at, isolation, freshness).await?;
-        Ok(Some(found.offset))
     }
 }
 

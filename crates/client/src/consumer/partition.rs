@@ -3,18 +3,19 @@
 use std::{
     collections::VecDeque,
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use parking_lot::Mutex;
-use quipu_model::{Offset, RecordBatch, TopicId, batch::Record as StoredRecord};
+use quipu_model::{Cursor, Offset, RecordBatch, TimestampMs, batch::Record as StoredRecord};
 use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     buffer::Space,
-    fetcher::{FetchEvent, UncheckedBatch},
+    fetcher::{FetchEvent, Observed, UncheckedBatch},
     statistics::PartitionProgress,
+    topic_ids::SharedTopicId,
 };
 use crate::{Result, error::Error};
 
@@ -25,12 +26,17 @@ const MAX_PREALLOCATED_RECORDS: usize = 4096;
 pub(super) struct AssignedPartition {
     pub(super) topic: Arc<str>,
     /// The topic to which the position belongs. In a group, the assignment names it.
-    pub(super) topic_id: Arc<OnceLock<TopicId>>,
+    pub(super) topic_id: SharedTopicId,
     pub(super) partition: u32,
     /// The offset of the next record to return.
     pub(super) position: Offset,
     pub(super) end: Option<Offset>,
+    /// The bounds of the timestamps of the records to return.
+    pub(super) not_before: Option<TimestampMs>,
+    pub(super) before: Option<TimestampMs>,
     pub(super) paused: bool,
+    /// The error that has stopped the partition.
+    failure: Option<Error>,
     /// `None` while paused, and after the end is reached.
     pub(super) fetch_task: Option<FetchTask>,
     pub(super) batches: VecDeque<UncheckedBatch>,
@@ -40,10 +46,7 @@ pub(super) struct AssignedPartition {
     fetched_to: Offset,
     /// The latest offsets that the position passed without a record. A reset can move it backwards.
     pub(super) skipped: Option<Range<Offset>>,
-    /// The end of the readable records, as the fetcher has last received it.
-    pub(super) readable_end: Arc<Mutex<Option<Offset>>>,
-    /// The error that has stopped the partition.
-    failure: Option<Error>,
+    pub(super) observed: Arc<Mutex<Observed>>,
 }
 
 #[derive(Debug)]
@@ -61,59 +64,83 @@ impl Drop for FetchTask {
 impl AssignedPartition {
     pub(super) fn new(
         topic: Arc<str>,
+        topic_id: SharedTopicId,
         partition: u32,
-        position: Offset,
-        end: Option<Offset>,
+        start: Cursor,
     ) -> Self {
+        let observed = Observed {
+            baseline: start.baseline,
+            ..Observed::default()
+        };
         Self {
             topic,
-            topic_id: Arc::default(),
+            topic_id,
             partition,
-            position,
-            end,
+            position: start.offset,
+            end: None,
+            not_before: start.not_before,
+            before: None,
             paused: false,
+            failure: None,
             fetch_task: None,
             batches: VecDeque::new(),
             space: None,
-            fetched_to: position,
+            fetched_to: start.offset,
             skipped: None,
-            readable_end: Arc::default(),
-            failure: None,
+            observed: Arc::new(observed.into()),
         }
     }
 
-    pub(super) fn name(&self) -> (Arc<str>, u32) {
-        (Arc::clone(&self.topic), self.partition)
+    /// Stops the fetcher, and continues at a cursor. See [`Observed::wants_oldest`].
+    pub(super) fn move_to(&mut self, start: Cursor, wants_oldest: bool) {
+        (self.position, self.not_before) = (start.offset, start.not_before);
+        self.stop_fetching();
+        // The old fetcher can still run for a moment.
+        let observed = Observed {
+            baseline: start.baseline,
+            wants_oldest,
+            ..self.observed.lock().clone()
+        };
+        self.observed = Arc::new(observed.into());
     }
 
-    /// Returns the position, or `None` at the end of a range.
+    pub(super) fn cursor(&self) -> Cursor {
+        Cursor {
+            offset: self.position,
+            topic_id: self.topic_id.get().copied(),
+            baseline: self.observed.lock().baseline,
+            not_before: self.not_before,
+        }
+    }
+
+    /// Returns the position, or `None` if the partition has reached the end of its range.
     pub(super) fn reached(&self) -> Result<Option<Offset>> {
-        match &self.failure {
-            Some(error) => Err(error.clone()),
-            None => Ok((!self.is_at_end()).then_some(self.position)),
-        }
+        let position = (!self.is_at_end()).then_some(self.position);
+        self.failure.clone().map_or(Ok(position), Err)
     }
 
     pub(super) fn is_at_end(&self) -> bool {
         self.end.is_some_and(|end| self.position >= end)
     }
 
+    pub(super) fn name(&self) -> (Arc<str>, u32) {
+        (Arc::clone(&self.topic), self.partition)
+    }
+
     pub(super) fn progress(&self) -> PartitionProgress {
-        let known = *self.readable_end.lock();
-        // No broker is asked about an empty range.
-        let end = known.or(self.end.filter(|_| self.is_at_end()));
+        let observed = self.observed.lock();
+        let end = observed.readable_end.or(self.end);
         PartitionProgress {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
             position: self.position,
-            lag: end.map(|end| end.get().saturating_sub(self.position.get())),
+            lag: end.map(|end| observed.gaps.count(self.position, end.max(self.position))),
         }
     }
 
     /// Stops the fetcher and discards what it has fetched.
     pub(super) fn stop_fetching(&mut self) {
-        self.fetch_task = None;
-        self.failure = None;
+        (self.fetch_task, self.failure) = (None, None);
         self.batches.clear();
         self.space = None;
         self.fetched_to = self.position;
@@ -143,7 +170,7 @@ impl AssignedPartition {
             while let Some(batch) = self.batches.pop_front() {
                 self.space.take_if(|_| self.batches.is_empty());
                 match self.records(batch) {
-                    // Compaction removed the records, or they are before the position.
+                    // Compaction removed the records, or they are outside of the range.
                     Ok(records) if records.is_empty() => {}
                     Ok(records) => return Poll::Ready(Some(Ok(records))),
                     Err(error) => {
@@ -210,7 +237,10 @@ impl AssignedPartition {
             if self.end.is_some_and(|end| record.offset >= end) {
                 break;
             }
-            if record.offset >= self.position {
+            let time = record.timestamp;
+            let is_in_time =
+                self.not_before <= Some(time) && self.before.is_none_or(|it| time < it);
+            if record.offset >= self.position && is_in_time {
                 records.push(record);
             }
         }

@@ -10,7 +10,7 @@ use std::{
 use quipu_model::{Offset, TopicId};
 use tokio::time::timeout;
 
-use super::config::{Assignment, StartOffset};
+use super::config::Assignment;
 use crate::cluster::Cluster;
 
 /// An assignment of plain offsets succeeds during an outage, so it must not wait long.
@@ -26,9 +26,13 @@ impl TopicIds {
     /// Returns the ids that stay valid for new assignments. Only a start in the middle of a known
     /// topic continues an earlier read.
     pub(super) fn continued_by(&self, assignments: &[Assignment]) -> Self {
-        let continued = assignments
-            .iter()
-            .filter(|it| matches!(it.start, StartOffset::Offset(offset) if offset > Offset::ZERO));
+        let continued = assignments.iter().filter(|it| {
+            let known = self.0.get(&it.topic).and_then(|id| id.get());
+            it.start.cursor().is_some_and(|start| match start.topic_id {
+                Some(id) => known == Some(&id),
+                None => start.offset > Offset::ZERO,
+            })
+        });
         let known = continued.filter_map(|it| self.0.get_key_value(&it.topic));
         Self(
             known

@@ -90,8 +90,8 @@ pub struct GroupConfig {
     /// The start position in a partition without a committed offset.
     /// Default: [`StartOffset::Earliest`].
     ///
-    /// The latest offset, a distance from the end and a time are committed before the partition is
-    /// read, even without automatic commits. A restart or a rebalance therefore skips no records.
+    /// Each start except an offset is committed before the partition is read, even without
+    /// automatic commits. A restart or a rebalance therefore skips no records.
     pub start: StartOffset,
     /// How often the offsets of processed records are committed. Default: 1 s.
     ///
@@ -130,7 +130,7 @@ pub struct GroupConfig {
     /// After this time, the member leaves its partitions to others until the application reads
     /// again. This protects the group from an application that hangs.
     pub max_poll_interval: Duration,
-    /// How records are read. If unread ones were deleted, their partition fails, unless
+    /// How records are read. If unread ones are lost, their partition fails, unless
     /// [`offset_reset`](ConsumerConfig::offset_reset) says otherwise.
     pub consumer: ConsumerConfig,
     /// Receives notifications about assigned and removed partitions. Default: none.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::{Stream, StreamExt, future::BoxFuture};
-use quipu_model::Offset;
+use quipu_model::{Cursor, Offset};
 use tokio::{
     sync::mpsc,
     task::{JoinHandle, coop},
@@ -180,6 +180,12 @@ impl GroupConsumer {
         self.consumer.position(topic, partition)
     }
 
+    /// Returns the position in the form in which to store it outside of the cluster, or `None` if
+    /// the partition is not assigned. See [`Consumer::cursor`].
+    pub fn cursor(&self, topic: &str, partition: u32) -> Option<Cursor> {
+        self.consumer.cursor(topic, partition)
+    }
+
     /// Like [`Consumer::caught_up`], once the member has joined. It covers the partitions that the
     /// group has given this member by then.
     pub fn caught_up(&self) -> BoxFuture<'static, Result<()>> {
@@ -276,9 +282,11 @@ impl GroupConsumer {
         let assigned = timeout(time, self.await_assignment(topic, partition)).await;
         assigned.unwrap_or_else(|_| Err(self.not_assigned(topic, partition)))?;
         self.consumer.seek(topic, partition, start).await?;
-        if let Some(position) = self.position(topic, partition) {
+        if let Some(cursor) = self.cursor(topic, partition) {
+            let partition = (topic.into(), partition);
+            self.progress.set_baseline(&partition, cursor.baseline);
             self.positions
-                .update(&(topic.into(), partition), |it| it.seek(position));
+                .update(&partition, |it| it.seek(cursor.offset));
         }
         Ok(())
     }
@@ -437,8 +445,11 @@ impl GroupConsumer {
                 for (partition, ownership) in assigned {
                     self.progress.forget_loss(&partition, ownership);
                     self.positions.add(partition.clone(), ownership);
-                    self.consumer
-                        .add(partition, ownership.topic_id, ownership.start);
+                    let start = Cursor {
+                        topic_id: ownership.topic_id,
+                        ..Cursor::with_baseline(ownership.start, self.progress.baseline(&partition))
+                    };
+                    self.consumer.add(partition, start, ownership.is_oldest);
                 }
             }
             Some(Event::Revoked(partitions)) => {

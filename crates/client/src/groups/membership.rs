@@ -12,7 +12,7 @@ use std::{
 };
 
 use futures::FutureExt;
-use quipu_model::{Offset, TopicId};
+use quipu_model::TopicId;
 use quipu_proto::v1::{
     GroupMember, JoinGroup, LeaveGroup, ReleasePartitions, SessionHeartbeat, SessionRequest,
     TopicPartitions, session_request::Request, session_response::Response,
@@ -89,9 +89,9 @@ enum TaskResult {
         partition: TopicPartition,
         number: u64,
         failures: u32,
-        found: Result<Offset>,
+        found: Result<start::Start>,
     },
-    /// The listener has chosen a start that does not exist.
+    /// The start of a partition does not exist.
     Refused(Error),
     Released(Vec<TopicPartition>),
     Committed,

@@ -12,6 +12,8 @@ pub(super) struct Ownership {
     pub(super) number: u64,
     /// The offset at which the member started to read.
     pub(super) start: Offset,
+    /// Whether the group has read nothing, and wants the oldest record.
+    pub(super) is_oldest: bool,
     /// Coordinators before 0.4.0 name no id.
     pub(super) topic_id: Option<TopicId>,
 }

@@ -9,6 +9,7 @@ use std::{
 
 use futures::Stream;
 use parking_lot::Mutex;
+use quipu_model::Cursor;
 use tokio::runtime::Handle;
 
 use super::{
@@ -170,7 +171,14 @@ impl Drop for Partitions<'_> {
         for (name, (lane, ownership)) in self.lanes.drain() {
             match lane.lock().close() {
                 _ if !can_fetch => consumer.remove(&name.0, name.1),
-                Some(first) => consumer.add(name, ownership.topic_id, first),
+                Some(offset) => {
+                    let start = Cursor {
+                        offset,
+                        topic_id: ownership.topic_id,
+                        ..consumer.cursor(&name.0, name.1).unwrap_or_default()
+                    };
+                    consumer.add(name, start, false);
+                }
                 None if self.paused.contains(&name) => drop(consumer.resume(&name.0, name.1)),
                 None => {}
             }

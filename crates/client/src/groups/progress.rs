@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use quipu_model::{Offset, TopicId};
+use quipu_model::{Baseline, Cursor, Offset, TopicId};
 use quipu_proto::v1::GroupMember;
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify, watch},
@@ -48,6 +48,8 @@ pub(super) struct Progress {
     first_topic_ids: Mutex<HashMap<String, TopicId>>,
     /// The metadata for the commits in partition 0 of each topic.
     metadata: Mutex<HashMap<String, String>>,
+    /// The baselines for the commits of the partitions that have one.
+    baselines: Mutex<HashMap<TopicPartition, Baseline>>,
     /// Serializes commits, so that an older offset never overwrites a newer one.
     commit_lock: AsyncMutex<()>,
     /// The start of the current poll interval, or `None` while the application waits for a record.
@@ -72,6 +74,7 @@ impl Progress {
             topic_ids: Mutex::default(),
             first_topic_ids: Mutex::default(),
             metadata: Mutex::default(),
+            baselines: Mutex::default(),
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
             polled: Notify::new(),
@@ -140,6 +143,19 @@ impl Progress {
         self.metadata.lock().insert(topic.to_owned(), metadata);
     }
 
+    pub(super) fn set_baseline(&self, partition: &TopicPartition, baseline: Baseline) {
+        let mut baselines = self.baselines.lock();
+        match baseline == Baseline::default() {
+            true => baselines.remove(partition),
+            false => baselines.insert(partition.clone(), baseline),
+        };
+    }
+
+    pub(super) fn baseline(&self, partition: &TopicPartition) -> Baseline {
+        let baseline = self.baselines.lock().get(partition).copied();
+        baseline.unwrap_or_default()
+    }
+
     /// Returns an offset as this member commits it.
     pub(super) fn group_offset(&self, topic: &str, partition: u32, offset: Offset) -> GroupOffset {
         let mut commit = GroupOffset::new(topic, partition, offset);
@@ -148,7 +164,8 @@ impl Progress {
         {
             commit.metadata.clone_from(metadata);
         }
-        commit
+        let baseline = self.baseline(&(topic.into(), partition));
+        commit.at_cursor(Cursor::with_baseline(offset, baseline))
     }
 
     /// Starts to track a partition.

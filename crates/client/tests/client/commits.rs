@@ -182,7 +182,7 @@ async fn automatic_commits_without_a_tracker_refuse_the_first_read() {
         assert!(error.to_string().contains(line), "{error}");
         assert!(consumer.recv().await.is_none());
         consumer.close().await.unwrap();
-        assert_eq!(committed(&broker).await, [0; 0]);
+        assert_eq!(committed(&broker).await.iter().sum::<u64>(), 0);
     }
 }
 

@@ -77,7 +77,7 @@ async fn member_starts_again_in_a_topic_that_was_created_again() {
     let refused = consumer.commit_offset(TOPIC, 0, Offset::new(2)).await;
     assert!(refused.unwrap_err().is(ErrorReason::PartitionNotOwned));
     let stored = broker.client().admin().list_group_offsets("g").await;
-    assert_eq!(stored.unwrap(), []);
+    assert!(stored.unwrap().iter().all(|it| it.offset == Offset::ZERO));
     let producer = broker.client().producer(ProducerConfig::default()).await;
     let producer = producer.unwrap();
     for value in ["x", "y", "z"] {

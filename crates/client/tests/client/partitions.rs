@@ -162,7 +162,7 @@ impl RebalanceListener for PanicsWhenAssigned {
 #[tokio::test(start_paused = true)]
 async fn failure_of_the_listener_ends_the_member_with_an_error() {
     let listeners: [(Arc<dyn RebalanceListener>, _); 3] = [
-        (Arc::new(Chooses(Some(6))), "which ends at 5"),
+        (Arc::new(Chooses(Some(6))), "past its end 5"),
         (Arc::new(Chooses(None)), "listener panicked"),
         (Arc::new(PanicsWhenAssigned), "listener panicked"),
     ];

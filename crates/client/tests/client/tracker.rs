@@ -52,7 +52,10 @@ async fn moving_partition_waits_for_slow_records_but_not_for_failed_ones() {
         };
         let next = timeout(Duration::from_secs(60), second.recv());
         let ((), (), next) = tokio::join!(idle(&mut first), handlers, next);
-        assert_eq!(committed(&broker).await, [finished]);
+        // The partition that stays has only the commit of its start.
+        let mut offsets = committed(&broker).await;
+        offsets.sort_unstable();
+        assert_eq!(offsets, [0, finished]);
         let repeated = next.ok().map(|it| it.unwrap().unwrap().offset.get());
         assert_eq!(repeated, (finished < 5).then_some(finished));
     }

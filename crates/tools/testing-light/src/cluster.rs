@@ -111,12 +111,13 @@ impl<N: Node> Cluster<N> {
         let admin = self.client.admin();
         let mut assignments = Vec::new();
         for described in admin.describe_topic(topic).await?.partitions {
-            // Unlike `EndOffset::Latest`, this end is confirmed by a quorum.
-            let end = admin.resolve_offset(topic, described.partition, StartOffset::Latest);
             let all = Assignment::new(topic, described.partition, StartOffset::Earliest);
-            assignments.push(all.until(EndOffset::Offset(end.await?)));
+            assignments.push(all.until(EndOffset::Latest));
         }
-        let mut consumer = self.client.consumer(ConsumerConfig::default());
+        let mut consumer = self.client.consumer(ConsumerConfig {
+            awaits_transactions: false,
+            ..ConsumerConfig::default()
+        });
         consumer.assign(assignments).await?;
         let mut records = Vec::new();
         while let Some(record) = consumer.recv().await {

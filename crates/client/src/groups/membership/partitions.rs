@@ -1,7 +1,7 @@
 //! The assigned partitions of a member: start, revocation and commits.
 
 use super::{
-    start::{Start, start_offset},
+    start::{is_refusal, start_offset},
     *,
 };
 
@@ -97,9 +97,8 @@ impl MembershipManager {
                 sleep(backoff(failures, INITIAL_BACKOFF, MAX_START_BACKOFF)).await;
             }
             let found = match start_offset(&progress, member, &partition, &config).await {
-                Ok(Start::At(offset)) => Ok(offset),
-                Ok(Start::Refused(error)) => return TaskResult::Refused(error),
-                Err(error) => Err(error),
+                Err(error) if is_refusal(&error) => return TaskResult::Refused(error),
+                found => found,
             };
             TaskResult::Started {
                 found,
@@ -187,11 +186,13 @@ impl MembershipManager {
                     Ok(start) => {
                         let ownership = Ownership {
                             number,
-                            start,
+                            start: start.offset,
+                            is_oldest: start.is_oldest,
                             topic_id: self.progress.topic_id(&partition.0),
                         };
                         self.partitions
                             .insert(partition.clone(), PartitionState::Running);
+                        self.progress.set_baseline(&partition, start.baseline);
                         self.progress.add_partition(partition.clone(), ownership);
                         if let Some(listener) = &self.config.listener {
                             listener.on_partitions_assigned(std::slice::from_ref(&partition));

@@ -4,13 +4,12 @@
 //! it. The commits of partition 0 carry their number, so that every later member knows which
 //! partitions were added.
 
-use quipu_model::{Isolation, Offset};
+use quipu_model::{Baseline, Cursor, Offset};
 use quipu_proto::v1::GroupMember;
 
 use crate::{
     Error, ErrorReason, Result, StartOffset,
-    admin::Freshness,
-    consumer::resolve_start,
+    consumer::Lookup,
     groups::{
         admin::{GroupOffset, commit_offsets, fetch_offsets},
         config::{GroupConfig, TopicPartition},
@@ -22,15 +21,48 @@ use crate::{
 /// Precedes the number of partitions in the metadata of a commit.
 const FIRST_PARTITIONS: &str = "quipu.partitions=";
 
-/// The result of a lookup that needs no repetition.
-pub(super) enum Start {
-    At(Offset),
-    Refused(Error),
+/// The place at which a member starts to read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Start {
+    pub(super) offset: Offset,
+    pub(super) baseline: Baseline,
+    /// Whether the group has read nothing, and wants the oldest record.
+    pub(super) is_oldest: bool,
+}
+
+impl Start {
+    fn at(cursor: Cursor, is_oldest: bool) -> Self {
+        Self {
+            offset: cursor.offset,
+            baseline: cursor.baseline,
+            is_oldest,
+        }
+    }
+}
+
+impl GroupOffset {
+    /// Returns the place at which the group continues.
+    pub fn cursor(&self) -> Cursor {
+        Cursor::with_baseline(self.offset, Baseline::from_commit_metadata(&self.metadata))
+    }
+
+    /// Moves the offset to a cursor, and notes the cursor's baseline in the metadata.
+    #[must_use]
+    pub fn at_cursor(mut self, cursor: Cursor) -> Self {
+        self.metadata = (cursor.baseline).to_commit_metadata(cursor.offset, &self.metadata);
+        self.offset = cursor.offset;
+        self
+    }
+}
+
+/// Returns whether no repetition of a lookup can succeed.
+pub(super) fn is_refusal(error: &Error) -> bool {
+    error.is(ErrorReason::OffsetOutOfRange)
 }
 
 /// Returns the start that the listener chooses, or the committed offset, or the configured start.
 ///
-/// A start that depends on the end of the partition is committed first. The next owner would
+/// A start that retention or new records can move is committed first. The next owner would
 /// otherwise find a later one, and skip the records in between. `member` has the epoch in which the
 /// lookup began, so the coordinator refuses the commit if the partition has moved since.
 pub(super) async fn start_offset(
@@ -51,62 +83,78 @@ pub(super) async fn start_offset(
         };
         progress.set_metadata(topic, format!("{FIRST_PARTITIONS}{count}"));
     }
-    let (cluster, start, isolation) = (progress.cluster(), config.start, config.consumer.isolation);
-    let freshness = Freshness::Confirmed;
-    let resolve = |start| resolve_start(cluster, topic, *partition, start, isolation, freshness);
+    let (cluster, start) = (progress.cluster(), config.start);
+    let lookup = Lookup::new(cluster, topic, *partition, config.consumer.isolation);
+    let resolve = async |start| {
+        let found = lookup.start(start, !config.consumer.skips_losses()).await;
+        found.map_err(|error| error.with_advice(None))
+    };
     if let Some(listener) = &config.listener {
         let failed = |error| Error::invalid(format_args!("the listener chose no start: {error}"));
-        match listener.choose_start(name).await.map_err(failed)? {
-            Some(StartOffset::Offset(chosen)) => return check_chosen(progress, name, chosen).await,
-            Some(chosen) => return resolve(chosen).await.map(Start::At),
-            None => {}
+        if let Some(chosen) = listener.choose_start(name).await.map_err(failed)? {
+            let cursor = resolve(chosen).await?;
+            if chosen.cursor().is_some() {
+                check_chosen(progress, topic, lookup, cursor).await?;
+            }
+            return Ok(Start::at(
+                renewed(lookup, cursor).await?,
+                chosen.is_oldest(),
+            ));
         }
     }
     if let Some(stored) = stored.first() {
-        return Ok(Start::At(stored.offset));
+        return Ok(Start::at(renewed(lookup, stored.cursor()).await?, false));
     }
-    let mut offset = resolve(start).await?;
+    let mut cursor = match start.cursor() {
+        Some(given) => renewed(lookup, given).await?,
+        None => resolve(start).await?,
+    };
     if is_recreated {
-        offset = resolve(StartOffset::Earliest).await?;
+        cursor = resolve(StartOffset::Earliest).await?;
     } else if is_relative && let Some(first) = commit_of_first(progress, topic).await? {
         let time = first.committed_at;
         if first_partitions(&first).is_some_and(|count| *partition >= count) {
-            offset = resolve(StartOffset::Earliest).await?;
+            cursor = resolve(StartOffset::Earliest).await?;
         } else if time.get() > 0 && time < began {
             // Another client has made the commit, or the group stopped during its first start.
-            offset = offset.min(resolve(StartOffset::Timestamp(time)).await?);
+            let since = lookup.start(StartOffset::Timestamp(time), false).await?;
+            cursor.offset = cursor.offset.min(since.offset);
         }
     }
-    match start {
-        StartOffset::Earliest | StartOffset::Offset(_) => {}
-        StartOffset::Latest | StartOffset::FromEnd(_) | StartOffset::Timestamp(_) => {
-            let (group, coordinator) = (progress.group(), progress.coordinator());
-            let offsets = [progress.group_offset(topic, *partition, offset)];
-            commit_offsets(cluster, group, coordinator, Some(member), None, &offsets).await?;
-        }
+    if start.cursor().is_none() {
+        let (group, coordinator) = (progress.group(), progress.coordinator());
+        progress.set_baseline(name, cursor.baseline);
+        let offsets = [progress.group_offset(topic, *partition, cursor.offset)];
+        commit_offsets(cluster, group, coordinator, Some(member), None, &offsets).await?;
     }
-    Ok(Start::At(offset))
+    Ok(Start::at(cursor, start.is_oldest()))
 }
 
-/// Refuses an offset after the end. It belongs to other records, and a reset would return records
-/// that the application takes for processed ones.
+/// Gives a reader at offset 0 the baseline that the broker will, so that its commits have it.
+async fn renewed(lookup: Lookup<'_>, cursor: Cursor) -> Result<Cursor> {
+    if cursor.offset > Offset::ZERO {
+        return Ok(cursor);
+    }
+    let baseline = lookup.start(StartOffset::Earliest, false).await?.baseline;
+    Ok(Cursor { baseline, ..cursor })
+}
+
+/// Refuses a position in another topic or after the end. It belongs to other records, and a reset
+/// would return records that the application takes for processed ones.
 async fn check_chosen(
     progress: &Progress,
-    (topic, partition): &TopicPartition,
-    chosen: Offset,
-) -> Result<Start> {
-    let (cluster, latest) = (progress.cluster(), StartOffset::Latest);
-    let (all, freshness) = (Isolation::ReadUncommitted, Freshness::Confirmed);
-    let end = resolve_start(cluster, topic, *partition, latest, all, freshness).await?;
-    Ok(match chosen <= end {
-        true => Start::At(chosen),
-        false => Start::Refused(Error::refused(
+    topic: &str,
+    lookup: Lookup<'_>,
+    chosen: Cursor,
+) -> Result<()> {
+    let checked = match progress.is_replaced(topic, chosen.topic_id) {
+        true => Err(Error::refused(
             ErrorReason::OffsetOutOfRange,
-            format_args!(
-                "the listener chose offset {chosen} of {topic}/{partition}, which ends at {end}: if the topic was created again or restored, correct the stored offset"
-            ),
+            Error::topic_replaced(topic),
         )),
-    })
+        false => lookup.check_not_past_end(chosen.offset).await,
+    };
+    checked.map_err(|error| error.context("the listener chose a start that does not exist"))
 }
 
 /// Notes the ids of the topics before a member joins. An assignment has them only for a member with
@@ -131,7 +179,8 @@ fn starts_at_end(config: &GroupConfig) -> bool {
 }
 
 fn first_partitions(commit: &GroupOffset) -> Option<u32> {
-    commit.metadata.strip_prefix(FIRST_PARTITIONS)?.parse().ok()
+    let mut words = commit.metadata.split(' ');
+    words.find_map(|it| it.strip_prefix(FIRST_PARTITIONS)?.parse().ok())
 }
 
 /// Returns the group's commit in partition 0 of a topic.

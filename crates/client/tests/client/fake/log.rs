@@ -133,7 +133,7 @@ impl Log for Services {
         };
         Ok(Response::new(ListOffsetsResponse {
             offset,
-            timestamp_ms: None,
+            ..Default::default()
         }))
     }
 
