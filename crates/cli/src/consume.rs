@@ -9,11 +9,11 @@ use std::pin::pin;
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::{
-    FutureExt, StreamExt,
+    FutureExt, StreamExt, TryStreamExt,
     stream::{self, BoxStream},
 };
-use quipu_client::{Assignment, Client, ConsumerBatch, StartOffset};
-use quipu_options::{DecodeArgs, ReadArgs};
+use quipu_client::{Assignment, Baseline, Client, ConsumerBatch, Cursor, StartOffset};
+use quipu_options::{DecodeArgs, ReadArgs, explain_read_error};
 
 use self::decoding::Decoding;
 use crate::{
@@ -31,7 +31,7 @@ Examples:
   quipu consume orders --where city=Lima --where header.source=web --format csv > large.csv
   quipu consume orders refunds --follow
   quipu consume orders --from @-1h --timestamps
-  quipu consume orders --from @-3h --to @-2h --exact-times --merge-by-time
+  quipu consume orders --from @-3h --to @-2h --merge-by-time
   quipu consume orders --partition 5 --from 100 --to 200
   quipu consume orders --group billing --follow
   quipu consume orders --isolation uncommitted
@@ -156,16 +156,16 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
     let partitions = args.partitions(&client.admin()).await?;
     printer.print_heading()?;
     let steps = (&mut selector, &mut decoding);
-    let ends = last::print(&args, &client, &partitions, count, printer, steps).await?;
+    let ends = last::print(&args, &client, &partitions, count, printer, steps).await;
+    let ends = ends.map_err(explain_read_error)?;
     if !args.follow {
         return Ok(());
     }
-    let mut consumer = client.consumer(args.consumer_config());
-    let rest = ends.into_iter();
-    let rest = rest
-        .map(|(partition, end)| Assignment::new(&args.topic, partition, StartOffset::Offset(end)));
-    consumer.assign(rest.collect::<Vec<_>>()).await?;
-    args.follow_topic(&mut consumer)?;
+    let rest = ends.into_iter().map(|(partition, end)| {
+        let start = StartOffset::Cursor(Cursor::with_baseline(end, Baseline::ANY));
+        Assignment::new(&args.topic, partition, start)
+    });
+    let consumer = args.consumer(&client, rest.collect()).await?;
     let batches = stream::try_unfold(
         (consumer, selector),
         |(mut consumer, mut selector)| async move {
@@ -173,10 +173,16 @@ pub(crate) async fn run(args: ConsumeArgs) -> Result<()> {
                 return Ok(None);
             };
             selector.select(&mut batch).await?;
-            Ok(Some((batch, (consumer, selector))))
+            anyhow::Ok(Some((batch, (consumer, selector))))
         },
     );
-    print_records(batches.boxed(), out, decoding, None).await
+    print_records(
+        batches.map_err(explain_read_error).boxed(),
+        out,
+        decoding,
+        None,
+    )
+    .await
 }
 
 /// Returns the options and the partitions of each topic, once.

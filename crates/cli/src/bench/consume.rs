@@ -71,7 +71,10 @@ pub(super) async fn consume(
     max_records: Option<u64>,
 ) -> Result<(u64, u64)> {
     let client = connect.connect().await?;
-    let mut consumer = client.consumer(ConsumerConfig::default());
+    let mut consumer = client.consumer(ConsumerConfig {
+        awaits_transactions: false,
+        ..ConsumerConfig::default()
+    });
     consumer.assign(assignments).await?;
     let (mut records, mut bytes) = (0, 0);
     while max_records.is_none_or(|max_records| records < max_records) {

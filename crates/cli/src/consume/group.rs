@@ -6,9 +6,10 @@ use anyhow::{Result, ensure};
 use futures::FutureExt;
 use quipu_client::{
     Client, ClientConfig, ConsumerBatch, GroupConfig, GroupConsumer, GroupDescription, Offset,
-    RecordTracker, StartOffset,
+    OffsetSpec, RecordTracker, StartOffset,
 };
-use quipu_options::ReadArgs;
+use quipu_model::shell_word;
+use quipu_options::{ReadArgs, explain_read_error};
 use tokio::time::Instant;
 
 use super::decoding::Decoding;
@@ -36,7 +37,7 @@ pub(super) async fn run(
     describe(client, group).await?;
     let ends = match args.follow {
         true => None,
-        false => Some(ends(args, client).await?),
+        false => Some(ends(args, client).await.map_err(explain_read_error)?),
     };
     let out = Handover::new(printer, stop.clone())?;
     let mut consumer = client.group_consumer(GroupConfig {
@@ -55,7 +56,14 @@ pub(super) async fn run(
     )
     .await;
     let closed = consumer.close().await;
-    read?;
+    read.map_err(|error| match error.downcast_ref().and_then(quipu_client::Error::loss) {
+        Some(loss) => anyhow::anyhow!(
+            "{loss}: continue at the next record that exists with `quipu group reset-offsets {} --topic {} --shift-by 0`, or with --skip-deleted",
+            shell_word(group),
+            args.topic
+        ),
+        None => error,
+    })?;
     Ok(closed?)
 }
 
@@ -98,6 +106,26 @@ async fn check_topic(client: &Client, name: &str, ends: Option<&Ends>) -> Result
     Ok(())
 }
 
+/// Fails if an open transaction keeps the member from the end of a partition.
+async fn check_transactions(
+    client: &Client,
+    consumer: &GroupConsumer,
+    ends: Option<&Ends>,
+) -> Result<()> {
+    let admin = client.admin();
+    for (topic, partition) in consumer.assignment() {
+        let stable = admin.list_offset(&topic, partition, OffsetSpec::LastStable);
+        let stable = Some(stable.await?.offset);
+        let position = consumer.position(&topic, partition);
+        let end = ends.and_then(|it| it.offsets.get(&partition)).copied();
+        ensure!(
+            position < stable || position >= end,
+            "an open transaction holds back partition {partition} of topic {topic}: see `quipu txn list`, raise --timeout, or end before it with --skip-open-transactions"
+        );
+    }
+    Ok(())
+}
+
 /// Ends a read whose fetches keep failing. A member of a group would retry them forever.
 struct Failures {
     timeout: Duration,
@@ -135,16 +163,9 @@ async fn read(
     (mut out, mut decoding): (Handover, Decoding),
     mut stop: Stop,
 ) -> Result<()> {
-    let mut partitions: Vec<_> = ends
-        .iter()
-        .flat_map(|it| it.offsets.keys())
-        .copied()
-        .collect();
-    partitions.sort_unstable();
-    let held_back = args.transaction_warning(&client.admin(), &partitions).await;
     let mut closed = pin!(output::closed());
     let mut left = args.count.unwrap_or(u64::MAX);
-    let mut failures = Failures::new(args);
+    let (mut failures, mut last_read) = (Failures::new(args), Instant::now());
     let tracker = consumer.tracker();
     while left > 0 && !stop.is_requested() {
         let chunk = match consumer.next_batch().now_or_never() {
@@ -154,13 +175,14 @@ async fn read(
                 () = tokio::time::sleep(IDLE_CHECK_INTERVAL), if ends.is_some() => {
                     check_topic(client, &args.topic, ends.as_ref()).await?;
                     if has_reached_end(client, group, consumer, ends.as_ref()).await? {
-                        if let Some(warning) = &held_back {
-                            eprintln!("{warning}");
-                        }
-                        warn_of_unread(group, consumer.assignment().len(), partitions.len());
+                        warn_of_unread(group, consumer.assignment().len(), ends.as_ref().map_or(0, |it| it.offsets.len()));
                         break;
                     }
                     failures.check(&args.topic, consumer.statistics().retries)?;
+                    if last_read.elapsed() >= failures.timeout {
+                        check_transactions(client, consumer, ends.as_ref()).await?;
+                        last_read = Instant::now();
+                    }
                     continue;
                 }
                 () = stop.requested() => break,
@@ -170,7 +192,7 @@ async fn read(
         let Some(mut chunk) = chunk.transpose()? else {
             break;
         };
-        failures.since = None;
+        (failures.since, last_read) = (None, Instant::now());
         let count =
             usize::try_from(left).map_or(chunk.records.len(), |left| left.min(chunk.records.len()));
         chunk.records.truncate(count);

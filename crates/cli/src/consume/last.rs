@@ -8,7 +8,8 @@ use std::{
 
 use anyhow::Result;
 use quipu_client::{
-    Assignment, Client, ConsumerBatch, EndOffset, Offset, OffsetSpec, StartOffset, TimestampMs,
+    Assignment, Baseline, Client, ConsumerBatch, Cursor, EndOffset, Offset, OffsetGaps, OffsetSpec,
+    StartOffset, TimestampMs,
 };
 use quipu_options::{ReadArgs, Selector};
 
@@ -70,6 +71,7 @@ impl NewestRecords {
 /// markers, aborted transactions and compaction leave offsets without records.
 struct Search {
     earliest: Offset,
+    gaps: OffsetGaps,
     /// The offset from which the partition has been read.
     start: Offset,
     found: usize,
@@ -91,8 +93,9 @@ async fn search(
         for (partition, search) in &mut searches {
             let end = search.start;
             search.newest_match = TimestampMs::NONE;
-            search.start = Offset::new(end.get().saturating_sub(step)).max(search.earliest);
-            let start = StartOffset::Offset(search.start);
+            search.start = search.gaps.before(end, step).max(search.earliest);
+            // The search takes the records that exist, so no loss concerns it.
+            let start = StartOffset::Cursor(Cursor::with_baseline(search.start, Baseline::ANY));
             let assignment = Assignment::new(&args.topic, *partition, start);
             assignments.push(assignment.until(EndOffset::Offset(end)));
         }
@@ -125,13 +128,17 @@ pub(super) async fn print(
     steps: (&mut Selector, &mut Decoding),
 ) -> Result<Vec<(u32, Offset)>> {
     let admin = client.admin();
-    let held_back = args.transaction_warning(&admin, partitions).await;
+    let any_replica = admin.allowing_stale_offsets();
     let (mut ends, mut searches) = (Vec::new(), BTreeMap::new());
     for partition in partitions {
         let earliest = admin.list_offset(&args.topic, *partition, OffsetSpec::Earliest);
         let search = Search {
             earliest: earliest.await?.offset,
             start: args.readable_end(&admin, *partition).await?,
+            gaps: any_replica
+                .partition_end(&args.topic, *partition)
+                .await?
+                .gaps,
             found: 0,
             newest_match: TimestampMs::NONE,
         };
@@ -150,8 +157,5 @@ pub(super) async fn print(
         out.write_all(&line.text)?;
     }
     out.flush()?;
-    if let Some(warning) = held_back {
-        eprintln!("{warning}");
-    }
     Ok(ends)
 }

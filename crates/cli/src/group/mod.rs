@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{
     Admin, Client, GroupDescription, GroupListing, GroupOffset, MemberDescription, Offset,
-    OffsetSpec, monitor::StatisticsQuery,
+    OffsetSpec, PartitionEnd, monitor::StatisticsQuery,
 };
 use serde_json::{Value, json};
 
@@ -186,7 +186,7 @@ struct Progress {
     /// Without a stored offset: where the owner began to read, or else the start of the log.
     start: Option<Offset>,
     /// The end of the partition. `None` if it has no leader.
-    end: Option<Offset>,
+    end: Option<PartitionEnd>,
     member: Option<String>,
     /// The age of the first unread record. `None` if the broker has not measured it.
     lag_seconds: Option<f64>,
@@ -195,7 +195,7 @@ struct Progress {
 impl Progress {
     fn lag(&self) -> Option<u64> {
         let stored = self.stored.as_ref().map(|stored| stored.offset);
-        Some(self.end?.since(stored.or(self.start)?))
+        Some(self.end.as_ref()?.lag(stored.or(self.start)?))
     }
 }
 
@@ -230,7 +230,7 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
         // A partition without a leader is shown without its end.
         let end = admin
             .allowing_stale_offsets()
-            .list_offset(&topic, partition, OffsetSpec::Latest)
+            .partition_end(&topic, partition)
             .await;
         let mut start = None;
         if stored.is_none() && end.is_ok() && !is_share_group {
@@ -239,7 +239,7 @@ async fn progress(admin: &Admin, name: &str, group: &GroupDescription) -> Result
         }
         all.push(Progress {
             start,
-            end: end.ok().map(|end| end.offset),
+            end: end.ok(),
             topic,
             partition,
             stored,
@@ -357,7 +357,7 @@ fn progress_row(progress: &Progress) -> [String; 8] {
         progress.topic.clone(),
         progress.partition.to_string(),
         number(stored.map(|stored| stored.offset.get())),
-        number(progress.end.map(Offset::get)),
+        number(progress.end.as_ref().map(|it| it.offset.get())),
         number(progress.lag()),
         progress.lag_seconds.map_or("-".to_owned(), format_seconds),
         progress.member.clone().unwrap_or_else(|| "-".to_owned()),
@@ -374,7 +374,7 @@ fn progress_json(progress: &Progress) -> Value {
         "topic": progress.topic,
         "partition": progress.partition,
         "offset": stored.map(|stored| stored.offset.get()),
-        "end": progress.end.map(Offset::get),
+        "end": progress.end.as_ref().map(|it| it.offset.get()),
         "lag": progress.lag(),
         "lag_seconds": progress.lag_seconds,
         "member": progress.member,

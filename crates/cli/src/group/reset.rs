@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
-use quipu_client::{Admin, Client, GroupOffset, Offset, StartOffset};
+use quipu_client::{Admin, Client, GroupOffset, StartOffset};
 
 use crate::{confirm::name_cluster, connect::ConnectArgs, dlq, table};
 
@@ -119,10 +119,11 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
         args.name
     );
     let mut offsets = Vec::new();
-    for mut offset in requested {
+    for offset in requested {
         let start = StartOffset::Offset(offset.offset);
-        let inside_log = admin.resolve_offset(&offset.topic, offset.partition, start);
-        let inside_log = inside_log.await?;
+        let resolving = admin.resolve_cursor(&offset.topic, offset.partition, start);
+        let cursor = resolving.await?;
+        let inside_log = cursor.offset;
         // A shift stops at the end. Any other offset beyond it would skip all unread records.
         ensure!(
             args.shift_by.is_some() || offset.offset <= inside_log,
@@ -141,8 +142,8 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
                 offset.offset, offset.partition, offset.topic
             );
         }
-        offset.offset = inside_log;
-        offsets.push(offset);
+        // The operator's choice accepts what the partition has lost so far.
+        offsets.push(offset.at_cursor(cursor));
     }
     if args.from_file.is_some() {
         warn_of_unsaved(&stored, &offsets);
@@ -263,7 +264,11 @@ async fn new_offset(
             let Some(known) = find(stored, topic, partition) else {
                 return Ok(None);
             };
-            Offset::new(known.offset.get().saturating_add_signed(records))
+            let gaps = admin.partition_end(topic, partition).await?.gaps;
+            match u64::try_from(records) {
+                Ok(forwards) => gaps.after(known.offset, forwards),
+                Err(_) => gaps.before(known.offset, records.unsigned_abs()),
+            }
         }
         (None, None) => bail!("no position is given: use --to POSITION or --shift-by N"),
     };

@@ -93,14 +93,10 @@ impl Deletion {
                 .list_offset(topic, partition, OffsetSpec::Earliest)
                 .await?
                 .offset;
-            let end = admin
-                .list_offset(topic, partition, OffsetSpec::Latest)
-                .await?
-                .offset
-                .max(start);
-            let first = first.unwrap_or(end).clamp(start, end);
-            deleted += first.get() - start.get();
-            kept += end.get() - first.get();
+            let end = admin.partition_end(topic, partition).await?;
+            let first = first.map_or(end.offset, |it| it.min(end.offset)).max(start);
+            deleted += end.gaps.count(start, first);
+            kept += end.lag(first);
         }
         Ok((deleted, kept))
     }

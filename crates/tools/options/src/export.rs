@@ -6,15 +6,14 @@ use clap::{
     ArgMatches, Args, Command, FromArgMatches, Parser, ValueEnum, builder::ArgPredicate,
     error::ErrorKind, parser::ValueSource,
 };
-use futures::future::BoxFuture;
-use quipu_client::{Admin, StartOffset};
+use quipu_client::StartOffset;
 use quipu_model::units::{parse_bytes, parse_timeout};
 
 use crate::{
     catalog::CatalogArgs,
     connect::ConnectArgs,
     decode::DecodeArgs,
-    read::{INVALID_END, times::TimeRange, transactions},
+    read::{CompletenessArgs, INVALID_END, TimeRange},
 };
 
 /// The exporter builds each file in memory.
@@ -70,10 +69,8 @@ pub struct ExportArgs {
     /// Stop before: an offset, latest (the current end) or @TIME
     #[arg(long, value_name = "POSITION", value_parser = parse_end, default_value = "latest", conflicts_with = "follow")]
     pub to: StartOffset,
-    /// Select each record by its timestamp, which is exact even if timestamps are out of order.
-    /// This reads from --from to the end of each partition
-    #[arg(long)]
-    pub exact_times: bool,
+    #[command(flatten)]
+    pub completeness: CompletenessArgs,
     /// Export new records until the process is stopped
     #[arg(long, short)]
     pub follow: bool,
@@ -93,9 +90,6 @@ pub struct ExportArgs {
     /// most 8]
     #[arg(long, value_name = "N")]
     pub jobs: Option<NonZeroUsize>,
-    /// Continue with a warning if retention has deleted records before they were exported
-    #[arg(long)]
-    pub skip_deleted: bool,
     /// Print the inferred schema for --schema, and export nothing
     #[arg(long, conflicts_with_all = ["out", "follow", "catalog"])]
     pub print_schema: bool,
@@ -122,16 +116,7 @@ impl ExportArgs {
     /// Returns the times in `--from` and `--to`.
     pub fn times(&self) -> TimeRange {
         let from = self.from.unwrap_or(StartOffset::Earliest);
-        TimeRange::new(from, self.to, self.exact_times)
-    }
-
-    /// Prints a warning if an open transaction ends the export early.
-    pub fn warn_of_open_transactions<'a>(
-        &'a self,
-        admin: &'a Admin,
-        partitions: &'a [u32],
-    ) -> BoxFuture<'a, ()> {
-        transactions::warn_before(admin, &self.topic, partitions, self.times().end(self.to))
+        TimeRange::new(from, self.to)
     }
 }
 
@@ -174,7 +159,9 @@ impl Args for OneSource {
 
 fn parse_end(text: &str) -> Result<StartOffset, String> {
     match text.parse::<StartOffset>() {
-        Ok(StartOffset::Earliest | StartOffset::FromEnd(_)) => Err(INVALID_END.to_owned()),
+        Ok(StartOffset::Earliest | StartOffset::FromEnd(_) | StartOffset::Cursor(_)) => {
+            Err(INVALID_END.to_owned())
+        }
         parsed => parsed.map_err(|error| error.to_string()),
     }
 }

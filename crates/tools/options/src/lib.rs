@@ -24,4 +24,7 @@ pub use export::{ExportArgs, ExportFormat};
 pub use log::LogArgs;
 pub use login::LoginArgs;
 pub use option_order::AnyOrder;
-pub use read::{ReadArgs, Selector, select_partitions, warn_of_open_transactions};
+pub use read::{
+    CompletenessArgs, ReadArgs, Selector, TimeRange, explain_read_error, select_partitions,
+    warn_of_open_transactions,
+};

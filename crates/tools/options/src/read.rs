@@ -1,22 +1,24 @@
 //! The records that `quipu consume` reads.
 
 mod batches;
+mod completeness;
 mod merge;
 mod selector;
-pub(crate) mod times;
-pub(crate) mod transactions;
+mod times;
+mod transactions;
 mod windows;
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 use futures::future::BoxFuture;
-use quipu_client::{
-    Admin, Assignment, Client, ConsumerConfig, EndOffset, Isolation, Offset, OffsetSpec,
-    StartOffset,
-};
+use quipu_client::{Admin, Client, ConsumerConfig, EndOffset, Isolation, Offset, StartOffset};
 
-use self::times::TimeRange;
-pub use self::{selector::Selector, transactions::warn_of_open_transactions};
+pub use self::{
+    completeness::{CompletenessArgs, explain_read_error},
+    selector::Selector,
+    times::TimeRange,
+    transactions::warn_of_open_transactions,
+};
 use crate::{connect::ConnectArgs, decode::DecodeArgs};
 
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
@@ -40,10 +42,8 @@ pub struct ReadArgs {
     /// Stop before: an offset, latest (the current end) or @TIME
     #[arg(long, value_name = "POSITION")]
     pub to: Option<StartOffset>,
-    /// Select each record by its timestamp, which is exact even if timestamps are out of order.
-    /// This reads from --from to the end of each partition
-    #[arg(long)]
-    exact_times: bool,
+    #[command(flatten)]
+    pub completeness: CompletenessArgs,
     /// Merge the partitions by timestamp. Each partition keeps its order
     #[arg(long, conflicts_with = "follow")]
     merge_by_time: bool,
@@ -72,7 +72,7 @@ pub struct ReadArgs {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum IsolationArg {
-    /// Skip aborted transactions. A partition ends before its oldest open transaction
+    /// Skip aborted transactions, and wait for open ones
     Committed,
     /// Read the records of open and aborted transactions too
     Uncommitted,
@@ -100,27 +100,20 @@ impl ReadArgs {
         };
         ConsumerConfig {
             isolation,
-            ..ConsumerConfig::default()
+            ..self.completeness.consumer_config()
         }
     }
 
-    /// Returns the offset up to which a partition can be read without waiting.
+    /// Returns the offset at which a read up to `latest` ends.
     pub fn readable_end<'a>(
         &'a self,
         admin: &'a Admin,
         partition: u32,
     ) -> BoxFuture<'a, Result<Offset>> {
         Box::pin(async move {
-            let at = match self.isolation {
-                IsolationArg::Committed => OffsetSpec::LastStable,
-                IsolationArg::Uncommitted => OffsetSpec::Latest,
-            };
-            // With `--follow`, the end becomes the position from which reading continues.
-            let admin = match self.follow {
-                true => admin.clone(),
-                false => admin.allowing_stale_offsets(),
-            };
-            Ok(admin.list_offset(&self.topic, partition, at).await?.offset)
+            let config = self.consumer_config();
+            let end = admin.end_offset(&self.topic, partition, EndOffset::Latest, &config);
+            Ok(end.await?.unwrap_or_default())
         })
     }
 
@@ -132,48 +125,34 @@ impl ReadArgs {
         })
     }
 
-    /// Returns a warning if an open transaction would end this read early.
-    pub fn transaction_warning<'a>(
-        &'a self,
-        admin: &'a Admin,
-        partitions: &'a [u32],
-    ) -> BoxFuture<'a, Option<String>> {
-        Box::pin(async move {
-            let waits = self.follow && matches!(self.to, None | Some(StartOffset::Offset(_)));
-            if waits || matches!(self.isolation, IsolationArg::Uncommitted) {
-                return None;
-            }
-            transactions::warning(admin, &self.topic, partitions, self.end()).await
-        })
-    }
-
-    fn times(&self) -> TimeRange {
-        let to = self.to.unwrap_or(StartOffset::Latest);
-        TimeRange::new(self.from, to, self.exact_times)
-    }
-
-    /// Returns the position at which reading stops, unless `--follow` waits for more.
-    fn end(&self) -> StartOffset {
-        self.times().end(self.to.unwrap_or(StartOffset::Latest))
+    /// Returns the times by which records are selected.
+    fn exact_times(&self) -> TimeRange {
+        match self.completeness.approximate_times {
+            true => TimeRange::default(),
+            false => TimeRange::new(self.from, self.to.unwrap_or(StartOffset::Latest)),
+        }
     }
 
     /// Fails if the options describe no range of these partitions.
     async fn check(&self, admin: &Admin, partitions: &[u32]) -> Result<()> {
-        self.times().check()?;
+        self.exact_times().check()?;
         ensure!(
             !matches!(
                 self.to,
-                Some(StartOffset::Earliest | StartOffset::FromEnd(_))
+                Some(StartOffset::Earliest | StartOffset::FromEnd(_) | StartOffset::Cursor(_))
             ),
             INVALID_END
         );
-        let (StartOffset::Offset(offset), false) = (self.from, self.follow) else {
+        let (Some(offset), false) = (self.from.cursor().map(|it| it.offset), self.follow) else {
             return Ok(());
         };
+        let admin = match self.completeness.allow_stale {
+            true => &admin.allowing_stale_offsets(),
+            false => admin,
+        };
         for &partition in partitions {
-            let nearest = admin
-                .resolve_offset(&self.topic, partition, self.from)
-                .await?;
+            let nearest = admin.resolve_offset(&self.topic, partition, self.from);
+            let nearest = nearest.await?;
             ensure!(
                 offset <= nearest,
                 "--from {offset} is past the end of partition {partition} of topic {:?}, which is {nearest}: use a smaller offset, or --follow to wait",
@@ -183,23 +162,18 @@ impl ReadArgs {
         Ok(())
     }
 
-    /// Returns the range to read in each of the partitions.
-    async fn assignments(&self, admin: &Admin, partitions: &[u32]) -> Result<Vec<Assignment>> {
-        let mut assignments = Vec::new();
-        for &partition in partitions {
-            let end = match self.end() {
-                _ if self.follow && self.to.is_none() => EndOffset::Never,
-                StartOffset::Timestamp(time) => EndOffset::Timestamp(time),
-                StartOffset::Offset(offset) if self.follow => EndOffset::Offset(offset),
-                StartOffset::Offset(offset) => {
-                    // Only `--follow` waits for records that do not exist yet.
-                    EndOffset::Offset(offset.min(self.readable_end(admin, partition).await?))
-                }
-                _ => EndOffset::Latest,
-            };
-            assignments.push(Assignment::new(&self.topic, partition, self.from).until(end));
-        }
-        Ok(assignments)
+    /// Returns the position at which reading stops in a partition.
+    async fn end(&self, admin: &Admin, partition: u32) -> Result<EndOffset> {
+        Ok(match self.to {
+            None if self.follow => EndOffset::Never,
+            Some(StartOffset::Timestamp(time)) => EndOffset::Timestamp(time),
+            Some(StartOffset::Offset(offset)) if self.follow => EndOffset::Offset(offset),
+            // Only `--follow` waits for records that do not exist yet.
+            Some(StartOffset::Offset(offset)) => {
+                EndOffset::Offset(offset.min(self.readable_end(admin, partition).await?))
+            }
+            _ => EndOffset::Latest,
+        })
     }
 }
 

@@ -53,11 +53,12 @@ async fn read_first(
     let read = async {
         let start = StartOffset::Offset(Offset::new(from));
         let admin = client.admin();
-        let start = admin.resolve_offset(&of.topic, of.partition, start).await?;
-        let assignment = Assignment::new(&of.topic, of.partition, StartOffset::Offset(start));
+        let start = admin.resolve_cursor(&of.topic, of.partition, start).await?;
+        let assignment = Assignment::new(&of.topic, of.partition, StartOffset::Cursor(start));
         let mut consumer = client.consumer(ConsumerConfig {
             fetch_max_bytes: 1,
             prefetch: 1,
+            awaits_transactions: false,
             ..ConsumerConfig::default()
         });
         consumer

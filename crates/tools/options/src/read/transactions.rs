@@ -1,7 +1,7 @@
-//! Finds the open transactions that end a read early.
+//! Finds the open transactions that hold back readers.
 
 use futures::future::{BoxFuture, join_all};
-use quipu_client::{Admin, Offset, OffsetSpec, StartOffset};
+use quipu_client::{Admin, Offset, OffsetSpec};
 
 use super::MAX_CONCURRENT_LOOKUPS;
 
@@ -11,35 +11,19 @@ pub fn warn_of_open_transactions<'a>(
     topic: &'a str,
     partitions: &'a [u32],
 ) -> BoxFuture<'a, ()> {
-    warn_before(admin, topic, partitions, StartOffset::Latest)
-}
-
-/// Prints the [`warning`], if there is one.
-pub(crate) fn warn_before<'a>(
-    admin: &'a Admin,
-    topic: &'a str,
-    partitions: &'a [u32],
-    to: StartOffset,
-) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        if let Some(warning) = warning(admin, topic, partitions, to).await {
+        if let Some(warning) = warning(admin, topic, partitions).await {
             eprintln!("{warning}");
         }
     })
 }
 
-/// Returns a warning if an open transaction holds back records before the position `to`.
-pub(super) async fn warning(
-    admin: &Admin,
-    topic: &str,
-    partitions: &[u32],
-    to: StartOffset,
-) -> Option<String> {
+async fn warning(admin: &Admin, topic: &str, partitions: &[u32]) -> Option<String> {
     let (admin, mut held) = (&admin.allowing_stale_offsets(), Vec::new());
     for some in partitions.chunks(MAX_CONCURRENT_LOOKUPS) {
         let mut lookups = Vec::new();
         for &partition in some {
-            lookups.push(held_back(admin, topic, partition, to));
+            lookups.push(held_back(admin, topic, partition));
         }
         held.extend(join_all(lookups).await.into_iter().flatten());
     }
@@ -51,24 +35,12 @@ pub(super) async fn warning(
     ))
 }
 
-/// Returns the partition, its last stable offset, and the number of offsets from there to `to`,
+/// Returns the partition, its last stable offset, and the number of offsets after it,
 /// unless that is 0. Other requests report a partition that does not answer.
-async fn held_back(
-    admin: &Admin,
-    topic: &str,
-    partition: u32,
-    to: StartOffset,
-) -> Option<(u32, Offset, u64)> {
-    let look_up =
-        |at| async move { Some(admin.list_offset(topic, partition, at).await.ok()?.offset) };
+async fn held_back(admin: &Admin, topic: &str, partition: u32) -> Option<(u32, Offset, u64)> {
     // In this order, a record that arrives in between does not count.
-    let latest = look_up(OffsetSpec::Latest).await?;
-    let stable = look_up(OffsetSpec::LastStable).await?;
-    let end = match to {
-        _ if stable >= latest => return None,
-        StartOffset::Offset(offset) => latest.min(offset),
-        StartOffset::Timestamp(time) => latest.min(look_up(OffsetSpec::Timestamp(time)).await?),
-        _ => latest,
-    };
-    (stable < end).then(|| (partition, stable, end.since(stable)))
+    let latest = admin.partition_end(topic, partition).await.ok()?;
+    let stable = admin.list_offset(topic, partition, OffsetSpec::LastStable);
+    let stable = stable.await.ok()?.offset;
+    (stable < latest.offset).then(|| (partition, stable, latest.lag(stable)))
 }

@@ -3,10 +3,13 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use anyhow::Result;
+use futures::future::try_join_all;
 use quipu_client::{
-    Assignment, Client, Consumer, ConsumerBatch, ConsumerConfig, EndOffset, Offset, StartOffset,
-    StoredRecord,
+    Admin, Assignment, Client, Consumer, ConsumerBatch, ConsumerConfig, Cursor, EndOffset, Offset,
+    StartOffset, StoredRecord,
 };
+
+use super::MAX_CONCURRENT_LOOKUPS;
 
 /// The bounds of the size of a fetch. The consumer discards what it has fetched beyond a limit.
 const FETCH_BYTES: Range<usize> = 4 << 10..1 << 20;
@@ -18,6 +21,10 @@ pub(super) type Windows = BTreeMap<u32, Range<Offset>>;
 /// One consumer serves all partitions, so that they share its connections.
 pub(super) struct WindowReader<'a> {
     consumer: Consumer,
+    admin: Admin,
+    config: ConsumerConfig,
+    /// The start of the read in each partition. All its windows belong to one reader.
+    starts: BTreeMap<u32, Cursor>,
     topic: &'a str,
     /// The bytes after which reading stops in a window.
     pub(super) limit: usize,
@@ -34,31 +41,41 @@ impl<'a> WindowReader<'a> {
         let consumer = client.consumer(ConsumerConfig {
             fetch_max_bytes: fetch_bytes as u32,
             prefetch: 1,
-            ..config
+            ..config.clone()
         });
         Self {
             consumer,
+            admin: client.admin(),
+            config,
+            starts: BTreeMap::new(),
             topic,
             limit,
         }
     }
 
-    /// Returns the offset of a position in each partition, as a read would resolve it.
+    /// Returns the offsets from one position to the end of each partition.
     pub(super) async fn resolve(
         &mut self,
-        partitions: &[u32],
-        position: StartOffset,
-    ) -> Result<Vec<Offset>> {
-        let mut empty = Vec::new();
-        for &partition in partitions {
-            let assignment = Assignment::new(self.topic, partition, position);
-            empty.push(assignment.until(EndOffset::Offset(Offset::new(0))));
+        from: StartOffset,
+        ends: &[(u32, EndOffset)],
+    ) -> Result<Windows> {
+        let (admin, topic, config) = (&self.admin, self.topic, &self.config);
+        let mut windows = Windows::new();
+        for some in ends.chunks(MAX_CONCURRENT_LOOKUPS) {
+            let mut lookups = Vec::new();
+            for &(partition, end) in some {
+                lookups.push(async move {
+                    let start = admin.start_cursor(topic, partition, from, config).await?;
+                    let end = admin.end_offset(topic, partition, end, config).await?;
+                    anyhow::Ok((partition, start, end.unwrap_or_default()))
+                });
+            }
+            for (partition, start, end) in try_join_all(lookups).await? {
+                self.starts.insert(partition, start);
+                windows.insert(partition, start.offset..end.max(start.offset));
+            }
         }
-        self.consumer.assign(empty).await?;
-        let offsets = partitions
-            .iter()
-            .filter_map(|it| self.consumer.position(self.topic, *it));
-        Ok(offsets.collect())
+        Ok(windows)
     }
 
     /// Reads each window until it ends or has given [`Self::limit`] bytes. Returns the rest of the
@@ -70,8 +87,11 @@ impl<'a> WindowReader<'a> {
     ) -> Result<Windows> {
         let mut assignments = Vec::new();
         for (partition, window) in windows {
-            let assignment =
-                Assignment::new(self.topic, *partition, StartOffset::Offset(window.start));
+            let start = Cursor {
+                offset: window.start,
+                ..self.starts[partition]
+            };
+            let assignment = Assignment::new(self.topic, *partition, StartOffset::Cursor(start));
             assignments.push(assignment.until(EndOffset::Offset(window.end)));
         }
         self.consumer.assign(assignments).await?;
