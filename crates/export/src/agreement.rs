@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Result, ensure};
-use quipu_client::{Offset, StartOffset};
+use anyhow::{Result, bail, ensure};
+use quipu_client::{Cursor, Offset, StartOffset};
 use quipu_columnar::{Description, Schema};
 use quipu_options::ExportArgs;
 
@@ -17,9 +17,10 @@ use crate::{
 };
 
 /// The existing offset that is nearest to `--from`.
-#[derive(Clone, Copy)]
 struct Start {
-    offset: Offset,
+    cursor: Cursor,
+    /// What the range of a time has lost.
+    loss: Option<String>,
     /// Whether the position can be at a later offset in the cluster, because the source lags.
     may_be_later: bool,
 }
@@ -30,25 +31,27 @@ pub(crate) struct WantedStarts(BTreeMap<u32, Start>);
 impl WantedStarts {
     pub(crate) async fn resolve(selection: &Selection<'_>, topic: &Topic) -> Result<Self> {
         let (source, from) = (selection.source, selection.from);
+        let given_id = from.cursor().and_then(|it| it.topic_id);
+        ensure!(
+            given_id.is_none_or(|id| id.to_string() == topic.id),
+            "the cursor in --from belongs to another topic with this name, which was deleted or is in another cluster"
+        );
         let mut starts = BTreeMap::new();
         for &number in selection.partitions {
-            let offset = source.resolve(number, from).await?;
+            let cursor = source.resolve(number, from).await?;
             let may_be_later = topic.lags
                 && (matches!(from, StartOffset::FromEnd(_))
-                    || offset == source.resolve(number, StartOffset::Latest).await?);
+                    || cursor.offset == source.resolve(number, StartOffset::Latest).await?.offset);
             starts.insert(
                 number,
                 Start {
-                    offset,
+                    cursor,
+                    loss: source.loss_since(number, from).await?,
                     may_be_later,
                 },
             );
         }
         Ok(Self(starts))
-    }
-
-    pub(crate) fn get(&self, partition: u32) -> Option<Offset> {
-        self.0.get(&partition).map(|it| it.offset)
     }
 
     fn add(
@@ -59,35 +62,43 @@ impl WantedStarts {
         place: &Place,
     ) -> Result<()> {
         let (topic, option) = (&args.topic, place.option);
-        let wanted = self.0.get(&partition).copied();
-        match (manifest.start(partition), wanted) {
+        let wanted = self.0.get(&partition);
+        match (manifest.start(partition).map(|it| it.offset), wanted) {
             // Of two exporters that start together, the later one can store its position first.
             (Some(_), _) if args.from == Some(StartOffset::Latest) => {}
             (Some(start), Some(wanted)) if args.from.is_some() => ensure!(
-                wanted.offset >= start || wanted.may_be_later,
+                wanted.cursor.offset >= start || wanted.may_be_later,
                 "the export in {place} starts at offset {start} of partition {partition} and cannot be extended back to offset {}: remove --from, or use another {option}",
-                wanted.offset
+                wanted.cursor.offset
             ),
-            (Some(start), Some(wanted)) if wanted.offset < start => eprintln!(
+            (Some(start), Some(wanted)) if wanted.cursor.offset < start => eprintln!(
                 "note: the export in {place} starts at offset {start} of partition {partition}, and lacks the records before it"
             ),
             (Some(_), _) => {}
             (None, Some(wanted)) if !manifest.is_added(partition) => {
-                let nearest = wanted.offset;
-                if let Some(StartOffset::Offset(offset)) = args.from {
+                let (mut start, skips) = (wanted.cursor, args.completeness.skip_deleted);
+                let nearest = start.offset;
+                if let Some(loss) = wanted.loss.as_ref().filter(|_| !skips) {
+                    bail!("{loss}: use --skip-deleted to continue without them");
+                }
+                if let Some(given) = args.from.and_then(StartOffset::cursor) {
+                    let offset = given.offset;
+                    if offset > Offset::ZERO && !skips {
+                        start.baseline = given.baseline;
+                    }
                     ensure!(
                         offset <= nearest,
                         "--from {offset} is past the end of partition {partition} of topic {topic:?}, which is {nearest}: use a smaller offset, or --partition"
                     );
                     ensure!(
-                        offset == nearest || args.skip_deleted,
+                        offset == nearest || skips,
                         "--from {offset} is before the start of partition {partition} of topic {topic:?}, which is {nearest}: use --from earliest"
                     );
                 }
-                manifest.set_start(partition, nearest);
+                manifest.set_start(partition, start);
             }
             // All records of a new partition are newer than the start of the export.
-            (None, _) => manifest.set_start(partition, Offset::new(0)),
+            (None, _) => manifest.set_start(partition, Cursor::default()),
         }
         Ok(())
     }

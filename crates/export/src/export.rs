@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
 use quipu_client::{GroupOffset, Offset, StartOffset};
 use quipu_model::{TopicName, units::format_bytes};
-use quipu_options::{ExportArgs, select_partitions};
+use quipu_options::{ExportArgs, explain_read_error, select_partitions};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
     report::Report,
     sample::{Selection, find_schema},
     source::{Source, Topic},
-    task::{Jobs, Pass, Starts, Task},
+    task::{Jobs, Pass, Task},
     transient::is_transient,
     values::Values,
 };
@@ -36,7 +36,9 @@ use crate::{
 /// registry is an error only without `follow`. The error of one topic does not stop the others.
 pub async fn export(mut args: ExportArgs) -> Result<()> {
     let (values, jobs) = (Values::new(&args.decode)?, Jobs::new(args.jobs));
-    args.times().check()?;
+    if !args.completeness.approximate_times {
+        args.times().check()?;
+    }
     let mut topics = take(&mut args.more_topics);
     if topics.is_empty() {
         return export_topic(args, values, jobs).await;
@@ -75,7 +77,7 @@ async fn export_topic(mut args: ExportArgs, values: Values, jobs: Jobs) -> Resul
         prepared: None,
     };
     if !export.args.follow {
-        return export.round().await;
+        return export.round().await.map_err(explain_read_error);
     }
     let mut ticks = interval(export.args.interval);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -169,9 +171,6 @@ impl Export {
             }
             _ => self.prepare(&source, &topic, &numbers).await?,
         }
-        if let Some(admin) = source.admin().filter(|_| !self.args.follow) {
-            self.args.warn_of_open_transactions(&admin, &numbers).await;
-        }
         let mut report = Report::default();
         let result = self.copy(&source, &topic, &mut report).await;
         if report.files > 0 || (result.is_ok() && !self.args.follow) {
@@ -215,16 +214,13 @@ impl Export {
             }
             return Ok(());
         };
-        let partitions = numbers.iter().filter_map(|&number| {
-            let export = manifest.start(number)?;
-            let from = wanted.get(number).unwrap_or(export);
-            Some((number, Starts { export, from }))
-        });
+        let partitions = (numbers.iter()).filter_map(|&it| Some((it, manifest.start(it)?)));
         let task = Task {
             args: args.clone(),
             place: destination.place(),
             values: self.values.clone(),
             schema,
+            times: manifest.times(),
             topic_id: topic.id.clone(),
             partitions: partitions.collect(),
             jobs: self.jobs.clone(),

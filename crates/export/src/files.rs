@@ -83,12 +83,12 @@ impl Files {
         source: &Source,
         pass: &mut Pass,
     ) -> Result<()> {
-        let partitions = task.partitions.iter().map(|(&number, starts)| {
+        let partitions = task.partitions.iter().map(|(&number, start)| {
             let tail = self
                 .tails
                 .get(&number)
                 .copied()
-                .unwrap_or(Tail::at(starts.export));
+                .unwrap_or(Tail::at(start.offset));
             Partition::new(Arc::clone(task), self.store.clone(), number, tail)
         });
         let mut finished = stream::iter(partitions.collect::<Vec<_>>())

@@ -4,12 +4,13 @@
 use std::{collections::BTreeMap, fmt};
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_client::{Offset, TimestampMs};
+use quipu_client::{Cursor, Offset, TimestampMs};
 use quipu_columnar::{Lineage, Notation, Schema};
-use quipu_options::ExportArgs;
+use quipu_options::{ExportArgs, TimeRange};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    report::say_once,
     source::Topic,
     store::Store,
     values::{Encoding, Values},
@@ -54,7 +55,11 @@ pub(crate) struct Manifest {
     /// The offset at which the first file of a partition starts. Two exporters would otherwise
     /// resolve a position such as `@-1h` differently, and write chains that overlap.
     starts: BTreeMap<u32, u64>,
-    /// The range of `--exact-times`. The files pass over the offsets of other records, so an export
+    /// The cursor of each start that has a baseline. Without it, the export would fail for the
+    /// tombstones and records that were lost before it began.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    cursors: BTreeMap<u32, String>,
+    /// The exact range of times. The files pass over the offsets of other records, so an export
     /// with another range would lack those.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     times: Option<Times>,
@@ -87,20 +92,21 @@ struct Times {
 impl Times {
     fn of(args: &ExportArgs) -> Option<Self> {
         let times = args.times();
-        times.is_exact.then(|| Self {
+        let is_exact = times != TimeRange::default() && !args.completeness.approximate_times;
+        is_exact.then(|| Self {
             from: times.from.map(TimestampMs::get),
             to: times.to.map(TimestampMs::get),
         })
     }
 
     fn options(self) -> String {
-        let mut options = "--exact-times".to_owned();
+        let mut options = Vec::new();
         for (name, time) in [("from", self.from), ("to", self.to)] {
             if let Some(time) = time.and_then(|it| TimestampMs::new(it).to_rfc3339()) {
-                options += &format!(" --{name} @{time}");
+                options.push(format!("--{name} @{time}"));
             }
         }
-        options
+        options.join(" ")
     }
 }
 
@@ -113,6 +119,7 @@ impl Manifest {
             partitions: topic.partitions,
             times,
             starts: BTreeMap::new(),
+            cursors: BTreeMap::new(),
             encoding: Encoding::Raw,
             protobuf_message: None,
             schema: None,
@@ -161,18 +168,38 @@ impl Manifest {
         Ok(())
     }
 
+    /// A later `--from`, or none, continues the export, so that a relative time can be repeated.
     pub(crate) fn check_times(&self, place: &Place, args: &ExportArgs) -> Result<()> {
-        let option = place.option;
-        match self.times {
-            stored if stored == Times::of(args) => Ok(()),
-            Some(stored) => bail!(
-                "the export in {place} has only the records of {}: use these options, or another {option}",
-                stored.options()
-            ),
-            None => {
-                bail!("the export in {place} began without --exact-times: use another {option}")
+        let (option, given) = (place.option, args.times());
+        let Some(stored) = self.times else {
+            ensure!(
+                !args.completeness.exact_times || given == TimeRange::default(),
+                "the export in {place} began without exact times: use another {option}"
+            );
+            if Times::of(args).is_some() {
+                say_once(format!(
+                    "note: the export in {place} began without exact times, so a time stands for the offset of the first record that has reached it"
+                ));
             }
-        }
+            return Ok(());
+        };
+        let exact = self.times();
+        ensure!(
+            given.to == exact.to
+                && given.from.is_none_or(|from| Some(from) >= exact.from)
+                && !args.completeness.approximate_times,
+            "the export in {place} has only the records of {}: use these options, or another {option}; an export whose --to moves on must begin with --approximate-times",
+            stored.options()
+        );
+        Ok(())
+    }
+
+    /// Returns the times by which the export selects its records.
+    pub(crate) fn times(&self) -> TimeRange {
+        self.times.map_or_else(TimeRange::default, |it| TimeRange {
+            from: it.from.map(TimestampMs::new),
+            to: it.to.map(TimestampMs::new),
+        })
     }
 
     /// Takes the schema and the encoding from a sample.
@@ -252,8 +279,13 @@ impl Manifest {
         Ok(())
     }
 
-    pub(crate) fn start(&self, partition: u32) -> Option<Offset> {
-        self.starts.get(&partition).copied().map(Offset::new)
+    pub(crate) fn start(&self, partition: u32) -> Option<Cursor> {
+        let offset = Offset::new(*self.starts.get(&partition)?);
+        let cursor = self.cursors.get(&partition).and_then(|it| it.parse().ok());
+        Some(Cursor {
+            offset,
+            ..cursor.unwrap_or_default()
+        })
     }
 
     /// Returns whether the partition was added to the topic after the export began.
@@ -261,7 +293,14 @@ impl Manifest {
         partition >= self.partitions
     }
 
-    pub(crate) fn set_start(&mut self, partition: u32, start: Offset) {
-        self.starts.insert(partition, start.get());
+    pub(crate) fn set_start(&mut self, partition: u32, start: Cursor) {
+        let Cursor {
+            offset, baseline, ..
+        } = start;
+        self.starts.insert(partition, offset.get());
+        let text = Cursor::with_baseline(offset, baseline).to_string();
+        if text != offset.to_string() {
+            self.cursors.insert(partition, text);
+        }
     }
 }

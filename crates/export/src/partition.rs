@@ -78,16 +78,6 @@ impl Partition {
     /// Extends the chain to `--to`, or to the end of the source if that is earlier.
     pub(crate) async fn export(&mut self, source: &Source) -> Result<()> {
         let end = self.task.end(source, self.number).await?;
-        self.extend_to(source, end).await?;
-        if self.needed.is_none() {
-            self.task
-                .warn_of_missing(source, self.number, self.tail.end)
-                .await;
-        }
-        Ok(())
-    }
-
-    async fn extend_to(&mut self, source: &Source, end: Offset) -> Result<()> {
         if self.tail.end >= end {
             return Ok(());
         }

@@ -85,27 +85,25 @@ impl<'a> Rows<'a> {
         range: &mut Range<Offset>,
         mut write: impl AsyncFnMut(&RecordBatch) -> bool,
     ) -> Result<Stop> {
-        let times = self.task.args.times();
-        let from = self
-            .task
-            .partitions
-            .get(&partition)
-            .map_or(range.start, |it| it.from);
-        let mut reader = self
-            .source
-            .read(partition, range.clone(), Purpose::Copy)
-            .await?;
+        let start = self.task.partitions.get(&partition);
+        let purpose = Purpose::Copy(start.map(|it| it.baseline).unwrap_or_default());
+        let mut reader = self.source.read(partition, range.clone(), purpose).await?;
         while let Some(part) = reader.next().await? {
             let mut records = match part {
                 Part::Records(records) => records,
                 Part::Deleted(offsets) => {
-                    self.skip(partition, offsets)?;
+                    let (first, last) = (offsets.start, offsets.end.get() - 1);
+                    let loss =
+                        format!("offsets {first} to {last} were deleted before they were exported");
+                    self.skip(partition, &loss)?;
+                    continue;
+                }
+                Part::Lost(loss) => {
+                    self.skip(partition, &loss)?;
                     continue;
                 }
             };
-            times.filter(&mut records);
-            let earlier = records.partition_point(|it| it.offset < from);
-            times.warn_of_surplus(partition, &records[earlier..]);
+            self.task.times.filter(&mut records);
             for record in &records {
                 let decoders = self.values.decoders_for(record).await?;
                 if let Pushed::NeedsColumns(schema) = self.table.push(decoders, partition, record) {
@@ -130,12 +128,10 @@ impl<'a> Rows<'a> {
     }
 
     /// Fails unless `--skip-deleted` allows the loss of these records.
-    fn skip(&self, partition: u32, deleted: Range<Offset>) -> Result<()> {
+    fn skip(&self, partition: u32, loss: &str) -> Result<()> {
         let args = &self.task.args;
-        let (first, last) = (deleted.start, deleted.end.get() - 1);
-        let loss = format!("offsets {first} to {last} were deleted before they were exported");
         ensure!(
-            args.skip_deleted,
+            args.completeness.skip_deleted,
             "{loss}: use --skip-deleted to continue without them"
         );
         eprintln!(

@@ -95,14 +95,25 @@ impl Selection<'_> {
         let ranges = self.ranges(self.from, self.to, SAMPLE_PARTITIONS).await?;
         let mut sample = self.read(&ends_of(&ranges), values).await?;
         // Tombstones, aborted transactions and compaction can leave the ends without values.
-        for (from, to) in [
-            (self.from, self.to),
-            (StartOffset::Earliest, StartOffset::Latest),
-        ] {
-            if sample.values == 0 {
-                let ranges = self.ranges(from, to, usize::MAX).await?;
-                sample = self.read(&ranges, values).await?;
+        if sample.values == 0 {
+            let ranges = self.ranges(self.from, self.to, usize::MAX).await?;
+            sample = self.read(&ranges, values).await?;
+        }
+        // Only this last attempt waits for open transactions.
+        if sample.values == 0 {
+            let mut ranges = Vec::new();
+            for &partition in self.partitions {
+                let start = self
+                    .source
+                    .resolve(partition, StartOffset::Earliest)
+                    .await?;
+                ranges.push((
+                    partition,
+                    start.offset..self.source.latest(partition).await?,
+                ));
             }
+            ranges.retain(|(_, range)| !range.is_empty());
+            sample = self.read(&ranges, values).await?;
         }
         Ok(sample)
     }
@@ -116,9 +127,9 @@ impl Selection<'_> {
     ) -> Result<Vec<Window>> {
         let mut ranges = Vec::new();
         for &partition in self.partitions {
-            let resolve = |position| self.source.resolve_bound(partition, position);
-            let (start, to) = (resolve(from).await?, resolve(to).await?);
-            let end = to.min(resolve(StartOffset::Latest).await?);
+            let resolve = |position| self.source.resolve(partition, position);
+            let (start, to) = (resolve(from).await?.offset, resolve(to).await?.offset);
+            let end = to.min(resolve(StartOffset::Latest).await?.offset);
             if start < end {
                 ranges.push((partition, start..end));
             }

@@ -49,7 +49,12 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
     let batches = args
         .read(&client, &partitions, args.selector(&client, decode)?)
         .await?;
-    let source = Source::cluster(client.clone(), &args.topic, args.connect.timeout);
+    let source = Source::cluster(
+        client.clone(),
+        &args.topic,
+        args.connect.timeout,
+        args.completeness,
+    );
     let selection = Selection {
         source: &source,
         topic: &args.topic,

@@ -3,17 +3,12 @@
 use std::{collections::BTreeMap, num::NonZeroUsize, sync::Arc, thread::available_parallelism};
 
 use anyhow::{Result, ensure};
-use quipu_client::{Offset, StartOffset};
+use quipu_client::{Cursor, EndOffset, Offset, StartOffset};
 use quipu_columnar::{Description, Schema};
-use quipu_options::ExportArgs;
+use quipu_options::{ExportArgs, TimeRange};
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 
-use crate::{
-    manifest::Place,
-    report::Report,
-    source::{Part, Purpose, Source},
-    values::Values,
-};
+use crate::{manifest::Place, report::Report, source::Source, values::Values};
 
 /// Each job holds a file in memory, so the default does not grow with a large machine.
 const MAX_DEFAULT_JOBS: usize = 8;
@@ -43,14 +38,6 @@ impl Jobs {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Starts {
-    /// The first offset of the export.
-    pub(crate) export: Offset,
-    /// The offset of `--from`. An earlier run can have ended before it.
-    pub(crate) from: Offset,
-}
-
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
     pub(crate) args: ExportArgs,
@@ -58,8 +45,10 @@ pub(crate) struct Task {
     pub(crate) values: Values,
     pub(crate) schema: Schema,
     pub(crate) topic_id: String,
-    /// The partitions to export.
-    pub(crate) partitions: BTreeMap<u32, Starts>,
+    /// The times by which the manifest selects records.
+    pub(crate) times: TimeRange,
+    /// The partitions to export, each with the start of its export.
+    pub(crate) partitions: BTreeMap<u32, Cursor>,
     pub(crate) jobs: Jobs,
 }
 
@@ -84,13 +73,16 @@ impl Task {
 
     /// Returns `--to`, or the end of the source if that is earlier.
     pub(crate) async fn end(&self, source: &Source, partition: u32) -> Result<Offset> {
-        let resolve = |position| source.resolve_bound(partition, position);
-        let latest = resolve(StartOffset::Latest).await?;
-        Ok(match self.args.times().end(self.args.to) {
-            StartOffset::Latest => latest,
-            StartOffset::Offset(offset) => latest.min(offset),
-            time => latest.min(resolve(time).await?),
-        })
+        let mut config = self.args.completeness.consumer_config();
+        config.exact_times = self.times.to.is_some();
+        // A later round gets the records after an open transaction.
+        config.awaits_transactions &= !self.args.follow;
+        let end = match self.args.to {
+            StartOffset::Timestamp(time) => EndOffset::Timestamp(time),
+            _ => EndOffset::Latest,
+        };
+        let end = source.end(partition, end, &config).await?;
+        Ok(self.args.to.cursor().map_or(end, |to| end.min(to.offset)))
     }
 
     /// Consumers find a topic by its name, so they can have read from a new topic with that name.
@@ -100,36 +92,6 @@ impl Task {
             "the topic was deleted and created again: use another {}",
             self.place.option
         );
-        Ok(())
-    }
-
-    /// Warns if records from before `--to` follow the end of a partition's export.
-    pub(crate) async fn warn_of_missing(&self, source: &Source, partition: u32, end: Offset) {
-        if self.args.times().may_miss()
-            && let Err(error) = self.look_for_missing(source, partition, end).await
-        {
-            eprintln!(
-                "warning: cannot check whether records of the range follow its end in partition {partition}: {error:#}"
-            );
-        }
-    }
-
-    async fn look_for_missing(&self, source: &Source, partition: u32, end: Offset) -> Result<()> {
-        let times = self.args.times();
-        let latest = source.resolve_bound(partition, StartOffset::Latest).await?;
-        for probe in times.probes(end..latest) {
-            let mut reader = source.read(partition, probe, Purpose::Sample).await?;
-            let mut bytes = 0;
-            while bytes <= times.probe_bytes(self.partitions.len())
-                && let Some(Part::Records(records)) = reader.next().await?
-            {
-                if times.warn_of_missing(partition, &records) {
-                    return Ok(());
-                }
-                let values = records.iter().filter_map(|it| it.value.as_ref());
-                bytes += values.map(|value| value.len()).sum::<usize>();
-            }
-        }
         Ok(())
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn in_time<T>(
     let limit = limit.unwrap_or(DEFAULT_TIMEOUT);
     timeout(limit, batch).await.map_err(|_| {
         Transient(format!(
-            "no records arrived for {limit:?}: check `quipu cluster status`, or raise --timeout"
+            "no records arrived for {limit:?}: check `quipu cluster status` and `quipu txn list`, or raise --timeout"
         ))
     })
 }

@@ -198,10 +198,6 @@ impl Table {
             }
             written.error.map_or(Ok(()), Err)?;
         }
-        for (partition, end) in wanted {
-            let end = pass.ends.get(&partition).copied().unwrap_or(end);
-            task.warn_of_missing(source, partition, end).await;
-        }
         Ok(())
     }
 
@@ -210,7 +206,7 @@ impl Table {
         let stored = self.loaded()?.metadata.ends()?;
         let partitions = task.partitions.iter();
         Ok(partitions
-            .map(|(it, starts)| (*it, stored.get(it).copied().unwrap_or(starts.export)))
+            .map(|(it, start)| (*it, stored.get(it).copied().unwrap_or(start.offset)))
             .collect())
     }
 

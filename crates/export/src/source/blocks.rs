@@ -8,7 +8,7 @@ use futures::{
     future::RemoteHandle,
     stream::{self, BoxStream},
 };
-use quipu_client::{Offset, StartOffset, StoredRecord, TimestampMs};
+use quipu_client::{Cursor, Offset, StartOffset, StoredRecord, TimestampMs};
 use quipu_model::{
     RecordBatch,
     batch::{BatchError, BatchIter, split_batches},
@@ -33,7 +33,9 @@ pub(super) async fn resolve(
     Ok(match position {
         StartOffset::Earliest => start,
         StartOffset::Latest => end,
-        StartOffset::Offset(offset) => offset.clamp(start, end),
+        StartOffset::Offset(offset) | StartOffset::Cursor(Cursor { offset, .. }) => {
+            offset.clamp(start, end)
+        }
         StartOffset::FromEnd(count) => Offset::new(end.get().saturating_sub(count)).max(start),
         StartOffset::Timestamp(time) => {
             let mut reader = BlockReader::start(point, partition, start..end, Some(time), 1)?;
@@ -45,6 +47,23 @@ pub(super) async fn resolve(
             end
         }
     })
+}
+
+/// A restore point does not know the timestamps of deleted records. As on a broker without that
+/// knowledge, they count as no newer than the first remaining record.
+pub(super) async fn loss_since(
+    point: &Arc<Point>,
+    partition: u32,
+    time: TimestampMs,
+) -> Result<Option<String>> {
+    let start = point.list(partition)?.start();
+    let find = |time| resolve(point, partition, StartOffset::Timestamp(time));
+    let is_lost = start > Offset::ZERO && find(time).await? == find(TimestampMs::NONE).await?;
+    Ok(is_lost.then(|| {
+        format!(
+            "partition {partition} has deleted the records before offset {start}, which can be from the time in --from or a later one"
+        )
+    }))
 }
 
 /// A checked block.
@@ -76,7 +95,7 @@ impl BlockReader {
     ) -> Result<Self> {
         let downloads = match purpose {
             Purpose::Sample => 1,
-            Purpose::Copy => MAX_DOWNLOADS,
+            Purpose::Copy(_) => MAX_DOWNLOADS,
         };
         Self::start(point, partition, range, None, downloads)
     }

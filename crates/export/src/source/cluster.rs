@@ -2,11 +2,12 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use quipu_client::{
-    Assignment, Client, Consumer, ConsumerConfig, EndOffset, ErrorReason, Offset, OffsetReset,
+    Assignment, Baseline, Client, Consumer, ConsumerConfig, Cursor, EndOffset, Offset, OffsetReset,
     StartOffset,
 };
+use quipu_options::CompletenessArgs;
 
 use super::{Part, Purpose, Topic};
 use crate::transient::in_time;
@@ -22,6 +23,7 @@ pub(super) struct Cluster {
     pub(super) topic: String,
     /// The longest wait for a record.
     pub(super) timeout: Option<Duration>,
+    pub(super) completeness: CompletenessArgs,
 }
 
 impl Cluster {
@@ -35,18 +37,42 @@ impl Cluster {
         })
     }
 
-    pub(super) async fn resolve_bound(
-        &self,
-        partition: u32,
-        position: StartOffset,
-    ) -> Result<Offset> {
-        let (admin, topic) = (self.client.admin().allowing_stale_offsets(), &self.topic);
-        Ok(admin.resolve_offset(topic, partition, position).await?)
+    pub(super) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Cursor> {
+        let admin = match self.completeness.allow_stale {
+            true => self.client.admin().allowing_stale_offsets(),
+            false => self.client.admin(),
+        };
+        Ok(admin
+            .resolve_cursor(&self.topic, partition, position)
+            .await?)
     }
 
-    pub(super) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Offset> {
-        let (admin, topic) = (self.client.admin(), &self.topic);
-        Ok(admin.resolve_offset(topic, partition, position).await?)
+    pub(super) async fn loss_since(
+        &self,
+        partition: u32,
+        from: StartOffset,
+    ) -> Result<Option<String>> {
+        let (admin, config) = (self.client.admin(), self.completeness.consumer_config());
+        match admin
+            .start_cursor(&self.topic, partition, from, &config)
+            .await
+        {
+            Ok(_) => Ok(None),
+            Err(error) => Ok(Some(error.loss().map(str::to_owned).ok_or(error)?)),
+        }
+    }
+
+    pub(super) async fn end(
+        &self,
+        partition: u32,
+        end: EndOffset,
+        config: &ConsumerConfig,
+    ) -> Result<Offset> {
+        let admin = self.client.admin();
+        let end = admin
+            .end_offset(&self.topic, partition, end, config)
+            .await?;
+        end.context("an export needs an end")
     }
 }
 
@@ -54,6 +80,8 @@ pub(super) struct ClusterReader {
     cluster: Arc<Cluster>,
     partition: u32,
     consumer: Consumer,
+    /// The position at which the reader has accepted a loss.
+    accepted_at: Option<Offset>,
 }
 
 impl ClusterReader {
@@ -63,25 +91,24 @@ impl ClusterReader {
         range: Range<Offset>,
         purpose: Purpose,
     ) -> Result<Self> {
-        let mut consumer = cluster.client.consumer(match purpose {
-            Purpose::Copy => ConsumerConfig::default(),
-            Purpose::Sample => ConsumerConfig {
-                fetch_max_bytes: SAMPLE_FETCH_BYTES,
-                offset_reset: OffsetReset::Earliest,
-                ..ConsumerConfig::default()
-            },
-        });
+        let (mut config, mut start) = (ConsumerConfig::default(), Cursor::at(range.start));
+        match purpose {
+            Purpose::Copy(baseline) => start.baseline = baseline,
+            Purpose::Sample => {
+                config.fetch_max_bytes = SAMPLE_FETCH_BYTES;
+                config.offset_reset = OffsetReset::Earliest;
+            }
+        }
+        let mut consumer = cluster.client.consumer(config);
         consumer.set_buffer_bytes(BUFFER_BYTES)?;
-        let (start, end) = (
-            StartOffset::Offset(range.start),
-            EndOffset::Offset(range.end),
-        );
+        let (start, end) = (StartOffset::Cursor(start), EndOffset::Offset(range.end));
         let assignment = Assignment::new(&cluster.topic, partition, start);
         consumer.assign([assignment.until(end)]).await?;
         Ok(Self {
             cluster: Arc::clone(cluster),
             partition,
             consumer,
+            accepted_at: None,
         })
     }
 
@@ -90,15 +117,29 @@ impl ClusterReader {
         let consumer = &mut self.consumer;
         let batch = in_time(consumer.next_batch(), self.cluster.timeout).await?;
         let error = match batch.transpose() {
-            Err(error) if error.is(ErrorReason::OffsetOutOfRange) => error,
-            batch => return Ok(batch?.map(|batch| Part::Records(batch.records))),
+            Ok(batch) => return Ok(batch.map(|batch| Part::Records(batch.records))),
+            Err(error) => error,
         };
-        let from = consumer.position(topic, partition);
-        consumer
-            .seek(topic, partition, StartOffset::Earliest)
+        let loss = error.loss().map(str::to_owned).ok_or(error)?;
+        let mut next = consumer.cursor(topic, partition).unwrap_or_default();
+        let first = self
+            .cluster
+            .resolve(partition, StartOffset::Earliest)
             .await?;
-        let gap = from.zip(consumer.position(topic, partition));
-        let (from, to) = gap.filter(|(from, to)| from < to).ok_or(error)?;
-        Ok(Some(Part::Deleted(from..to)))
+        let part = if next.offset < first.offset {
+            Part::Deleted(std::mem::replace(&mut next.offset, first.offset)..first.offset)
+        } else {
+            // No baseline helps an offset after the end.
+            ensure!(
+                self.accepted_at.replace(next.offset) != Some(next.offset),
+                loss
+            );
+            next.baseline = Baseline::ANY;
+            Part::Lost(loss)
+        };
+        consumer
+            .seek(topic, partition, StartOffset::Cursor(next))
+            .await?;
+        Ok(Some(part))
     }
 }

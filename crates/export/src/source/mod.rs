@@ -8,8 +8,10 @@ mod schemas;
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use anyhow::Result;
-use quipu_client::{Admin, Client, Offset, StartOffset, StoredRecord};
-use quipu_options::{ExportArgs, cluster_registry};
+use quipu_client::{
+    Admin, Baseline, Client, ConsumerConfig, Cursor, EndOffset, Offset, StartOffset, StoredRecord,
+};
+use quipu_options::{CompletenessArgs, ExportArgs, cluster_registry};
 use quipu_resolver::Registry;
 
 use self::{
@@ -45,7 +47,8 @@ pub(crate) struct Topic {
 pub(crate) enum Purpose {
     /// The caller may stop after a few records, so little is read ahead.
     Sample,
-    Copy,
+    /// The read fails for the losses that the baseline of the export does not accept.
+    Copy(Baseline),
 }
 
 /// The next part of a range.
@@ -54,6 +57,8 @@ pub(crate) enum Part {
     Records(Vec<StoredRecord>),
     /// These offsets are before the start of the partition. The reader continues after them.
     Deleted(Range<Offset>),
+    /// The description of another loss. The reader continues with the records that exist.
+    Lost(String),
 }
 
 impl Source {
@@ -61,7 +66,12 @@ impl Source {
     pub(crate) async fn open(args: &ExportArgs) -> Result<Self> {
         let Some(url) = &args.from_bucket else {
             let client = args.connect.connect_as(&args.client_id).await?;
-            return Ok(Self::cluster(client, &args.topic, args.connect.timeout));
+            return Ok(Self::cluster(
+                client,
+                &args.topic,
+                args.connect.timeout,
+                args.completeness,
+            ));
         };
         let point = Point::open(url, &args.topic).await?;
         Ok(Self::bucket(point))
@@ -76,13 +86,19 @@ impl Source {
     }
 
     /// `timeout` is the longest wait for a record.
-    pub(crate) fn cluster(client: Client, topic: &str, timeout: Option<Duration>) -> Self {
+    pub(crate) fn cluster(
+        client: Client,
+        topic: &str,
+        timeout: Option<Duration>,
+        completeness: CompletenessArgs,
+    ) -> Self {
         Self {
             registry: cluster_registry(&client),
             backend: Backend::Cluster(Arc::new(Cluster {
                 client,
                 topic: topic.to_owned(),
                 timeout,
+                completeness,
             })),
         }
     }
@@ -118,25 +134,57 @@ impl Source {
         }
     }
 
-    /// Returns the offset of a position. An offset outside the partition becomes the nearest one
+    /// Returns the cursor of a position. An offset outside the partition becomes the nearest one
     /// inside it.
-    pub(crate) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Offset> {
+    pub(crate) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Cursor> {
         match &self.backend {
             Backend::Cluster(cluster) => cluster.resolve(partition, position).await,
-            Backend::Bucket(point) => blocks::resolve(point, partition, position).await,
+            Backend::Bucket(point) => blocks::resolve(point, partition, position)
+                .await
+                .map(Cursor::at),
         }
     }
 
-    /// Like [`Self::resolve`], for an offset that may be too low while the quorum is lost.
-    pub(crate) async fn resolve_bound(
+    /// Describes what a range that starts at a time has lost.
+    pub(crate) async fn loss_since(
         &self,
         partition: u32,
-        position: StartOffset,
-    ) -> Result<Offset> {
-        match &self.backend {
-            Backend::Cluster(cluster) => cluster.resolve_bound(partition, position).await,
-            Backend::Bucket(_) => self.resolve(partition, position).await,
+        from: StartOffset,
+    ) -> Result<Option<String>> {
+        match (&self.backend, from) {
+            (Backend::Cluster(cluster), StartOffset::Timestamp(_)) => {
+                cluster.loss_since(partition, from).await
+            }
+            (Backend::Bucket(point), StartOffset::Timestamp(time)) => {
+                blocks::loss_since(point, partition, time).await
+            }
+            _ => Ok(None),
         }
+    }
+
+    /// Returns the offset at which a read with this configuration stops.
+    pub(crate) async fn end(
+        &self,
+        partition: u32,
+        end: EndOffset,
+        config: &ConsumerConfig,
+    ) -> Result<Offset> {
+        let position = match (&self.backend, end) {
+            (Backend::Cluster(cluster), _) => return cluster.end(partition, end, config).await,
+            // Objects do not show where their late records are.
+            (_, EndOffset::Timestamp(time)) if !config.exact_times => StartOffset::Timestamp(time),
+            _ => StartOffset::Latest,
+        };
+        Ok(self.resolve(partition, position).await?.offset)
+    }
+
+    /// Returns the offset at which a read up to `latest` stops.
+    pub(crate) async fn latest(&self, partition: u32) -> Result<Offset> {
+        let config = match &self.backend {
+            Backend::Cluster(cluster) => cluster.completeness.consumer_config(),
+            Backend::Bucket(_) => ConsumerConfig::default(),
+        };
+        self.end(partition, EndOffset::Latest, &config).await
     }
 
     /// Starts to read a range that ends at [`StartOffset::Latest`] or earlier.

@@ -59,7 +59,12 @@ impl SchemaSource for SavedSchemas {
 impl Index {
     async fn read(topic: &Arc<Point>) -> Result<Self> {
         let (mut index, list) = (Self::default(), topic.list(0)?);
-        let mut reader = BlockReader::new(topic, 0, list.start()..list.end(), Purpose::Copy)?;
+        let mut reader = BlockReader::new(
+            topic,
+            0,
+            list.start()..list.end(),
+            Purpose::Copy(quipu_client::Baseline::ANY),
+        )?;
         while let Some(Part::Records(records)) = reader.next().await? {
             // An erased schema has no tombstone, but a later record without a text.
             for value in records.iter().filter_map(|it| it.value.as_deref()) {

@@ -177,7 +177,8 @@ fn open_and_aborted_transactions_are_not_exported() {
                 .send(Record::new("t").value(value))
                 .await
                 .unwrap();
-            fixture.ok("export t --out out");
+            fixture.fails("export t --out out --timeout 1", "--skip-open-transactions");
+            fixture.ok("export t --out out --skip-open-transactions");
             assert_eq!(fixture.numbers(0), [0]);
             match commits {
                 true => transaction.commit().await.unwrap(),

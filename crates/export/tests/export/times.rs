@@ -1,4 +1,4 @@
-//! Ranges of times, the merge by time, and reads that a transaction ends early.
+//! Ranges of times, the merge by time, and reads that an open transaction holds back.
 
 use std::time::Duration;
 
@@ -47,90 +47,87 @@ fn consume(fixture: &Fixture, options: &str) -> (Vec<i64>, String) {
 }
 
 #[test]
-fn a_range_is_exact_on_request_and_otherwise_says_that_it_is_not() {
+fn a_range_is_exact_unless_it_is_approximate() {
     let fixture = Fixture::new(1);
     produce(&fixture, 0, [0, 2, 4, 6, 1, 3, 5, 7, 8, 9], 0);
     let (middle, late) = (range(2, 5), range(6, 9));
-    for (options, expected, warning) in [
-        (format!("{middle} --exact-times"), &[2, 4, 3][..], ""),
-        (format!("{middle} --exact-times --count 2"), &[2, 4], ""),
-        (
-            format!("{late} --exact-times --merge-by-time"),
-            &[6, 7, 8],
-            "",
-        ),
-        (range(8, 9), &[8], ""),
-        (
-            middle.clone(),
-            &[2, 4],
-            "lacks records of the range (offset 5",
-        ),
-        (
-            format!("{middle} --merge-by-time"),
-            &[2, 4],
-            "lacks records",
-        ),
-        (
-            late.clone(),
-            &[6, 1, 3, 5, 7, 8],
-            "from before --from, such as offset 4",
-        ),
+    for (options, expected) in [
+        (middle.clone(), &[2, 4, 3][..]),
+        (format!("{middle} --exact-times --count 2"), &[2, 4]),
+        (format!("{late} --merge-by-time"), &[6, 7, 8]),
+        (range(8, 9), &[8]),
+        (format!("{middle} --approximate-times"), &[2, 4]),
+        (format!("{late} --approximate-times"), &[6, 1, 3, 5, 7, 8]),
     ] {
         let (numbers, warnings) = consume(&fixture, &options);
-        assert_eq!(numbers, expected, "{options}");
-        assert!(
-            warnings.contains(warning) && warnings.is_empty() == warning.is_empty(),
-            "{options}: {warnings}"
-        );
+        assert_eq!((&numbers[..], &*warnings), (expected, ""), "{options}");
     }
-    let stream = fixture.ok(&format!("consume t --format arrow {middle} --exact-times"));
+    let stream = fixture.ok(&format!("consume t --format arrow {middle}"));
     let batches = StreamReader::try_new(&stream.stdout[..], None).unwrap();
     assert_eq!(
         integers(&batches.map(Result::unwrap).collect::<Vec<_>>(), "n"),
         [2, 4, 3]
     );
-    fixture.fails("consume t --exact-times", "needs a time");
     for command in ["consume t", "export t --out reversed"] {
-        let reversed = format!("{command} {} --exact-times", range(5, 2));
+        let reversed = format!("{command} {}", range(5, 2));
         fixture.fails(&reversed, "--from is later than --to");
     }
+}
 
-    let warnings = |options: String| stderr(&fixture.ok(&format!("export t {options}")));
-    assert!(warnings(format!("--out a {middle}")).contains("lacks records"));
-    assert!(warnings(format!("--out b {late}")).contains("from before --from"));
-    // This export continues the first one, so its older records are wanted.
-    assert!(!warnings(format!("--out a {}", range(8, 9))).contains("warning"));
-    fixture.fails(
-        &format!("export t --out a {middle} --exact-times"),
-        "began without",
-    );
+#[test]
+fn an_export_that_began_without_exact_times_keeps_its_mode() {
+    let fixture = Fixture::new(1);
+    produce(&fixture, 0, [0, 2, 4, 6, 1, 3, 7, 9], 0);
+    let export = |range| format!("export t --out out {range}");
+    fixture.ok(&format!("{} --approximate-times", export(range(2, 5))));
+    assert_eq!(fixture.numbers(0), [2, 4]);
+    assert!(stderr(&fixture.ok(&export(range(2, 9)))).contains("began without"));
+    assert_eq!(fixture.numbers(0), [2, 4, 6, 1, 3, 7]);
+    let exact = format!("{} --exact-times", export(range(2, 5)));
+    fixture.fails(&exact, "began without");
 }
 
 #[test]
 fn an_exact_export_keeps_its_range_and_adds_late_records() {
     let fixture = Fixture::new(1);
     produce(&fixture, 0, [0, 2, 6, 1, 3], 0);
-    let export = format!("export t --out out {} --exact-times", range(2, 5));
+    let export = format!("export t --out out {}", range(2, 5));
     assert!(!stderr(&fixture.ok(&export)).contains("warning"));
     assert_eq!(fixture.numbers(0), [2, 3]);
     produce(&fixture, 0, [9, 4], 0);
-    let stored = "--exact-times --from @2023-11-14T22:13:22.000Z --to @2023-11-14T22:13:25.000Z";
+    let stored = "--from @2023-11-14T22:13:22.000Z --to @2023-11-14T22:13:25.000Z";
     fixture.fails("export t --out out", stored);
-    fixture.fails(
-        &format!("export t --out out {} --exact-times", range(2, 7)),
-        stored,
-    );
+    for other in [range(2, 7), range(1, 5)] {
+        fixture.fails(&format!("export t --out out {other}"), stored);
+    }
     fixture.ok(&format!("export t --out out {stored}"));
     assert_eq!(fixture.numbers(0), [2, 3, 4]);
+    // A relative --from is later in each run.
+    produce(&fixture, 0, [2], 0);
+    fixture.ok(&format!("export t --out out {}", range(3, 5)));
+    assert_eq!(fixture.numbers(0), [2, 3, 4, 2]);
 }
 
 #[test]
-fn a_late_record_at_the_end_of_a_long_partition_is_noticed() {
+fn a_late_record_at_the_end_of_a_long_partition_is_found() {
     let fixture = Fixture::new(1);
     produce(&fixture, 0, (0..8000).chain([3]), 0);
-    assert!(consume(&fixture, &range(2, 5)).1.contains("offset 8000"));
-    let export = fixture.ok(&format!("export t --out out {}", range(2, 5)));
-    assert!(stderr(&export).contains("offset 8000"));
+    assert_eq!(consume(&fixture, &range(2, 5)).0, [2, 3, 4, 3]);
+    fixture.ok(&format!("export t --out out {}", range(2, 5)));
+    assert_eq!(fixture.numbers(0), [2, 3, 4, 3]);
+}
+
+#[test]
+fn only_a_new_export_fails_for_deleted_records_of_its_range() {
+    let fixture = Fixture::new(1);
+    produce(&fixture, 0, 0..6, 0);
+    let export = |out| format!("export t --out {out} {}", range(2, 9));
+    fixture.ok(&export("earlier"));
+    fixture.ok("topic delete-records t --partition 0 --before 3 --yes");
+    fixture.ok(&export("earlier"));
+    fixture.fails(&export("out"), "--skip-deleted");
+    fixture.ok(&format!("{} --skip-deleted", export("out")));
+    assert_eq!(fixture.numbers(0), [3, 4, 5]);
 }
 
 #[test]
@@ -148,7 +145,10 @@ fn partitions_that_are_larger_than_their_queues_are_merged() {
     assert_eq!(merged(&exact), ((10..20).collect(), String::new()));
     assert_eq!(merged("--to 1").0, [0, 1, 2, 900]);
     produce(&fixture, 63, [5], 0);
-    let (numbers, warnings) = merged(&format!("--from @{} --count 3", START + 899));
+    let (numbers, warnings) = merged(&format!(
+        "--from @{} --count 3 --approximate-times",
+        START + 899
+    ));
     assert_eq!(numbers, [899, 900, 5]);
     assert!(
         warnings.contains("partition 63 are out of order at offset 1"),
@@ -157,7 +157,7 @@ fn partitions_that_are_larger_than_their_queues_are_merged() {
 }
 
 #[test]
-fn each_read_that_an_open_transaction_ends_early_says_so() {
+fn no_read_ends_at_an_open_transaction_unless_it_asks_to() {
     let fixture = Fixture::new(1);
     fixture.produce(0, 0..2);
     let runtime = tokio::runtime::Runtime::new().unwrap();
@@ -186,7 +186,6 @@ fn each_read_that_an_open_transaction_ends_early_says_so() {
     {
         std::thread::sleep(Duration::from_millis(20));
     }
-    let warns = |line: &str| stderr(&fixture.ok(line)).contains("an open transaction holds back");
     for line in [
         "export t --out out",
         "consume t --format arrow",
@@ -196,7 +195,8 @@ fn each_read_that_an_open_transaction_ends_early_says_so() {
         "consume t --count 3",
         "consume t --to 3",
     ] {
-        assert!(warns(line), "{line}");
+        fixture.fails(&format!("{line} --timeout 2s"), "quipu txn list");
+        fixture.ok(&format!("{line} --skip-open-transactions"));
     }
     for line in [
         "consume t --count 2",
@@ -204,6 +204,6 @@ fn each_read_that_an_open_transaction_ends_early_says_so() {
         "consume t --to @0",
         "export t --out two --to 2",
     ] {
-        assert!(!warns(line), "{line}");
+        fixture.ok(line);
     }
 }
