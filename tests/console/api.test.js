@@ -55,7 +55,7 @@ test("a group that retention has overtaken fails, or continues in every partitio
   let page = await node.api("GET", "/topics/expired/records?group=late&limit=1&skip_deleted=true");
   assert.equal(page.records[0].offset, 5);
   // The order of the partitions is random. One of them is left out with a probability of 2^-59.
-  for (let poll = 0; poll < 59; poll++) page = await node.api("GET", `/topics/expired/records?limit=1&cursor=${page.cursor}`);
+  for (let poll = 0; poll < 59; poll++) page = await node.api("GET", `/topics/expired/records?limit=1&skip_deleted=true&cursor=${page.cursor}`);
   assert.doesNotMatch(page.cursor, /:5\b/);
   assert.match(await (await fetch(`${node.url}/topics/expired/records/0/1`)).text(), /offset 5/);
 });

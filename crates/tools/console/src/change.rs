@@ -357,7 +357,7 @@ impl Change {
                 return Ok(match summary.skipped {
                     0 => format!("Sent back: {}.", summary.sent),
                     skipped => format!(
-                        "Sent back: {}. Skipped: {skipped}, whose value is not in the dead-letter topic.",
+                        "Sent back: {}. Skipped: {skipped}, whose value is not in the dead-letter topic, or whose queue or topic was deleted since.",
                         summary.sent
                     ),
                 });

@@ -49,6 +49,11 @@ impl Error {
 impl From<quipu_client::Error> for Error {
     fn from(error: quipu_client::Error) -> Self {
         use ErrorReason::*;
+        if let Some(loss) = error.loss() {
+            return Self::invalid(format_args!(
+                "{loss}: use skip_deleted=true to continue without them"
+            ));
+        }
         let status = match error.kind() {
             _ if error.is_forbidden() => StatusCode::FORBIDDEN,
             ErrorKind::Broker(Unauthenticated) => {

@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::{
     error::{Error, Result},
-    records::Cursor,
+    records::Bookmark,
     visit::Visit,
 };
 
@@ -21,23 +21,23 @@ pub(crate) struct OffsetChange {
     pub(crate) to: u64,
 }
 
-/// Looks up a position in one partition of a topic, or in all.
+/// Looks up a position in one partition of a topic, or in all. It accepts all losses so far.
 pub(crate) async fn resolve(
     visit: &Visit,
     topic: &str,
     partition: Option<u32>,
     to: StartOffset,
-) -> Result<Cursor> {
+) -> Result<Bookmark> {
     if let StartOffset::Timestamp(time) = to {
         time_of_reset(time).map_err(Error::invalid)?;
     }
     let admin = visit.admin();
     let count = admin.describe_topic(topic).await?.partitions.len();
     let partitions: Vec<u32> = partition.map_or_else(|| (0..).take(count).collect(), |it| vec![it]);
-    let targets = Cursor::resolve(&admin, topic, &partitions, to).await?;
+    let targets = Bookmark::nearest(&admin, topic, &partitions, to).await?;
     // Moving to the end instead would skip all unread records.
-    if let StartOffset::Offset(wanted) = to
-        && let Some((partition, end)) = targets.0.iter().find(|(_, it)| **it < wanted)
+    if let Some(wanted) = to.cursor().map(|it| it.offset)
+        && let Some((partition, end)) = targets.offsets().0.iter().find(|(_, it)| **it < wanted)
     {
         return Err(Error::invalid(format_args!(
             "offset {wanted} is beyond the end of partition {partition}, which is {end}: write a time as @TIME, and the end as latest"
@@ -50,17 +50,17 @@ pub(crate) async fn compare(
     visit: &Visit,
     group: &str,
     topic: &str,
-    targets: &Cursor,
+    targets: &Bookmark,
 ) -> Result<Vec<OffsetChange>> {
     let committed = visit.admin().list_group_offsets(group).await?.into_iter();
     let committed = committed.filter(|offset| offset.topic == topic);
     let committed: HashMap<_, _> = committed
         .map(|it| (it.partition, it.offset.get()))
         .collect();
-    let changes = targets.0.iter().map(|(partition, to)| OffsetChange {
+    let changes = targets.places.iter().map(|(partition, to)| OffsetChange {
         partition: *partition,
         from: committed.get(partition).copied(),
-        to: to.get(),
+        to: to.offset.get(),
     });
     Ok(changes.collect())
 }
@@ -70,10 +70,11 @@ pub(crate) async fn commit(
     visit: &Visit,
     group: &str,
     topic: &str,
-    targets: &Cursor,
+    targets: &Bookmark,
 ) -> Result<()> {
-    let offsets = targets.0.iter();
-    let offsets = offsets.map(|(partition, offset)| GroupOffset::new(topic, *partition, *offset));
+    let offsets = targets.places.iter();
+    let offsets =
+        offsets.map(|(number, it)| GroupOffset::new(topic, *number, it.offset).at_cursor(*it));
     let offsets: Vec<_> = offsets.collect();
     Ok(visit.admin().alter_group_offsets(group, &offsets).await?)
 }

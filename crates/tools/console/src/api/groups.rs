@@ -12,7 +12,7 @@ use crate::{
     dead_letters::{self, LetterId},
     error::{Error, Result},
     offsets,
-    records::Cursor,
+    records::{Bookmark, Cursor},
     topic_path::TopicPath,
     views,
     visit::Visit,
@@ -86,7 +86,7 @@ pub(super) async fn set_offsets(
         topic_id,
     } = parse_body(&body)?;
     let topic = visit.client().operations().resolve_topic(&topic).await?;
-    let targets: Cursor = match (to, cursor.as_deref()) {
+    let mut targets: Bookmark = match (to, cursor) {
         (Some(to), None) => offsets::resolve(&visit, &topic, None, to.parse()?).await?,
         (None, Some(cursor)) => cursor.parse().map_err(Error::invalid)?,
         _ => {
@@ -95,14 +95,11 @@ pub(super) async fn set_offsets(
             ));
         }
     };
-    let ids = [
-        cursor.as_deref().and_then(Cursor::id_in),
-        topic_id.as_deref(),
-    ];
-    if ids != [None, None] {
-        Cursor::topic_id(&visit.admin(), &topic, &ids).await?;
+    if let Some(id) = topic_id.as_deref() {
+        Cursor::topic_id(&visit.admin(), &topic, Some(id)).await?;
     }
-    targets.check(&visit.admin(), &topic).await?;
+    targets.identify(&visit.admin(), &topic).await?;
+    targets.offsets().check(&visit.admin(), &topic).await?;
     let plan = offsets::compare(&visit, &group, &topic, &targets).await?;
     if is_applied {
         offsets::commit(&visit, &group, &topic, &targets).await?;

@@ -35,15 +35,13 @@ const ENCODING_PARAMETERS: [&str; 7] = [
 
 pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     let admin = visit.admin();
-    let in_cursor = visit.params.get("cursor").and_then(records::Cursor::id_in);
-    let ids = [in_cursor, visit.params.get("topic_id")];
-    let id = records::Cursor::topic_id(&admin, &topic, &ids).await?;
+    let id = records::Cursor::topic_id(&admin, &topic, visit.params.get("topic_id")).await?;
     let (records, cursor) = records::consume(&visit, &topic).await?;
-    reply(json!({ "records": records, "cursor": format!("{cursor}@{id}"), "topic_id": id }))
+    reply(json!({ "records": records, "cursor": cursor.to_string(), "topic_id": id }))
 }
 
 pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
-    let step = records::search(&visit, &topic).await?;
+    let step = records::search(&visit, &topic, records::consumer_config(&visit.params)?).await?;
     let found = step.found.iter();
     let found = found.map(|found| {
         let mut record = found.preview.to_json(&topic, found.partition);
@@ -74,7 +72,9 @@ pub(super) async fn download_matches(
         "from",
         "before",
     ];
-    visit.params.accept_only(&names)?;
+    visit
+        .params
+        .accept_only(&[&names[..], &records::RANGE_PARAMETERS].concat())?;
     let (is_csv, kind, extension) = match visit.params.get("format") {
         None | Some("json") => (false, "application/x-ndjson", "jsonl"),
         Some("csv") => (true, "text/csv; charset=utf-8", "csv"),

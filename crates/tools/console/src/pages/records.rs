@@ -22,9 +22,15 @@ use crate::{
 };
 
 pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
+    // A page must also appear beside an open transaction, and while the quorum is lost.
+    let config = quipu_client::ConsumerConfig {
+        awaits_transactions: false,
+        allow_stale: true,
+        ..records::consumer_config(&visit.params)?
+    };
     // The visitor needs the form to correct a condition.
     let (step, schema) = join!(
-        records::search(&visit, &topic),
+        records::search(&visit, &topic, config),
         records::topic_schema(&visit, &topic, Part::Value)
     );
     let has_schema = matches!(schema, Ok(Encoded::With(_)));
@@ -91,6 +97,7 @@ fn conditions(params: &Params) -> Markup {
             label { "Partition" input name="partition" type="number" min="0" placeholder="all" value=[params.get("partition")]; }
             label { "From offset or @time" input name="from" placeholder="empty: newest first" value=[params.get("from")]; }
             label { "Before offset or @time" input name="before" placeholder="@-1h" value=[params.get("before")]; }
+            label.check { input type="checkbox" name="skip_deleted" value="true" checked[params.get("skip_deleted") == Some("true")]; "Skip deleted records" }
             button.primary { "Search" }
         }
     }
@@ -130,6 +137,7 @@ fn results(params: &Params, topic: &str, step: &SearchStep, has_schema: bool) ->
                 a.button href=(download("json")) { "Download all as JSON" }
                 a.button href=(download("csv")) { "Download all as CSV" }
             }
+            @if step.is_held_back { p.notice role="status" { "An open transaction holds back newer records." } }
             (table("Records", &columns, rows))
             p.controls { a #older .button href=[&older] hidden[older.is_none()] { "Continue with " (if params.get("from").is_some() { "newer" } else { "older" }) " records" } }
         }

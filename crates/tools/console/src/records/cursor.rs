@@ -1,9 +1,9 @@
 //! The position of a reader in the partitions of a topic.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::collections::BTreeMap;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{Admin, Offset, StartOffset};
+use quipu_client::{Admin, ConsumerConfig, EndOffset, Offset, StartOffset};
 
 use crate::{
     error::{Error, Result},
@@ -11,10 +11,10 @@ use crate::{
 };
 
 /// The cursor of more partitions would not fit into a URL.
-const MAX_PARTITIONS: usize = 1000;
-const MAX_CONCURRENT_LOOKUPS: usize = 32;
+pub(super) const MAX_PARTITIONS: usize = 1000;
+pub(super) const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
-/// An offset for each partition. Its text is `0:17,1:4`, which `@` and a topic's id can follow.
+/// An offset for each partition. Clients get a [`Bookmark`](super::Bookmark).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cursor(pub(crate) BTreeMap<u32, Offset>);
 
@@ -33,16 +33,30 @@ impl Cursor {
         Ok((0..).take(count).collect())
     }
 
-    /// Looks up a position in each of the partitions.
-    pub(crate) async fn resolve(
+    /// Looks up where a read with this configuration stops in each of the partitions.
+    pub(super) async fn end(
         admin: &Admin,
         topic: &str,
         partitions: &[u32],
         position: StartOffset,
+        config: &ConsumerConfig,
     ) -> Result<Self> {
         let look_up = |partition| async move {
-            let offset = admin.resolve_offset(topic, partition, position).await?;
-            Ok::<_, Error>((partition, offset))
+            let end = match position {
+                StartOffset::Timestamp(time) => EndOffset::Timestamp(time),
+                _ => EndOffset::Latest,
+            };
+            let end = admin.end_offset(topic, partition, end, config).await?;
+            let limit = match position {
+                StartOffset::Earliest | StartOffset::FromEnd(_) => Some(
+                    admin
+                        .start_cursor(topic, partition, position, config)
+                        .await?,
+                ),
+                _ => position.cursor(),
+            };
+            let end = end.into_iter().chain(limit.map(|it| it.offset)).min();
+            Ok::<_, Error>((partition, end.unwrap_or_default()))
         };
         let offsets = stream::iter(partitions.to_vec()).map(look_up);
         let offsets = offsets.buffer_unordered(MAX_CONCURRENT_LOOKUPS);
@@ -69,7 +83,7 @@ impl Cursor {
     pub(crate) async fn topic_id(
         admin: &Admin,
         topic: &str,
-        expected: &[Option<&str>],
+        expected: Option<&str>,
     ) -> Result<String> {
         let id = admin
             .describe_topic(topic)
@@ -77,7 +91,7 @@ impl Cursor {
             .topic
             .unwrap_or_default()
             .id;
-        if expected.iter().flatten().any(|it| *it != id) {
+        if expected.is_some_and(|it| it != id) {
             return Err(Error::not_found(format_args!(
                 "the topic of this cursor or topic_id was deleted, and {topic:?} has the id {id}: start without the cursor"
             )));
@@ -85,40 +99,7 @@ impl Cursor {
         Ok(id)
     }
 
-    /// Returns the topic's id in the text of a cursor.
-    pub(crate) fn id_in(text: &str) -> Option<&str> {
-        Some(text.split_once('@')?.1)
-    }
-
     pub(crate) fn get(&self, partition: u32) -> Option<Offset> {
         self.0.get(&partition).copied()
-    }
-}
-
-impl fmt::Display for Cursor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut separator = "";
-        for (partition, offset) in &self.0 {
-            write!(f, "{separator}{partition}:{offset}")?;
-            separator = ",";
-        }
-        Ok(())
-    }
-}
-
-impl FromStr for Cursor {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let entry = |entry: &str| {
-            let (partition, offset) = entry.split_once(':')?;
-            let offset = u64::try_from(offset.parse::<i64>().ok()?).ok()?;
-            Some((partition.parse().ok()?, Offset::new(offset)))
-        };
-        let text = text.split_once('@').map_or(text, |(offsets, _)| offsets);
-        let entries: Option<BTreeMap<_, _>> = text.split(',').map(entry).collect();
-        let entries = entries.filter(|entries| entries.len() <= MAX_PARTITIONS);
-        let expected = || "use the cursor of an earlier response, such as 0:17,1:4".to_owned();
-        entries.map(Self).ok_or_else(expected)
     }
 }

@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
-use quipu_client::{Assignment, EndOffset, Offset, StartOffset};
+use quipu_client::{ConsumerConfig, Offset, StartOffset};
 use quipu_notation::{record_csv, record_json};
 use tokio::time::Instant;
 
 use super::{
+    bookmark::{Bookmark, consumer_config},
     cursor::Cursor,
     filter::Filter,
     step::{Matcher, STEP_TIME, run_in_background},
@@ -25,7 +26,8 @@ const STEP_BYTES: usize = 4 << 20;
 struct Download {
     visit: Visit,
     topic: String,
-    topic_id: String,
+    start: Bookmark,
+    config: ConsumerConfig,
     filter: Filter,
     is_csv: bool,
     /// The partitions with their next offsets and their ends.
@@ -40,28 +42,30 @@ pub(crate) async fn download(
     is_csv: bool,
 ) -> Result<impl Stream<Item = Result<Bytes>> + use<>> {
     drop(visit.reader().await?);
-    let (admin, params) = (visit.admin().allowing_stale_offsets(), &visit.params);
+    let (admin, params) = (visit.admin(), &visit.params);
     let (filter, partitions) = (
         Filter::new(params)?,
         Cursor::partitions(&visit, &topic).await?,
     );
-    let topic_id = Cursor::topic_id(&admin, &topic, &[]).await?;
-    let resolve = |position| Cursor::resolve(&admin, &topic, &partitions, position);
-    let start = resolve(params.parse("from")?.unwrap_or(StartOffset::Earliest)).await?;
-    let before = resolve(params.parse("before")?.unwrap_or(StartOffset::Latest)).await?;
-    // Reading would wait at an open transaction.
-    let stable = resolve(StartOffset::Latest).await?;
-    let ranges = start.0.into_iter().filter_map(|(partition, start)| {
-        let end = before.get(partition)?.min(stable.get(partition)?);
-        (start < end).then_some((partition, start, end))
+    let config = consumer_config(params)?;
+    let from = params.parse("from")?.unwrap_or(StartOffset::Earliest);
+    let before = params.parse("before")?.unwrap_or(StartOffset::Latest);
+    let mut start = Bookmark::start(&admin, &topic, &partitions, from, &config).await?;
+    start.identify(&admin, &topic).await?;
+    let end = Cursor::end(&admin, &topic, &partitions, before, &config).await?;
+    let ranges = start.places.iter().filter_map(|(partition, start)| {
+        let end = end.get(*partition).filter(|end| start.offset < *end)?;
+        Some((*partition, start.offset, end))
     });
+    let ranges = ranges.collect();
     let download = Download {
         visit,
         topic,
-        topic_id,
+        start,
+        config,
         filter,
         is_csv,
-        ranges: ranges.collect(),
+        ranges,
     };
     // The first step gives a missing right its own status.
     let first = download.step().await?;
@@ -86,7 +90,7 @@ impl Download {
         };
         let visit = self.visit.clone();
         let _turn = visit.reader().await?;
-        Cursor::topic_id(&visit.admin(), &self.topic, &[Some(self.topic_id.as_str())]).await?;
+        self.start.identify(&visit.admin(), &self.topic).await?;
         run_in_background(Box::pin(self.read(range)))
             .await
             .map(Some)
@@ -96,13 +100,15 @@ impl Download {
         mut self,
         (partition, start, end): (u32, Offset, Offset),
     ) -> Result<(Bytes, Self)> {
-        let mut matcher = Matcher::new(&self.visit, &self.topic, self.filter.clone());
+        let mut matcher = Matcher::new(
+            &self.visit,
+            &self.topic,
+            self.filter.clone(),
+            self.config.clone(),
+            self.start.clone(),
+        );
         matcher.consumer.set_buffer_bytes(STEP_BYTES)?;
-        let range = Assignment::new(&self.topic, partition, StartOffset::Offset(start));
-        matcher
-            .consumer
-            .assign([range.until(EndOffset::Offset(end))])
-            .await?;
+        matcher.read(partition, start..end).await?;
         let (began, mut out) = (Instant::now(), Vec::new());
         'step: while let Some(batch) = matcher.consumer.next_batch().await {
             for mut record in batch?.records {

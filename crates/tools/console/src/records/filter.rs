@@ -1,6 +1,6 @@
 //! The conditions of a search. They run in linear time and never execute code of the visitor.
 
-use quipu_client::StoredRecord;
+use quipu_client::{StartOffset, StoredRecord, TimestampMs};
 use regex::bytes::{Regex, RegexBuilder};
 
 use crate::{
@@ -15,6 +15,8 @@ pub(super) struct Filter {
     pattern: Option<Regex>,
     scope: Scope,
     conditions: quipu_decode::Filter,
+    /// Newer records can come before the last one of a range of times.
+    before: Option<TimestampMs>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,7 +29,7 @@ enum Scope {
 }
 
 impl Filter {
-    /// Reads the fields `text`, `regex` and `in`, and each `where` and `field`.
+    /// Reads the fields `text`, `regex`, `in` and `before`, and each `where` and `field`.
     pub(super) fn new(params: &Params) -> Result<Self> {
         let is_regex = params.flag("regex")?;
         let pattern = params.parse_with("text", |text| {
@@ -59,6 +61,10 @@ impl Filter {
             pattern,
             scope,
             conditions,
+            before: match params.parse("before")? {
+                Some(StartOffset::Timestamp(time)) => Some(time),
+                _ => None,
+            },
         })
     }
 
@@ -71,7 +77,9 @@ impl Filter {
     }
 
     pub(super) fn matches(&self, record: &StoredRecord) -> bool {
-        self.has_pattern(record) && self.conditions.matches(record)
+        self.before.is_none_or(|time| record.timestamp < time)
+            && self.has_pattern(record)
+            && self.conditions.matches(record)
     }
 
     fn has_pattern(&self, record: &StoredRecord) -> bool {

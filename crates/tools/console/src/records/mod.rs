@@ -1,5 +1,6 @@
 //! Reads, searches and writes records.
 
+mod bookmark;
 mod cursor;
 mod decoding;
 mod download;
@@ -13,6 +14,7 @@ mod step;
 mod write;
 
 pub(crate) use self::{
+    bookmark::{Bookmark, RANGE_PARAMETERS, consumer_config},
     cursor::Cursor,
     decoding::{Decoding, Fit, Part, Written},
     download::download,

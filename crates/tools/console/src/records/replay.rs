@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_client::{Assignment, EndOffset, Offset, StartOffset};
+use futures::future::try_join_all;
+use quipu_client::{Offset, OffsetGaps};
 use tokio::time::Instant;
 
 use super::{
@@ -22,6 +23,7 @@ struct Lane {
     /// The offsets before this one are read.
     read_to: u64,
     end: u64,
+    gaps: OffsetGaps,
     /// The newest timestamp that was read.
     read_time: Option<i64>,
     range_offsets: u64,
@@ -44,20 +46,14 @@ impl Lane {
             .map_or(self.read_to, |it| it.record.offset.get())
     }
 
+    fn remaining(&self) -> u64 {
+        (self.gaps).count(Offset::new(self.position()), Offset::new(self.end))
+    }
+
     async fn read_range(&mut self, matcher: &mut Matcher, max_matches: usize) -> Result<()> {
-        let (from, to) = (
-            self.read_to,
-            self.end.min(self.read_to + self.range_offsets),
-        );
-        let range = Assignment::new(
-            &matcher.topic,
-            self.partition,
-            StartOffset::Offset(Offset::new(from)),
-        );
-        matcher
-            .consumer
-            .assign([range.until(EndOffset::Offset(Offset::new(to)))])
-            .await?;
+        let from = Offset::new(self.read_to);
+        let to = (self.gaps.after(from, self.range_offsets)).min(Offset::new(self.end));
+        matcher.read(self.partition, from..to).await?;
         let mut bytes = 0;
         self.read_time.get_or_insert(i64::MIN);
         while let Some(batch) = matcher.consumer.next_batch().await {
@@ -76,20 +72,19 @@ impl Lane {
                 }
             }
         }
-        self.read_to = to;
-        self.range_offsets = next_range_offsets(to - from, bytes, self.range_offsets);
+        self.read_to = to.get();
+        self.range_offsets =
+            next_range_offsets(self.gaps.count(from, to), bytes, self.range_offsets);
         Ok(())
     }
 }
 
 /// Merges the partitions by time. It always advances the one that may have the oldest match.
-pub(super) async fn replay(
-    mut matcher: Matcher,
-    start: Cursor,
-    end: Cursor,
-    limit: usize,
-) -> Result<SearchStep> {
-    let lanes = end.0.iter().map(|(partition, end)| Lane {
+pub(super) async fn replay(mut matcher: Matcher, end: Cursor, limit: usize) -> Result<SearchStep> {
+    let start = matcher.start.offsets();
+    let gaps = try_join_all(Vec::from_iter(end.0.keys().map(|it| matcher.gaps(*it)))).await?;
+    let lanes = end.0.iter().zip(gaps).map(|((partition, end), gaps)| Lane {
+        gaps,
         partition: *partition,
         read_to: start.get(*partition).unwrap_or(*end).min(*end).get(),
         end: end.get(),
@@ -98,7 +93,7 @@ pub(super) async fn replay(
         matches: VecDeque::new(),
     });
     let mut lanes: Vec<_> = lanes.collect();
-    let remaining = |lanes: &[Lane]| lanes.iter().map(|it| it.end - it.position()).sum::<u64>();
+    let remaining = |lanes: &[Lane]| lanes.iter().map(Lane::remaining).sum::<u64>();
     let max_matches = (MAX_WAITING_MATCHES / lanes.len().max(1)).clamp(1, limit);
     let (began, total, mut found) = (Instant::now(), remaining(&lanes), Vec::new());
     while found.len() < limit {
@@ -123,8 +118,9 @@ pub(super) async fn replay(
     let remaining = remaining(&lanes);
     Ok(SearchStep {
         found,
-        cursor: (remaining > 0).then(|| Cursor(positions.collect())),
-        end,
+        cursor: (remaining > 0).then(|| matcher.start.moved_to(&Cursor(positions.collect()))),
+        end: matcher.start.moved_to(&end),
+        is_held_back: false,
         searched: total - remaining,
         remaining,
     })

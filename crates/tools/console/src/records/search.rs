@@ -6,10 +6,12 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_client::{Assignment, EndOffset, Offset, StartOffset};
-use tokio::{time::Instant, try_join};
+use futures::future::try_join_all;
+use quipu_client::{ConsumerConfig, Offset, OffsetGaps, OffsetReset, StartOffset};
+use tokio::time::Instant;
 
 use super::{
+    bookmark::Bookmark,
     cursor::Cursor,
     decoding::Decoding,
     filter::Filter,
@@ -25,42 +27,57 @@ use crate::{error::Result, listing::PAGE_ROWS, visit::Visit};
 /// Runs one step. The field `cursor` or `before` gives its start, and `after` excludes the offsets
 /// below another cursor. With the field `from`, the step reads forwards from there or from
 /// `cursor`. [`Filter::new`] lists the fields of the conditions.
-pub(crate) async fn search(visit: &Visit, topic: &str) -> Result<SearchStep> {
-    let (admin, params) = (visit.admin().allowing_stale_offsets(), &visit.params);
+pub(crate) async fn search(
+    visit: &Visit,
+    topic: &str,
+    config: ConsumerConfig,
+) -> Result<SearchStep> {
+    let (admin, params) = (visit.admin(), &visit.params);
     let filter = Filter::new(params)?;
     let _turn = visit.reader().await?;
-    let cursor: Option<Cursor> = params.parse("cursor")?;
+    let cursor: Option<Bookmark> = params.parse("cursor")?;
+    let after: Bookmark = params.parse("after")?.unwrap_or_default();
     let partitions = match &cursor {
-        Some(cursor) => cursor.0.keys().copied().collect(),
+        Some(cursor) => cursor.places.keys().copied().collect(),
         None => Cursor::partitions(visit, topic).await?,
     };
+    let from: Option<StartOffset> = params.parse("from")?;
+    let mut start = match (&cursor, from) {
+        (Some(cursor), Some(_)) => cursor.clone(),
+        (_, from) => {
+            let from = from.unwrap_or(StartOffset::Earliest);
+            Bookmark::start(&admin, topic, &partitions, from, &config).await?
+        }
+    };
+    let given_id = cursor.as_ref().unwrap_or(&after).topic_id;
+    start.topic_id = start.topic_id.or(given_id);
+    start.identify(&admin, topic).await?;
     let before = params.parse("before")?.unwrap_or(StartOffset::Latest);
-    let (mut start, mut end) = try_join!(
-        Cursor::resolve(&admin, topic, &partitions, StartOffset::Earliest),
-        Cursor::resolve(&admin, topic, &partitions, before),
-    )?;
-    if let StartOffset::Offset(_) = before {
-        // Reading would wait at an open transaction.
-        let stable = Cursor::resolve(&admin, topic, &partitions, StartOffset::Latest).await?;
-        limit(&mut end, &stable, Offset::min);
-    }
-    if let Some(from) = params.parse("from")? {
-        let from = match cursor {
-            Some(cursor) => cursor,
-            None => Cursor::resolve(&admin, topic, &partitions, from).await?,
-        };
-        limit(&mut start, &from, Offset::max);
-        let matcher = Matcher::new(visit, topic, filter);
-        return run_in_background(Box::pin(replay(matcher, start, end, PAGE_ROWS))).await;
-    }
-    limit(&mut end, &cursor.unwrap_or_default(), Offset::min);
-    limit(
-        &mut start,
-        &params.parse("after")?.unwrap_or_default(),
-        Offset::max,
-    );
-    let search = Search::new(visit, topic, filter, &start, end);
-    run_in_background(Box::pin(search.run(PAGE_ROWS))).await
+    let mut end = Cursor::end(&admin, topic, &partitions, before, &config).await?;
+    let whole = ConsumerConfig {
+        awaits_transactions: true,
+        ..config.clone()
+    };
+    // With this order, a record that arrives in between counts only if a transaction holds it back.
+    let is_held_back = !config.awaits_transactions && cursor.is_none() && {
+        let whole = Cursor::end(&admin, topic, &partitions, before, &whole).await?;
+        let stable = Cursor::end(&admin, topic, &partitions, before, &config).await?;
+        whole.0.iter().any(|(it, end)| stable.get(*it) < Some(*end))
+    };
+    let step = if from.is_some() {
+        let matcher = Matcher::new(visit, topic, filter, config, start);
+        run_in_background(Box::pin(replay(matcher, end, PAGE_ROWS))).await?
+    } else {
+        limit(&mut end, &cursor.unwrap_or_default().offsets(), Offset::min);
+        let mut first = start.offsets();
+        limit(&mut first, &after.offsets(), Offset::max);
+        let search = Search::new(visit, topic, filter, start.moved_to(&first), end).await?;
+        run_in_background(Box::pin(search.run(PAGE_ROWS))).await?
+    };
+    Ok(SearchStep {
+        is_held_back,
+        ..step
+    })
 }
 
 /// Returns the offset of the last record before an offset of a partition.
@@ -71,9 +88,10 @@ pub(crate) async fn search_before(
     offset: Offset,
 ) -> Result<Option<Offset>> {
     let _turn = visit.reader().await?;
-    let start = Cursor::resolve(&visit.admin(), topic, &[partition], StartOffset::Earliest).await?;
+    let start =
+        Bookmark::nearest(&visit.admin(), topic, &[partition], StartOffset::Earliest).await?;
     let end = Cursor([(partition, offset)].into());
-    let mut search = Search::new(visit, topic, Filter::default(), &start, end);
+    let mut search = Search::new(visit, topic, Filter::default(), start, end).await?;
     search.matcher.decoding = Decoding::default();
     let found = search.run(1).await?.found.pop();
     Ok(found.map(|found| found.preview.record.offset))
@@ -89,6 +107,7 @@ fn limit(cursor: &mut Cursor, bounds: &Cursor, choose: fn(Offset, Offset) -> Off
 struct Lane {
     partition: u32,
     start: u64,
+    gaps: OffsetGaps,
     /// The offsets from here on are read.
     read_from: u64,
     /// The oldest timestamp of the last range.
@@ -121,8 +140,23 @@ struct Search {
 }
 
 impl Search {
-    fn new(visit: &Visit, topic: &str, filter: Filter, start: &Cursor, end: Cursor) -> Self {
-        let lanes = end.0.iter().map(|(partition, end)| Lane {
+    /// A search backwards takes the records that exist, so no loss concerns it.
+    async fn new(
+        visit: &Visit,
+        topic: &str,
+        filter: Filter,
+        first: Bookmark,
+        end: Cursor,
+    ) -> Result<Self> {
+        let config = ConsumerConfig {
+            offset_reset: OffsetReset::Earliest,
+            ..ConsumerConfig::default()
+        };
+        let start = first.offsets();
+        let matcher = Matcher::new(visit, topic, filter, config, first);
+        let gaps = try_join_all(Vec::from_iter(end.0.keys().map(|it| matcher.gaps(*it)))).await?;
+        let lanes = end.0.iter().zip(gaps).map(|((partition, end), gaps)| Lane {
+            gaps,
             partition: *partition,
             start: start.get(*partition).unwrap_or(*end).min(*end).get(),
             read_from: end.get(),
@@ -130,11 +164,11 @@ impl Search {
             range_offsets: FIRST_RANGE_OFFSETS,
             matches: VecDeque::new(),
         });
-        Self {
-            matcher: Matcher::new(visit, topic, filter),
+        Ok(Self {
+            matcher,
             lanes: lanes.collect(),
             end,
-        }
+        })
     }
 
     /// Merges the partitions by time. It always advances the one that may have the newest match.
@@ -161,30 +195,30 @@ impl Search {
         }
         let open = self.lanes.iter().filter(|it| it.position() > it.start);
         let open = open.map(|lane| (lane.partition, Offset::new(lane.position())));
+        let (open, start) = (Cursor(open.collect()), &self.matcher.start);
         Ok(SearchStep {
             found,
-            cursor: Some(Cursor(open.collect())).filter(|cursor| !cursor.0.is_empty()),
+            cursor: (!open.0.is_empty()).then(|| start.moved_to(&open)),
             searched: total - self.remaining(),
             remaining: self.remaining(),
-            end: self.end,
+            end: start.moved_to(&self.end),
+            is_held_back: false,
         })
     }
 
     fn remaining(&self) -> u64 {
-        self.lanes.iter().map(|it| it.position() - it.start).sum()
+        let count = |it: &Lane| (it.gaps).count(Offset::new(it.start), Offset::new(it.position()));
+        self.lanes.iter().map(count).sum()
     }
 
     async fn read_range(&mut self, index: usize, limit: usize) -> Result<()> {
         let max_matches = (MAX_WAITING_MATCHES / self.lanes.len()).clamp(1, limit);
         let lane = &mut self.lanes[index];
-        let end = lane.read_from;
-        let from = end.saturating_sub(lane.range_offsets).max(lane.start);
-        let start = StartOffset::Offset(Offset::new(from));
-        let range = Assignment::new(&self.matcher.topic, lane.partition, start);
-        let range = range.until(EndOffset::Offset(Offset::new(end)));
-        self.matcher.consumer.assign([range]).await?;
+        let end = Offset::new(lane.read_from);
+        let from = (lane.gaps.before(end, lane.range_offsets)).max(Offset::new(lane.start));
+        self.matcher.read(lane.partition, from..end).await?;
         let (mut bytes, mut oldest) = (0, lane.read_time.min(i64::MAX - 1));
-        lane.read_from = from;
+        lane.read_from = from.get();
         while let Some(batch) = self.matcher.consumer.next_batch().await {
             for mut record in batch?.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
@@ -205,9 +239,10 @@ impl Search {
             }
         }
         // After dropped matches, a larger range would only read them more often.
-        if lane.read_from == from {
+        if lane.read_from == from.get() {
             lane.read_time = oldest;
-            lane.range_offsets = next_range_offsets(end - from, bytes, lane.range_offsets);
+            lane.range_offsets =
+                next_range_offsets(lane.gaps.count(from, end), bytes, lane.range_offsets);
         }
         Ok(())
     }

@@ -1,14 +1,17 @@
 //! What the searches in both directions share.
 
-use std::{thread, time::Duration};
+use std::{ops::Range, thread, time::Duration};
 
 use futures::future::BoxFuture;
 use http::StatusCode;
-use quipu_client::{Consumer, ConsumerConfig, OffsetReset, StoredRecord};
+use quipu_client::{
+    Admin, Assignment, Consumer, ConsumerConfig, EndOffset, Offset, OffsetGaps, StartOffset,
+    StoredRecord,
+};
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use super::{
-    cursor::Cursor,
+    bookmark::Bookmark,
     decoding::{Decoding, Fit},
     filter::Filter,
     preview::Preview,
@@ -39,9 +42,11 @@ pub(crate) struct SearchStep {
     /// In the order of the search.
     pub(crate) found: Vec<Found>,
     /// The offsets at which the next step continues. `None` if the search is complete.
-    pub(crate) cursor: Option<Cursor>,
+    pub(crate) cursor: Option<Bookmark>,
     /// The offsets before which this step has searched.
-    pub(crate) end: Cursor,
+    pub(crate) end: Bookmark,
+    /// Whether an open transaction holds back records of the range.
+    pub(crate) is_held_back: bool,
     /// The number of offsets that this step has searched, and of those that remain.
     pub(crate) searched: u64,
     pub(crate) remaining: u64,
@@ -50,22 +55,44 @@ pub(crate) struct SearchStep {
 /// Reads the records of a topic and checks the conditions.
 pub(super) struct Matcher {
     pub(super) consumer: Consumer,
-    pub(super) topic: String,
+    admin: Admin,
+    topic: String,
+    /// The start of the search. All its ranges belong to one reader.
+    pub(super) start: Bookmark,
     filter: Filter,
     pub(super) decoding: Decoding,
 }
 
 impl Matcher {
-    pub(super) fn new(visit: &Visit, topic: &str, filter: Filter) -> Self {
+    pub(super) fn new(
+        visit: &Visit,
+        topic: &str,
+        filter: Filter,
+        config: ConsumerConfig,
+        start: Bookmark,
+    ) -> Self {
         Self {
-            consumer: visit.client().consumer(ConsumerConfig {
-                offset_reset: OffsetReset::Earliest,
-                ..ConsumerConfig::default()
-            }),
+            consumer: visit.client().consumer(config),
+            admin: visit.admin().allowing_stale_offsets(),
+            start,
             topic: topic.to_owned(),
             filter,
             decoding: Decoding::new(visit, topic),
         }
+    }
+
+    /// Returns the gaps of a partition. A range of a step must not count them, or it would take all
+    /// the records beyond one at once.
+    pub(super) async fn gaps(&self, partition: u32) -> Result<OffsetGaps> {
+        Ok(self.admin.partition_end(&self.topic, partition).await?.gaps)
+    }
+
+    /// Starts to read some offsets of a partition.
+    pub(super) async fn read(&mut self, partition: u32, offsets: Range<Offset>) -> Result<()> {
+        let start = StartOffset::Cursor(self.start.at(partition, offsets.start));
+        let range = Assignment::new(&self.topic, partition, start);
+        let range = range.until(EndOffset::Offset(offsets.end));
+        Ok(self.consumer.assign([range]).await?)
     }
 
     /// Decodes a record, and returns how it fits its schema if it matches.
