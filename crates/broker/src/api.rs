@@ -104,8 +104,9 @@ pub use quipu_node::{
     Appended, ClientMemory, ClusterDescription, EpochEnd, Fetch, Fetched, ListedOffset,
     MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, NodeDescription, NodeLoad,
     OffsetQuery, PartitionDescription, PartitionReader, Payload, PlannedMove, PollLimits, Prepared,
-    Produce, ReadStop, RebalancePlan, StandaloneCoordinator, StandaloneRuntime, Ticket,
-    TransactionalProducer, Work,
+    Produce, RangeBound, RangeQuery, ReadStop, RebalancePlan, StandaloneCoordinator,
+    StandaloneRuntime, Ticket, TransactionalProducer, Work, decode_baseline, encode_baseline,
+    encode_gaps,
 };
 pub use quipu_plain::{
     AppendedRecord, ConsumerToken, PartitionRead, PollingMember, ProducerToken, ReadBatches,
@@ -113,8 +114,8 @@ pub use quipu_plain::{
 };
 pub use quipu_proto::v1::{AlterClusterConfigRequest, ConnectionQuota, RequestQuota};
 pub use quipu_queues::{
-    Cron, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction, QueueConsumer,
-    QueueLength, QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress,
+    Cron, Letter, ManagedOffsets, NewQueue, NewSubscription, PublishTime, QueueAction,
+    QueueConsumer, QueueLength, QueueMember, QueueMessage, QueueName, QueueOffsets, QueueProgress,
     QueueRequestError, Receive, Received, StandaloneQueues, Taken, decode_range, decode_record,
     decode_settlement, encode_pending, encode_range, encode_record,
 };

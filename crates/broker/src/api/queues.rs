@@ -22,7 +22,7 @@ use quipu_model::{
     partition_for_key,
 };
 use quipu_queues::{
-    Cron, NewQueue, OneTimeSchedule, PublishTime, QueueLength, QueueMember, QueueMessage,
+    Cron, Letter, NewQueue, OneTimeSchedule, PublishTime, QueueLength, QueueMember, QueueMessage,
     QueueName, record_bytes,
 };
 
@@ -249,6 +249,26 @@ impl<'a> QueueCalls<'a> {
                 });
             let results: BTreeMap<_, _> = join_all(appending).await.into_iter().flatten().collect();
             Ok(results.into_values().collect())
+        })
+    }
+
+    /// Makes a queue deliver dead letters again, and no other reader of its topic. Returns for the
+    /// first letters whether it does. The caller repeats the others.
+    ///
+    /// # Errors
+    /// Returns an error if the queue is unknown or unavailable, or has no room for a letter.
+    pub fn redrive(
+        self,
+        queue: &'a QueueName,
+        partition: PartitionId,
+        letters: &'a [Letter],
+    ) -> BoxFuture<'a, Result<Vec<bool>, BrokerError>> {
+        Box::pin(async move {
+            let topic = Resource::Topic(queue.topic.as_str());
+            let services = self.session.authorize(Operation::Write, topic)?;
+            let bytes = letters.iter().map(|it| record_bytes(&it.record)).sum();
+            self.session.throttle(letters.len() as u64, bytes).await;
+            services.queues.redrive(queue, partition, letters).await
         })
     }
 

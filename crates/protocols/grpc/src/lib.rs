@@ -10,6 +10,7 @@ mod admin_service;
 mod amqp_service;
 mod cluster_id_check;
 mod convert;
+mod dead_letters_service;
 mod decoded;
 mod fetch_body;
 mod groups_service;

@@ -8,6 +8,7 @@ use quipu_proto::v1::{
     access_server::{self, AccessServer},
     admin_server::{self, AdminServer},
     amqp_server::{self, AmqpServer},
+    dead_letters_server::{self, DeadLettersServer},
     groups_server::{self, GroupsServer},
     log_server::{self, LogServer},
     mirrors_server::{self, MirrorsServer},
@@ -24,11 +25,11 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::{
     access_service::AccessService, admin_service::AdminService, amqp_service::AmqpService,
-    cluster_id_check::ClusterIdCheck, groups_service::GroupsService, log_service::LogService,
-    mirrors_service::MirrorsService, monitor_service::MonitorService,
-    operations_service::OperationsService, queue_service::QueueService,
-    records_service::RecordsService, schemas_service::SchemasService, session::Authenticated,
-    throttle::ThrottledService, transactions_service::TransactionsService,
+    cluster_id_check::ClusterIdCheck, dead_letters_service::DeadLettersService,
+    groups_service::GroupsService, log_service::LogService, mirrors_service::MirrorsService,
+    monitor_service::MonitorService, operations_service::OperationsService,
+    queue_service::QueueService, records_service::RecordsService, schemas_service::SchemasService,
+    session::Authenticated, throttle::ThrottledService, transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -58,6 +59,8 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             GroupsServer::new(GroupsService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let queue =
             QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
+        let dead_letters =
+            DeadLettersServer::new(DeadLettersService).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let access =
             AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let transactions = TransactionsServer::new(TransactionsService)
@@ -79,6 +82,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .add_client_service(checked(&api, admin))
             .add_client_service(checked(&api, groups))
             .add_client_service(checked(&api, queue))
+            .add_client_service(checked(&api, dead_letters))
             .add_client_service(checked(&api, access))
             .add_client_service(checked(&api, transactions))
             .add_client_service(checked(&api, mirrors))
@@ -139,6 +143,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         admin_server::SERVICE_NAME,
         groups_server::SERVICE_NAME,
         queue_server::SERVICE_NAME,
+        dead_letters_server::SERVICE_NAME,
         access_server::SERVICE_NAME,
         transactions_server::SERVICE_NAME,
         mirrors_server::SERVICE_NAME,

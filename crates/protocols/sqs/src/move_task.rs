@@ -5,8 +5,13 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use quipu_broker::api::{MemberId, QueueMember, QueueMessage, Resource, SettleAction, Settlement};
-use quipu_model::{TimestampMs, acl::Operation, batch::Record, headers};
+use quipu_broker::{
+    Reason,
+    api::{
+        Letter, MemberId, QueueMember, QueueMessage, QueueName, Resource, SettleAction, Settlement,
+    },
+};
+use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation, batch::Record, headers};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -254,10 +259,59 @@ impl MoveTask {
             !headers::is_failure_metadata(it.key_str())
                 && marks.iter().all(|mark| mark.key != it.key)
         });
-        copy.headers.extend(marks);
+        let [mark, for_queues @ ..] = marks;
+        copy.headers.push(mark);
+        let is_origin =
+            text(headers::ORIGIN_TOPIC).zip(text(headers::GROUP)) == Some((topic, group));
+        if is_origin && redrive(caller, (topic, group), record, &copy).await? {
+            return Ok(());
+        }
+        copy.headers.extend(for_queues);
         for stored in caller.session.queues().send(topic, &[copy]).await? {
             stored?;
         }
         Ok(())
+    }
+}
+
+/// Returns a dead letter to its queue without a write to the topic, which others can read. Returns
+/// `false` if the copy must be sent as a new message.
+async fn redrive(
+    caller: &Caller,
+    (topic, group): (&str, &str),
+    letter: &Record,
+    copy: &Record,
+) -> Result<bool> {
+    let given = &letter.headers;
+    let (Some(partition), Some(offset), Some(timestamp)) = (
+        headers::parse(given, headers::ORIGIN_PARTITION).map(PartitionId::new),
+        headers::parse(given, headers::ORIGIN_OFFSET).map(Offset::new),
+        headers::parse(given, headers::ORIGIN_TIMESTAMP).map(TimestampMs::new),
+    ) else {
+        return Ok(false);
+    };
+    let letters = [Letter {
+        record: Record {
+            offset,
+            ..copy.clone()
+        },
+        origin_timestamp: timestamp,
+    }];
+    let queue = QueueName::new(topic, group)?;
+    match caller
+        .session
+        .queues()
+        .redrive(&queue, partition, &letters)
+        .await
+    {
+        Ok(accepted) if accepted == [true] => Ok(true),
+        // The queue was created again, and its topic has never had the message.
+        Ok(_) if topic == group => Ok(false),
+        Err(error) if error.reason == Reason::UnknownPartition && topic == group => Ok(false),
+        Ok(_) => Err(invalid(format!(
+            "queue {group} has another message at offset {offset} of {topic}: set DestinationArn"
+        ))),
+        Err(error) if error.reason == Reason::UpgradeRequired => Ok(false),
+        Err(error) => Err(error.into()),
     }
 }

@@ -52,7 +52,7 @@ pub use decide::{
     partitions_to_replicate, shortened_topics, validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{FEATURE_LEVEL, UPGRADE_ADVICE};
+pub use features::{FEATURE_LEVEL, REDRIVE_LEVEL, UPGRADE_ADVICE};
 pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
     AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,

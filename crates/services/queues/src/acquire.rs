@@ -6,7 +6,7 @@ use quipu_coordinator::{
     group::{GroupId, MemberId},
     queue::{
         Acquire, AcquireMode, Acquired, OffsetRange, QueueError, QueueNotification, ReadRange,
-        Receipt, Retries, ScanKind, ScanPlan, Stamp, push_range,
+        Receipt, Retries, ScanKind, ScanPlan, Stamp, Wanted, push_range,
     },
 };
 use quipu_metadata::{BrokerError, DeliveryOrder, OffsetReset, Reason};
@@ -17,6 +17,7 @@ use crate::{
     led::LedQueue,
     messages::{QueueMember, QueueMessage, Receive, Received},
     pages::DecodedRecords,
+    redrive::batches_of,
     scan::MAX_SCANS,
     turn::Turn,
 };
@@ -72,8 +73,8 @@ impl Demand {
 /// The next step of a request.
 enum Step {
     Scan(ScanPlan),
-    /// The offsets to deliver, or `None` after expired records were removed.
-    Read(Option<Vec<OffsetRange>>),
+    /// The records to deliver, or `None` after expired records were removed.
+    Read(Option<Wanted>),
 }
 
 impl LedQueue<'_> {
@@ -93,8 +94,20 @@ impl LedQueue<'_> {
         for _ in 0..MAX_READS {
             let turn = self.queue.turn(request.group).await;
             let progress = Some(self.progress());
-            let Some(wanted) = self.deliverable(&demand).await? else {
-                break;
+            let wanted = match self.deliverable(&demand, request.max_bytes).await? {
+                Some(Wanted::InLog(wanted)) => wanted,
+                Some(Wanted::Redriven(records)) => {
+                    let acquired = self.lock_redriven(turn, &demand, &records).await?;
+                    if acquired.is_empty() {
+                        continue;
+                    }
+                    return Ok(Received {
+                        batches: batches_of(&records, &acquired)?,
+                        acquired,
+                        progress,
+                    });
+                }
+                None => break,
             };
             let mut read = read_records(&self.data, isolation, &wanted, request.max_bytes).await?;
             let Some(last) = read.ranges.last() else {
@@ -165,17 +178,23 @@ impl LedQueue<'_> {
                 }
                 return Ok(Some(messages));
             }
-            let Some(wanted) = self.deliverable(&demand).await? else {
-                break;
+            let mut messages = match self.deliverable(&demand, MAX_TAKE_BYTES).await? {
+                Some(Wanted::InLog(wanted)) => {
+                    let read = self.read(group, &wanted, MAX_TAKE_BYTES).await?;
+                    let Some(last) = read.ranges.last() else {
+                        return Ok(Some(Vec::new()));
+                    };
+                    if demand.shrink_to(&wanted, last.end) {
+                        continue;
+                    }
+                    self.lock_messages(turn, &demand, read).await?
+                }
+                Some(Wanted::Redriven(records)) => {
+                    let acquired = self.lock_redriven(turn, &demand, &records).await?;
+                    messages(self.data.key(), records, &acquired)
+                }
+                None => break,
             };
-            let read = self.read(group, &wanted, MAX_TAKE_BYTES).await?;
-            let Some(last) = read.ranges.last() else {
-                return Ok(Some(Vec::new()));
-            };
-            if demand.shrink_to(&wanted, last.end) {
-                continue;
-            }
-            let mut messages = self.lock_messages(turn, &demand, read).await?;
             if messages.len() > 1 && self.queues.group_config(group).order == DeliveryOrder::None {
                 messages.sort_by_key(|it| urgency(&it.record));
             }
@@ -202,7 +221,9 @@ impl LedQueue<'_> {
             max_records: (turn.waiting() + 1).min(MAX_SHARERS) as u32,
             ..demand.clone()
         };
-        let wanted = self.deliverable(&shared).await?.unwrap_or_default();
+        let Some(Wanted::InLog(wanted)) = self.deliverable(&shared, MAX_TAKE_BYTES).await? else {
+            return Ok(None);
+        };
         let mut read = self.read(&demand.group, &wanted, MAX_TAKE_BYTES).await?;
         // A shorter read has offsets to skip, or may lack the highest priorities.
         let count: u64 = wanted.iter().map(|it| it.end.since(it.first)).sum();
@@ -223,6 +244,25 @@ impl LedQueue<'_> {
         let locking = self.lock(demand.clone(), read_ranges(&read));
         drop(turn);
         Ok(messages(self.data.key(), read.records, &locking.await?))
+    }
+
+    /// Ends a turn, and locks redriven records for the member.
+    async fn lock_redriven(
+        &self,
+        turn: Turn,
+        demand: &Demand,
+        records: &[Record],
+    ) -> Result<Vec<Acquired>, BrokerError> {
+        let read = records.iter().map(|record| ReadRange {
+            range: record.offset.into(),
+            batches: vec![record.offset.into()],
+        });
+        let (demand, read) = (demand.clone(), Vec::from_iter(read));
+        let locking = self.queue.call(move |queues, now, effects| {
+            queues.acquire_redriven(now, &demand.group, &demand.acquire(&read), effects)
+        });
+        drop(turn);
+        Ok(locking.await??)
     }
 
     /// Returns whether a member holds a message on its last attempt.
@@ -253,9 +293,13 @@ impl LedQueue<'_> {
         async { Ok(locking.await??) }
     }
 
-    /// Returns the offsets to deliver next. Creates the group and scans records if necessary.
+    /// Returns the records to deliver next. Creates the group and scans records if necessary.
     /// Returns `None` if the search is incomplete.
-    async fn deliverable(&self, demand: &Demand) -> Result<Option<Vec<OffsetRange>>, BrokerError> {
+    async fn deliverable(
+        &self,
+        demand: &Demand,
+        max_bytes: usize,
+    ) -> Result<Option<Wanted>, BrokerError> {
         let (log_start, end) = (self.data.start_offset(), self.readable_end(&demand.group));
         if self.queues.group_config(&demand.group).queue.scans {
             self.data.expect_scattered_reads();
@@ -277,17 +321,19 @@ impl LedQueue<'_> {
                 }
                 match plan {
                     Some(plan) if !is_last => Ok(Step::Scan(plan)),
-                    _ => queues
-                        .deliverable(now, &own.group, &own.acquire(&[]), end, effects)
-                        .map(Step::Read),
+                    _ => {
+                        let request = own.acquire(&[]);
+                        let wanted = queues.deliverable(now, &own.group, &request, end, effects)?;
+                        let locate = |wanted| queues.locate(&own.group, wanted, max_bytes);
+                        Ok(Step::Read(wanted.map(locate)))
+                    }
                 }
             });
             match planning.await? {
                 Ok(Step::Scan(plan)) => is_current |= self.scan(&demand.group, plan).await?,
-                Ok(Step::Read(Some(wanted))) if !(is_last && wanted.is_empty()) => {
-                    return Ok(Some(wanted));
-                }
-                Ok(Step::Read(_)) => {}
+                Ok(Step::Read(Some(Wanted::InLog(wanted)))) if is_last && wanted.is_empty() => {}
+                Ok(Step::Read(Some(wanted))) => return Ok(Some(wanted)),
+                Ok(Step::Read(None)) => {}
                 Err(QueueError::UnknownGroup(_))
                     if self.groups().await?.contains(&demand.group) => {}
                 Err(QueueError::UnknownGroup(_)) if demand.creates_group => {
@@ -341,9 +387,16 @@ impl LedQueue<'_> {
         member: QueueMember,
         offset: Offset,
     ) -> Result<Vec<QueueMessage>, BrokerError> {
-        let record = match self.queues.pages.record(None, &self.data, offset).await {
-            Err(error) if error.reason == Reason::OffsetOutOfRange => None,
-            record => record?,
+        let group = member.queue.group.clone();
+        let asking = self
+            .queue
+            .prepare(move |queues, _, _| queues.redriven_record(&group, offset));
+        let record = match asking.await? {
+            Some(redriven) => Some(redriven),
+            None => match self.queues.pages.record(None, &self.data, offset).await {
+                Err(error) if error.reason == Reason::OffsetOutOfRange => None,
+                record => record?,
+            },
         };
         let record = record.ok_or(QueueError::NotPending(offset))?;
         let claiming = self.queue.call(move |queues, now, effects| {

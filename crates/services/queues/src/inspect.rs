@@ -5,7 +5,11 @@ use quipu_coordinator::{
     queue::{Attributes, KeyHash, MessageId, ScannedRecord},
 };
 use quipu_metadata::{DeliveryOrder, GroupConfig};
-use quipu_model::{TimestampMs, batch::Record, headers};
+use quipu_model::{
+    TimestampMs,
+    batch::{Record, RecordHeader},
+    headers,
+};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 /// Returns the time before which a group that reads headers does not deliver a record.
@@ -24,11 +28,7 @@ pub(crate) fn inspect(
     if !config.filter.matches(record) {
         return None;
     }
-    let given = if config.reads_headers {
-        &record.headers[..]
-    } else {
-        &[]
-    };
+    let given = effective_headers(record, config);
     let is_redriven = headers::text(given, headers::REDRIVEN_TO) == Some(topic);
     if is_redriven
         && headers::text(given, headers::REDRIVEN_FOR).is_some_and(|it| it != group.as_str())
@@ -45,6 +45,18 @@ pub(crate) fn inspect(
             timestamp => timestamp.min(now),
         },
     });
+    let attributes = attributes(record, config);
+    Some(ScannedRecord {
+        offset: record.offset,
+        attributes,
+        deliver_at: headers::parse(given, headers::DELIVER_AT).map(TimestampMs::new),
+        id,
+    })
+}
+
+/// Returns the properties of a record that affect its delivery.
+pub(crate) fn attributes(record: &Record, config: &GroupConfig) -> Attributes {
+    let given = effective_headers(record, config);
     let key = match config.order {
         DeliveryOrder::None => None,
         DeliveryOrder::Key => record
@@ -66,18 +78,19 @@ pub(crate) fn inspect(
     } else {
         headers::MAX_PRIORITY
     };
-    let attributes = Attributes {
+    Attributes {
         key,
         priority: priority.min(highest.into()) as u8,
         expires_at: time(headers::EXPIRES_AT)
             .into_iter()
             .chain(end_of_ttl)
             .min(),
-    };
-    Some(ScannedRecord {
-        offset: record.offset,
-        attributes,
-        deliver_at: time(headers::DELIVER_AT),
-        id,
-    })
+    }
+}
+
+fn effective_headers<'a>(record: &'a Record, config: &GroupConfig) -> &'a [RecordHeader] {
+    match config.reads_headers {
+        true => &record.headers,
+        false => &[],
+    }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use quipu_coordinator::{
     group::GroupId,
-    queue::{OffsetRange, QueueCoordinator, QueueError},
+    queue::{OffsetRange, QueueCoordinator, QueueError, QueueView},
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, TimestampMs, batch::Record};
@@ -29,6 +29,15 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of messages among which a measurement looks for the one that is due the longest.
 const MAX_HEAD_RECORDS: usize = 256;
+
+/// What the coordinator knows of the length of a group.
+struct Described {
+    view: QueueView,
+    loaded_for: Duration,
+    /// The first offset that is locked, waiting or new, and not redriven.
+    first_in_log: Offset,
+    redriven_at: Option<TimestampMs>,
+}
 
 pub(crate) fn unfinished(queues: &QueueCoordinator, group: &GroupId, end: Offset) -> u64 {
     queues.describe(group).map_or(0, |it| it.lag(end))
@@ -159,21 +168,32 @@ impl LedQueue<'_> {
             let is_readable = self.unless_bucket_fails(scanning).await?.is_some();
             let own = group.clone();
             let expires = self.queues.group_config(&group).queue.follows_amqp;
-            let Ok((view, loaded_for)) = self
+            let Ok(Described {
+                view,
+                loaded_for,
+                first_in_log,
+                redriven_at,
+            }) = self
                 .queue
                 .call(move |queues, now, effects| {
                     // The expiry of a queue waits for its expired messages.
                     if expires {
                         queues.expire_head(now, &own, effects)?;
                     }
-                    queues.describe(&own).map(|it| (it, queues.elapsed(now)))
+                    let head = queues.head(&own, Offset::new(u64::MAX), 1)?;
+                    Ok::<_, QueueError>(Described {
+                        view: queues.describe(&own)?,
+                        loaded_for: queues.elapsed(now),
+                        first_in_log: head.first().map(|it| it.first).unwrap_or_default(),
+                        redriven_at: queues.first_redrive_time(&own),
+                    })
                 })
                 .await?
             else {
                 continue;
             };
             let end = self.readable_end(&group);
-            let rest = OffsetRange::new(view.oldest.max(self.data.start_offset()), end);
+            let rest = OffsetRange::new(first_in_log.max(self.data.start_offset()), end);
             let times = match is_readable {
                 true => {
                     self.unless_bucket_fails(Box::pin(self.oldest(&group, rest)))
@@ -182,6 +202,7 @@ impl LedQueue<'_> {
                 false => None,
             };
             let (first_written, oldest) = times.flatten().unzip();
+            let oldest = oldest.into_iter().chain(redriven_at).min();
             // AMQP clients decide by the length whether they may delete a queue. Their confirmed
             // messages can wait behind an open transaction.
             let counted_end = if expires { self.high_watermark() } else { end };

@@ -28,6 +28,7 @@ mod lengths;
 mod lifecycle;
 mod messages;
 
+mod letter;
 mod observe;
 mod operations;
 mod pages;
@@ -38,6 +39,7 @@ mod push;
 mod push_pause;
 mod queues;
 mod receiver;
+mod redrive;
 mod route;
 
 mod router;
@@ -57,6 +59,7 @@ mod webhook;
 mod wire;
 
 pub use consumers::{Deliveries, QueueConsumer};
+pub use letter::Letter;
 pub use lifecycle::NewQueue;
 pub use messages::{
     Cron, Finished, ManagedOffsets, OneTimeSchedule, PublishTime, QueueAction, QueueLength,

@@ -12,6 +12,7 @@ use quipu_node::{Remote, WireReply};
 
 use crate::{
     led::{LedQueue, loading_error},
+    letter::Letter,
     messages::{Finished, QueueLength, QueueMember, QueueMessage, QueueProgress, StoredCron},
     pages::record_bytes,
     queues::Queues,
@@ -221,6 +222,20 @@ impl Operation for Remove<'_> {
 
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
         led.remove_ranges(self.group, self.ranges).await
+    }
+}
+
+/// Lets a group deliver dead letters again. The reply has the results of the first ones.
+pub(crate) struct RedriveLetters<'a> {
+    pub group: &'a GroupId,
+    pub letters: &'a [Letter],
+}
+
+impl Operation for RedriveLetters<'_> {
+    type Reply = Vec<bool>;
+
+    async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
+        led.redrive(self.group, self.letters).await
     }
 }
 

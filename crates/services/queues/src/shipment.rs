@@ -126,12 +126,7 @@ impl LedQueue<'_> {
     ) -> Result<Shipment, BrokerError> {
         let (mut letters, mut offsets, mut bytes) = (Vec::new(), Vec::new(), 0);
         for outgoing in records {
-            let Some(record) = self
-                .queues
-                .pages
-                .record(Some((&self.queue, group)), &self.data, outgoing.offset)
-                .await?
-            else {
+            let Some(record) = self.original(group, outgoing).await? else {
                 // Compaction has removed the record, which ends with its neighbors.
                 offsets.push(outgoing.offset);
                 continue;
@@ -193,6 +188,19 @@ impl LedQueue<'_> {
         })
     }
 
+    /// Returns the record to forward, or `None` if compaction has removed it.
+    async fn original(
+        &self,
+        group: &GroupId,
+        outgoing: &Outgoing,
+    ) -> Result<Option<Record>, BrokerError> {
+        if outgoing.redriven.is_some() {
+            return Ok(outgoing.redriven.clone());
+        }
+        let (reader, pages) = (Some((&*self.queue, group)), &self.queues.pages);
+        pages.record(reader, &self.data, outgoing.offset).await
+    }
+
     fn queue_name(&self, group: &GroupId) -> QueueName {
         let (topic, group) = (self.topic.name.clone(), group.clone());
         QueueName { topic, group }
@@ -252,12 +260,7 @@ impl LedQueue<'_> {
         for outgoing in records {
             // A batch that is sent again must stay small, even if copying was enabled in between.
             let copies_record = config.copies_dead_letters && bytes <= 2 * MAX_BATCH_BYTES;
-            let mut copy = match self
-                .queues
-                .pages
-                .record(Some((&self.queue, group)), &self.data, outgoing.offset)
-                .await?
-            {
+            let mut copy = match self.original(group, outgoing).await? {
                 Some(mut record) if config.queue.publishes => {
                     let repeat_at = Cron::of(&record).and_then(|cron| cron.next_time(now).ok());
                     record.headers.retain(|it| {

@@ -34,6 +34,11 @@ pub(crate) fn webhook_headers(
         format!("{}_{partition}_{offset}", original.unwrap_or(topic.id)),
         now.get() / 1000,
     );
+    // An endpoint may have stored the id of the delivery that has failed.
+    let id = match headers::value(&record.headers, headers::REDRIVEN) {
+        Some(_) => format!("{id}_{}", record.timestamp.get()),
+        None => id,
+    };
     let body = record.value.as_deref().unwrap_or_default();
     let mut all = HeaderMap::new();
     // An invalid value, such as one with a line break, is left out.

@@ -6,10 +6,11 @@ use parking_lot::Mutex;
 use quipu_broker::{
     Outcome,
     api::{
-        MemberId, NewQueue, QueueMember, QueueMessage, QueueName, Session, SettleAction, Settlement,
+        Letter, MemberId, NewQueue, QueueMember, QueueMessage, QueueName, Session, SettleAction,
+        Settlement,
     },
 };
-use quipu_model::{Offset, PartitionId, batch::Record};
+use quipu_model::{Offset, PartitionId, batch::Record, headers};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -70,6 +71,11 @@ struct Job {
     settled_at: Option<Instant>,
     /// The number of restores that may have repeated its dead letter.
     restores: usize,
+    /// The message that a worker has rejected, until its redrive begins.
+    letter: Option<QueueMessage>,
+    may_be_redriven: bool,
+    is_redriven: bool,
+    is_delivered_again: bool,
 }
 
 impl Jobs {
@@ -95,7 +101,42 @@ impl Jobs {
                 job.acknowledged_at = result.is_ok().then(Instant::now);
                 job.is_refused = result.is_err_and(|error| error.outcome == Outcome::Definite);
             }
+            self.redrive(&mut client).await;
         }
+    }
+
+    /// Gives a rejected message back to the queue.
+    async fn redrive(&self, client: &mut Client) {
+        let find = |(number, job): (usize, &mut Job)| {
+            let message = job.letter.take()?;
+            job.may_be_redriven = true;
+            Some((number, message))
+        };
+        let found = self.0.lock().iter_mut().enumerate().find_map(find);
+        let Some((
+            number,
+            QueueMessage {
+                mut record,
+                receipt,
+                ..
+            },
+        )) = found
+        else {
+            return;
+        };
+        record.headers = vec![headers::new(headers::REDRIVEN, number.to_string())];
+        let letters = [Letter {
+            origin_timestamp: record.timestamp,
+            record,
+        }];
+        let redrive = async move |it: Session| {
+            it.queues()
+                .redrive(&name()?, receipt.partition, &letters)
+                .await
+        };
+        let node = client.any_node();
+        let accepted = client.on(node, redrive).await;
+        self.0.lock()[number].is_redriven = accepted.is_ok_and(|it| it == [true]);
     }
 
     pub(super) async fn work(self, mut client: Client) {
@@ -143,6 +184,10 @@ impl Jobs {
             let is_rejected = matches!(settlement.action, SettleAction::Reject { .. });
             if result.is_ok() && (is_rejected || settlement.action == SettleAction::Accept) {
                 jobs[number].is_rejected |= is_rejected;
+                if is_rejected && !jobs[number].may_be_redriven {
+                    let is_settled = |it: &&QueueMessage| it.receipt == settlement.receipt;
+                    jobs[number].letter = messages.iter().find(is_settled).cloned();
+                }
                 jobs[number].settled_at.get_or_insert(Instant::now());
             }
         }
@@ -158,7 +203,9 @@ impl Jobs {
     ) -> Option<(usize, Settlement)> {
         let number = number(&message.record)?;
         let job = &mut self.0.lock()[number];
-        if job.settled_at.is_some_and(|at| at < asked_at) {
+        let is_redriven = headers::value(&message.record.headers, headers::REDRIVEN).is_some();
+        job.is_delivered_again |= is_redriven;
+        if !is_redriven && job.settled_at.is_some_and(|at| at < asked_at) {
             let detail = format!("{message:?} is delivered again: {job:?}");
             client.cluster.invariants.note(violated("settled", detail));
         }
@@ -182,6 +229,7 @@ impl Jobs {
             job.settled_at.take_if(|it| *it >= point.positions);
             job.is_rejected &= job.settled_at.is_some();
             job.restores += 1;
+            (job.letter, job.is_redriven) = (None, false);
         }
     }
 
@@ -207,7 +255,8 @@ impl Jobs {
             let invariant = match (stored, letters) {
                 (1.., _) if job.is_refused => "definite",
                 (2.., _) => "no-duplicates",
-                _ if letters > 1 + job.restores => "dead",
+                _ if letters > 1 + job.restores && !job.may_be_redriven => "dead",
+                (_, 0..=1) if job.is_redriven && !job.is_delivered_again => "kept",
                 (_, 0) if job.is_rejected => "dead",
                 (0, _) if job.acknowledged_at.is_some() => "kept",
                 (1, 0) if !job.may_be_accepted => "kept",

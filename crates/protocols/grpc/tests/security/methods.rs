@@ -377,6 +377,14 @@ fn queue_methods() -> Vec<Method> {
         ),
         method("Queue/PurgeQueue", &[group(Read), topic(Read)], queue()),
         method("Queue/DeleteQueue", &[group(Delete), topic(Read)], queue()),
+        method(
+            "DeadLetters/Redrive",
+            &[topic(Write)],
+            v1::RedriveRequest {
+                queue: Some(queue()),
+                ..Default::default()
+            },
+        ),
         method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),
         method("Queue/ListSchedules", &[topic(Describe)], named(TOPIC)),
         method(

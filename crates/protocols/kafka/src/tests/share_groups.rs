@@ -1,5 +1,7 @@
 //! Tests of share groups.
 
+mod dead_letters;
+
 use quipu_broker::{Membership, NodeAddress};
 
 use super::*;

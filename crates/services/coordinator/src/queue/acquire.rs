@@ -81,6 +81,13 @@ pub enum Retries {
     Together,
 }
 
+/// Where the caller has found the records of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Log,
+    State,
+}
+
 /// The result of [`Group::choose`].
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Choice {
@@ -224,6 +231,32 @@ impl QueueCoordinator {
         request: &Acquire<'_>,
         effects: &mut Effects,
     ) -> Result<Vec<Acquired>, QueueError> {
+        self.acquire_from(Source::Log, now, group, request, effects)
+    }
+
+    /// Like [`Self::acquire`], for a request whose ranges are those of
+    /// [`Wanted::Redriven`](super::Wanted::Redriven).
+    ///
+    /// # Errors
+    /// Like [`Self::acquire`].
+    pub fn acquire_redriven(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        request: &Acquire<'_>,
+        effects: &mut Effects,
+    ) -> Result<Vec<Acquired>, QueueError> {
+        self.acquire_from(Source::State, now, group, request, effects)
+    }
+
+    fn acquire_from(
+        &mut self,
+        source: Source,
+        now: Now,
+        group: &GroupId,
+        request: &Acquire<'_>,
+        effects: &mut Effects,
+    ) -> Result<Vec<Acquired>, QueueError> {
         let (known, settings) = (self.find(group)?, self.settings.of(group));
         if !known.account.may_deliver() && known.waiting.records() == 0 {
             return Err(QueueError::OutOfMemory {
@@ -236,6 +269,11 @@ impl QueueCoordinator {
             mut records,
             mut gaps,
         } = known.choose(request, settings, &admits);
+        if source == Source::Log {
+            // Whole batches and gaps can include the offsets of redriven records.
+            records = known.redriven.exclude(records);
+            gaps = known.redriven.exclude(gaps);
+        }
         if request.mode == AcquireMode::KeyBatches {
             let read: Vec<_> = request
                 .read

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
+use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, batch::Record};
 
 use super::{
     locks::{Counts, Tenths},
@@ -55,6 +55,8 @@ pub(super) enum Change {
     },
     /// These records wait, and their attributes are only in the log.
     Park(Vec<(OffsetRange, Level)>),
+    /// The contents of unfinished records, in ascending order. They replace those of the log.
+    Redrive(Vec<Record>),
     /// Removes the message ids of the records before this offset.
     ForgetIds(Offset),
     Forward(Forwarding),
@@ -77,6 +79,7 @@ impl Change {
             }
             | Self::Return { ranges, .. } => ranges.is_empty(),
             Self::Park(runs) => runs.is_empty(),
+            Self::Redrive(records) => records.is_empty(),
             Self::Start(_)
             | Self::ForgetIds(_)
             | Self::Forward(_)

@@ -21,8 +21,12 @@ impl Writer {
     }
 
     pub(super) fn text(&mut self, text: &str) {
-        self.number(text.len() as u64);
-        self.0.extend_from_slice(text.as_bytes());
+        self.bytes(text.as_bytes());
+    }
+
+    pub(super) fn bytes(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
     }
 
     pub(super) fn into_bytes(self) -> Vec<u8> {
@@ -69,11 +73,15 @@ impl<'a> Reader<'a> {
     }
 
     pub(super) fn text(&mut self) -> Result<&'a str, DecodeError> {
+        std::str::from_utf8(self.bytes()?).map_err(|_| Self::invalid("a text"))
+    }
+
+    pub(super) fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.number()?).unwrap_or(usize::MAX);
-        let text = self.0.split_at_checked(length);
-        let (text, rest) = text.ok_or(Self::invalid("its length"))?;
+        let parts = self.0.split_at_checked(length);
+        let (bytes, rest) = parts.ok_or(Self::invalid("its length"))?;
         self.0 = rest;
-        std::str::from_utf8(text).map_err(|_| Self::invalid("a text"))
+        Ok(bytes)
     }
 
     fn invalid(what: &'static str) -> DecodeError {

@@ -12,6 +12,7 @@ use super::{
     locks::Tenths,
     range::{OffsetRange, sort_ranges},
     records::QueueRecord,
+    redriven_records::size_of_record,
     settings::{QueueLimits, QueueSettings},
     settlement::Settling,
     snapshot::{Snapshots, Step},
@@ -68,6 +69,8 @@ impl StateMachine for QueueCoordinator {
     type Notification = QueueNotification;
 
     const WATCH_INTERVAL: Option<Duration> = Some(Self::MAX_TICK_INTERVAL);
+    /// A redriven record can have the size of the largest batch.
+    const HAS_LARGE_EVENTS: bool = true;
 
     fn replay(&mut self, record: QueueRecord) {
         self.snapshots.count_change(record.approximate_bytes());
@@ -225,9 +228,9 @@ impl QueueCoordinator {
             return;
         }
         let ahead = self.groups.iter().filter(|(_, it)| it.next > end.offset);
-        let starts = ahead.map(|(id, it)| (id.clone(), it.start().min(end.offset)));
-        for (group, start) in starts.collect::<Vec<_>>() {
-            self.store(now, &group, vec![Change::Start(start)], effects);
+        let restarts = ahead.map(|(id, it)| (id.clone(), it.restart(end.offset)));
+        for (group, changes) in restarts.collect::<Vec<_>>() {
+            self.store(now, &group, changes, effects);
         }
     }
 
@@ -438,8 +441,11 @@ impl QueueCoordinator {
         let bytes = record.approximate_bytes();
         self.snapshots.count_change(bytes);
         effects.records.push(record);
-        for _ in 0..=bytes / Self::BYTES_PER_CHUNK {
-            self.continue_snapshot(now, effects);
+        let mut chunks = 1 + bytes / Self::BYTES_PER_CHUNK;
+        while chunks > 0 {
+            // Redriven records make a chunk large, so it counts as several.
+            let redriven_bytes = self.continue_snapshot(now, effects);
+            chunks = chunks.saturating_sub(1 + redriven_bytes / (4 * Self::BYTES_PER_CHUNK));
         }
     }
 
@@ -495,8 +501,10 @@ impl QueueCoordinator {
         }
     }
 
-    /// Writes the next chunk of a snapshot, or reports that one is due.
-    fn continue_snapshot(&mut self, now: Now, effects: &mut Effects) {
+    /// Writes the next chunk of a snapshot, or reports that one is due. Returns the size of the
+    /// redriven records in the chunk.
+    fn continue_snapshot(&mut self, now: Now, effects: &mut Effects) -> usize {
+        let mut redriven_bytes = 0;
         let time = Tenths::floor(self.elapsed(now));
         match self.snapshots.advance(&self.groups, time) {
             Step::None => {}
@@ -506,6 +514,10 @@ impl QueueCoordinator {
                 let mut changes = vec![Change::Snapshot(chunk)];
                 let parked = known.into_iter().flat_map(|it| it.parked.within(range));
                 changes.extend(Some(Change::Park(parked.collect())).filter(|it| !it.is_empty()));
+                let redriven = known.into_iter().flat_map(|it| it.redriven.within(range));
+                let redriven = Vec::from_iter(redriven.cloned());
+                redriven_bytes = redriven.iter().map(size_of_record).sum();
+                changes.extend(Some(Change::Redrive(redriven)).filter(|it| !it.is_empty()));
                 let first = known.filter(|_| range.first == Offset::ZERO);
                 let forwarding = first.and_then(|it| it.forwarding.clone());
                 changes.extend(forwarding.map(Change::Forward));
@@ -518,5 +530,6 @@ impl QueueCoordinator {
                 effects.notifications.push(superseded);
             }
         }
+        redriven_bytes
     }
 }

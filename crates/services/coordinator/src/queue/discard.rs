@@ -24,12 +24,13 @@ const MAX_PURGED_RANGES: usize = 100_000;
 const HEAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl QueueCoordinator {
-    /// Finishes all records before `log_start`, because retention has deleted them.
+    /// Finishes all records before `log_start`, because retention has deleted them. Redriven
+    /// records stay.
     pub fn log_start_moved(&mut self, now: Now, log_start: Offset, effects: &mut Effects) {
         let behind = self
             .groups
             .iter()
-            .filter(|(_, group)| group.start() < log_start);
+            .filter(|(_, group)| group.log_start < log_start && group.start() < log_start);
         let behind = behind.map(|(id, group)| {
             (
                 id.clone(),
@@ -38,8 +39,11 @@ impl QueueCoordinator {
         });
         for (id, before) in behind.collect::<Vec<_>>() {
             let deleted = OffsetRange::new(Offset::ZERO, log_start);
-            self.store(now, &id, vec![Change::Finish(vec![deleted])], effects);
+            let known = self.groups.get(&id).into_iter();
+            let deleted = known.flat_map(|it| it.redriven.outside(deleted)).collect();
+            self.store(now, &id, vec![Change::Finish(deleted)], effects);
             if let Some(group) = self.groups.get_mut(&id) {
+                group.log_start = log_start;
                 group.outcomes.lost += before - group.tracked_records();
             }
             // A member may be waiting for a record that no longer exists.

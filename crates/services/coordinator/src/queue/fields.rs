@@ -8,11 +8,17 @@
 //! delayed:     deliveries | failures | time
 //! dead:        deliveries | failures | cause
 //! forwarding:  producer id | producer epoch | partition | ranges
+//! record:      offset | timestamp | key | value | count | (length | name | value) …
+//! key, value:  0, or 1 | length | bytes
 //! ```
 
 use std::sync::Arc;
 
-use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
+use bytes::Bytes;
+use quipu_model::{
+    Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs,
+    batch::{Record, RecordHeader},
+};
 
 use super::{
     change::{Details, Forwarding},
@@ -176,6 +182,57 @@ impl Field for Box<Details> {
             dead: Field::read(reader)?,
             first_failures: Field::read(reader)?,
         }))
+    }
+}
+
+impl Field for Option<Bytes> {
+    fn write(&self, writer: &mut Writer) {
+        writer.byte(self.is_some().into());
+        self.iter().for_each(|it| writer.bytes(it));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let is_present = reader.byte()? != 0;
+        let bytes = is_present.then(|| reader.bytes()).transpose()?;
+        Ok(bytes.map(Bytes::copy_from_slice))
+    }
+}
+
+impl Field for Vec<Record> {
+    fn write(&self, writer: &mut Writer) {
+        writer.number(self.len() as u64);
+        for record in self {
+            writer.number(record.offset.get());
+            record.timestamp.write(writer);
+            record.key.write(writer);
+            record.value.write(writer);
+            writer.number(record.headers.len() as u64);
+            for header in &record.headers {
+                writer.bytes(&header.key);
+                header.value.write(writer);
+            }
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let header = |reader: &mut Reader<'_>| {
+            Ok(RecordHeader {
+                key: Bytes::copy_from_slice(reader.bytes()?),
+                value: Field::read(reader)?,
+            })
+        };
+        let records = (0..reader.number()?).map(|_| {
+            Ok(Record {
+                offset: Offset::new(reader.number()?),
+                timestamp: Field::read(reader)?,
+                key: Field::read(reader)?,
+                value: Field::read(reader)?,
+                headers: (0..reader.number()?)
+                    .map(|_| header(reader))
+                    .collect::<Result<_, DecodeError>>()?,
+            })
+        });
+        records.collect()
     }
 }
 

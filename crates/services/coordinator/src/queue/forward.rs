@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use quipu_model::{Offset, TimestampMs};
+use quipu_model::{Offset, TimestampMs, batch::Record};
 
 use super::{
     change::{Change, Forwarding},
@@ -30,6 +30,8 @@ pub struct Outgoing {
     pub first_failed_at: Option<TimestampMs>,
     /// The cause of a dead letter. Empty for a scheduled record.
     pub cause: Arc<str>,
+    /// The contents of a redriven record, which are not in the log.
+    pub redriven: Option<Record>,
 }
 
 /// The records that a group must forward next.
@@ -61,6 +63,7 @@ impl QueueCoordinator {
                 failures: counts.failures,
                 first_failed_at: known.first_failures.get(offset),
                 cause: Arc::clone(&cause),
+                redriven: known.redriven.get(offset).cloned(),
             })
         });
         let records: Vec<_> = records.take(MAX_RECORDS).collect();

@@ -16,6 +16,7 @@ use super::{
     order::Order,
     parked::Parked,
     range::{OffsetRange, push_range},
+    redriven_records::RedrivenRecords,
     runs::Runs,
     schedule::Schedule,
 };
@@ -71,6 +72,9 @@ pub(super) struct Group {
     /// The dead letters that are not forwarded yet, with their causes.
     pub(super) dead: Runs<(Counts, Arc<str>)>,
     pub(super) first_failures: Runs<TimestampMs>,
+    pub(super) redriven: RedrivenRecords,
+    /// Only redriven records are unfinished before this offset. This is not stored.
+    pub(super) log_start: Offset,
     pub(super) order: Order,
     pub(super) ids: MessageIds,
     pub(super) forwarding: Option<Forwarding>,
@@ -201,7 +205,8 @@ impl Group {
         let index = self.ids.memory_bytes()
             + self.soon.memory_bytes()
             + self.later.memory_bytes()
-            + self.parked.memory_bytes();
+            + self.parked.memory_bytes()
+            + self.redriven.memory_bytes();
         let window = self.waiting.len() * Self::RUN_BYTES + self.order.waiting_bytes();
         self.account.deliveries.set(deliveries);
         self.account.index.set(index);
@@ -308,6 +313,11 @@ impl Group {
                     self.parked.insert(*run, *level);
                 }
             }
+            Change::Redrive(records) => {
+                for record in records {
+                    self.redriven.insert(record.clone());
+                }
+            }
             Change::ForgetIds(end) => self.ids.remove(OffsetRange::new(Offset::ZERO, *end)),
             Change::Forward(forwarding) => self.forwarding = Some(forwarding.clone()),
             Change::Snapshot(chunk) => self.restore(chunk, now),
@@ -384,6 +394,7 @@ impl Group {
             self.dead.remove(*range);
             self.former_holders.forget(*range);
             self.first_failures.remove(*range);
+            self.redriven.remove(*range);
             self.order.forget(*range);
             self.next = self.next.max(range.end);
         }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Deliveries: locks, retries and dead letters | The group delivers only records that it has delivered before |
 //! | The index: message ids, and scheduled and parked records | Its partitions refuse records |
+//! | Redriven records, which count for the index | The group refuses dead letters |
 //! | The [window](super::window) | The group parks records |
 //!
 //! The log can give a window back, so windows get only a part of what the other state leaves.
@@ -18,6 +19,8 @@ const MAX_WINDOW_BYTES: usize = 14 << 20;
 // The limits of a group, as multiples of the free memory.
 const DELIVERIES: usize = 3;
 const SENDS: usize = 2;
+/// It is below [`SENDS`], so that a redrive stops no producer.
+const REDRIVES: usize = 1;
 /// It exceeds [`SENDS`], so that the records that were accepted until then can be scanned.
 const SCANS: usize = 7;
 
@@ -104,6 +107,10 @@ impl Account {
 
     pub(super) fn takes_records(&self) -> bool {
         self.room(&self.index, SENDS) > 0
+    }
+
+    pub(super) fn room_to_redrive(&self) -> usize {
+        self.room(&self.index, REDRIVES)
     }
 
     pub(super) fn room_to_scan(&self) -> usize {

@@ -44,6 +44,8 @@ mod order;
 mod parked;
 mod range;
 mod records;
+mod redriven;
+mod redriven_records;
 mod retries;
 mod runs;
 mod scan;
@@ -72,6 +74,7 @@ pub use self::{
     order::{Attributes, KeyHash},
     range::{OffsetRange, push_range, sort_ranges},
     records::QueueRecord,
+    redriven::{Redrive, Redriven, Wanted},
     scan::{ScanKind, ScanPlan, ScannedRecord},
     settings::{GroupSettings, Overflow, QueueLimits, QueueSettings},
     settlement::{EXPIRED, TOO_LONG},

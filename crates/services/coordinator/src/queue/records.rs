@@ -31,6 +31,8 @@
 //! 14 forward  forwarding                           a batch for another topic begins or ends
 //! 15 park     count | (distance | length | level u8) …    these records wait outside the window.
 //!                                                  It needs feature level 12, and can follow 8 or 12
+//! 16 redrive  count | record …                     the contents of redriven records. It needs
+//!                                                  feature level 13, and follows 8 or 12
 //!
 //! a member:   length | UTF-8 bytes
 //! ranges:     count | (distance from the end of the range before | length) …
@@ -44,6 +46,7 @@ use super::{
     fields::{Field, decode_range, decode_ranges, encode_range, encode_ranges},
     locks::{Counts, Tenths},
     range::OffsetRange,
+    redriven_records::size_of_record,
 };
 use crate::{
     DecodeError, StoredRecord,
@@ -66,6 +69,7 @@ impl Change {
     const FORGET_IDS: u8 = 13;
     const FORWARD: u8 = 14;
     const PARK: u8 = 15;
+    const REDRIVE: u8 = 16;
 
     /// Returns the approximate size of the encoded change.
     fn approximate_bytes(&self) -> usize {
@@ -78,6 +82,7 @@ impl Change {
                 waiting,
                 details,
             } => 16 + 4 * (scanned.len() + waiting.len()) + details.approximate_bytes(),
+            Self::Redrive(records) => records.iter().map(size_of_record).sum(),
             Self::Park(runs) => 8 + 4 * runs.len(),
             Self::Forward(batch) => 16 + 4 * batch.ranges.len(),
             Self::Lock { ranges, .. } => 40 + 4 * ranges.len(),
@@ -165,6 +170,10 @@ impl Change {
                 writer.byte(Self::PARK);
                 runs.write(writer);
             }
+            Self::Redrive(records) => {
+                writer.byte(Self::REDRIVE);
+                records.write(writer);
+            }
             Self::Delete => writer.byte(Self::DELETE),
             Self::Snapshot(chunk) => {
                 writer.byte(Self::SNAPSHOT);
@@ -220,6 +229,7 @@ impl Change {
             Self::FORGET_IDS => Self::ForgetIds(Offset::new(reader.number()?)),
             Self::FORWARD => Self::Forward(Field::read(reader)?),
             Self::PARK => Self::Park(Field::read(reader)?),
+            Self::REDRIVE => Self::Redrive(Field::read(reader)?),
             _ => return Err(DecodeError::UnknownFormat),
         })
     }

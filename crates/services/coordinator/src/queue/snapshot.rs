@@ -165,6 +165,7 @@ fn describe(group: &Group, from: Offset, max: usize, now: Tenths) -> Chunk {
         group.soon.within(rest).nth(max).map(|it| it.0),
         group.later.within(rest).nth(max).map(|it| it.0),
         group.ids.within(rest).nth(max).map(|it| it.0),
+        group.redriven.chunk_end(rest),
     ];
     let range = OffsetRange::new(from, ends.into_iter().flatten().fold(rest.end, Offset::min));
     let mut runs = group.unfinished(range);

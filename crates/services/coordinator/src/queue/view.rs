@@ -143,7 +143,8 @@ impl QueueCoordinator {
         })
     }
 
-    /// Returns the first `count` offsets before `end` that are locked, waiting or new.
+    /// Returns the first `count` offsets before `end` that are locked, waiting or new, and not
+    /// redriven.
     ///
     /// # Errors
     /// Returns an error if the group does not exist.
@@ -155,8 +156,10 @@ impl QueueCoordinator {
     ) -> Result<Vec<OffsetRange>, QueueError> {
         let (known, all) = (self.find(group)?, OffsetRange::ALL);
         let mut runs = vec![OffsetRange::new(known.next, end.max(known.next))];
-        runs.extend(known.locks.overlapping(all).take(count).map(|it| it.0));
-        runs.extend(known.backlog_in(all).take(count));
+        let in_log = |run| known.redriven.outside(run);
+        let locked = known.locks.overlapping(all).map(|it| it.0);
+        runs.extend(locked.flat_map(in_log).take(count));
+        runs.extend(known.backlog_in(all).flat_map(in_log).take(count));
         Ok(first_offsets(runs, count))
     }
 

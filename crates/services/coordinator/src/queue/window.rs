@@ -113,9 +113,10 @@ impl<'a> Window<'a> {
             *count = stays.map(|it| it + run.len());
             sorted.add(run, attributes, stays.is_some());
         };
-        // The log does not have the counts of a record that was delivered.
+        // The log does not have the counts of a record that was delivered, nor a redriven record.
         let waiting = self.group.waiting.overlapping(OffsetRange::ALL);
-        for (mut rest, _) in waiting.filter(|(_, counts)| *counts == Counts::default()) {
+        let undelivered = waiting.filter(|(_, counts)| *counts == Counts::default());
+        for mut rest in undelivered.flat_map(|(run, _)| self.group.redriven.outside(run)) {
             for (offset, attributes) in self.group.order.attributes(rest) {
                 if rest.first < offset {
                     sort(OffsetRange::new(rest.first, offset), Attributes::default());

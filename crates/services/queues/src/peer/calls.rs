@@ -20,7 +20,8 @@ use crate::{
     messages::{Cron, Finished, QueueLength, QueueMessage, QueueProgress, StoredCron},
     operations::{
         CancelScheduled, Claim, Delete, Delivery, Describe, ListFinished, ListPending,
-        ListScheduled, Open, Operation, Purge, Remove, Settle, Take, UpdateSchedules, Wait,
+        ListScheduled, Open, Operation, Purge, RedriveLetters, Remove, Settle, Take,
+        UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::{
@@ -203,6 +204,16 @@ impl Remote<Queues> for Remove<'_> {
     }
 }
 
+impl Remote<Queues> for RedriveLetters<'_> {
+    fn encode(&self) -> peer::QueueCall {
+        let redrive = v1::RedriveRequest {
+            letters: self.letters.iter().cloned().map(Into::into).collect(),
+            ..v1::RedriveRequest::default()
+        };
+        message(Some(self.group), Call::Redrive(redrive))
+    }
+}
+
 impl Remote<Queues> for Describe<'_> {
     fn encode(&self) -> peer::QueueCall {
         message(self.only, Call::Describe(self.only.is_none()))
@@ -277,6 +288,16 @@ impl WireReply<Queues> for u64 {
 
     fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         Ok(reply.removed)
+    }
+}
+
+impl WireReply<Queues> for Vec<bool> {
+    fn encode(self, reply: &mut QueueReply) {
+        reply.redriven = self;
+    }
+
+    fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
+        Ok(reply.redriven)
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
     messages::{ManagedOffsets, QueueAction, QueueName},
     operations::{
         CancelScheduled, Claim, Delete, Describe, ListFinished, ListPending, ListScheduled, Open,
-        Operation, Purge, Remove, Settle, Take, UpdateSchedules, Wait,
+        Operation, Purge, RedriveLetters, Remove, Settle, Take, UpdateSchedules, Wait,
     },
     queues::Queues,
     wire::{decode_range, decode_settlement},
@@ -102,6 +102,10 @@ impl QueuesService {
             Call::Remove(remove) => {
                 let ranges = &Vec::from_iter(remove.ranges.into_iter().map(decode_range));
                 self.reply(at, Remove { group, ranges }).await
+            }
+            Call::Redrive(redrive) => {
+                let letters = &Vec::from_iter(redrive.letters.into_iter().map(Into::into));
+                self.reply(at, RedriveLetters { group, letters }).await
             }
             Call::Describe(all) => {
                 let only = Some(group).filter(|_| !all);

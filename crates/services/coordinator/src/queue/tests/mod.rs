@@ -12,6 +12,7 @@ mod model;
 mod offsets;
 mod receipts;
 mod records;
+mod redrives;
 mod replay;
 mod retries;
 mod scanning;
