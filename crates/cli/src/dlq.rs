@@ -65,7 +65,7 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Send dead-letter records back to the topic that they came from. Records that were sent back
+    /// Send dead-letter records back to the queue that they came from. Records that were sent back
     /// before are skipped. If the command is interrupted, run it again: at most 1,000 records are
     /// sent twice
     #[command(after_help = "\
@@ -461,7 +461,7 @@ async fn redrive(letters: &DeadLetterQueue, filter: &DeadLetterFilter) -> Result
     if redriven.skipped > 0 {
         write!(
             out,
-            "; skipped: {}, whose value is not in the dead-letter topic or which no queue with this dead-letter topic wrote",
+            "; skipped: {}, whose value is not in the dead-letter topic, which no queue with this dead-letter topic wrote, or whose queue or topic was deleted since",
             redriven.skipped
         )?;
     }

@@ -1,5 +1,6 @@
 //! Reading, redriving and discarding of dead letters.
 
+mod courier;
 mod discard;
 mod failure_metadata;
 mod handled;
@@ -14,11 +15,12 @@ mod topic_name;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_model::{
-    LetterClass, Offset, RedrivenOffsets, TimestampMs,
+    Baseline, Cursor, LetterClass, Offset, RedrivenOffsets, TimestampMs,
     batch::{Record as StoredRecord, RecordHeader},
     headers,
 };
 
+pub(crate) use self::{courier::ensure_topic, topic_name::redrive_topic};
 pub use self::{
     failure_metadata::FailureMetadata, progress::DeadLetterProgress, topic_name::dead_letter_topic,
 };
@@ -28,7 +30,8 @@ use self::{
 };
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, OffsetSpec, ProducerConfig, QueueName, Result,
-    StartOffset, error::Error,
+    StartOffset,
+    error::{Error, ErrorReason},
 };
 
 /// A record from a dead-letter topic: the consumers of a queue could not process it.
@@ -87,8 +90,8 @@ impl DeadLetterFilter {
 pub struct RedriveSummary {
     /// The number of redriven dead letters.
     pub sent: u64,
-    /// The number of dead letters that cannot be redriven, because their value was omitted or no
-    /// queue with this dead-letter topic wrote them.
+    /// The number of dead letters that cannot be redriven, because their value was omitted, no
+    /// queue with this dead-letter topic wrote them, or their queue or topic was deleted since.
     pub skipped: u64,
 }
 
@@ -173,11 +176,12 @@ impl DeadLetterQueue {
         Ok(())
     }
 
-    /// Sends the selected dead letters back to the topic and partition from which they came.
+    /// Sends the selected dead letters back to the queue or the transforming worker that has failed
+    /// on them. No other reader of its topic gets them.
     ///
-    /// The records get a new timestamp and three more headers: `quipu-redriven` identifies the dead
-    /// letter, and `quipu-redriven-to` and `quipu-redriven-for` name its queue. Other queues of the
-    /// topic skip them.
+    /// The records keep their partitions and offsets. They get a new timestamp, and the header
+    /// `quipu-redriven`, which identifies the dead letter. A queue holds them in memory, so a large
+    /// redrive waits for its consumers.
     ///
     /// Unless the filter names a queue, a dead letter is sent only if its queue has this
     /// dead-letter topic. If the topic does not have its default name, this check needs
@@ -250,13 +254,13 @@ impl DeadLetterQueue {
         let (admin, partitions) = (self.client.admin(), self.partitions(filter).await?);
         let mut progress = DeadLetterProgress::default();
         for (partition, handled) in &partitions {
-            let latest = admin.list_offset(&self.topic, *partition, OffsetSpec::Latest);
-            let latest = Box::pin(latest).await?.offset;
+            let latest = Box::pin(admin.partition_end(&self.topic, *partition)).await?;
             let first = filter
                 .from
                 .unwrap_or_default()
                 .max(Offset::new(handled.offsets.next()));
-            progress.total += filter.to.unwrap_or(latest).min(latest).since(first);
+            let end = filter.to.map_or(latest.offset, |to| to.min(latest.offset));
+            progress.total += latest.gaps.count(first, end);
         }
         self.progress.with(|it| *it = progress);
         Ok(partitions)
@@ -316,10 +320,14 @@ impl DeadLetterQueue {
             };
             let start = filter.from.map_or(first, |from| from.max(first));
             let mut consumer = self.client.consumer(ConsumerConfig::default());
-            let assignment = Assignment::new(&self.topic, partition, StartOffset::Offset(start));
-            consumer
-                .assign([assignment.until(EndOffset::Latest)])
-                .await?;
+            // Like a queue, the letters pass the gap of a forced recovery.
+            let from = StartOffset::Cursor(Cursor::with_baseline(start, Baseline::ANY));
+            let rest = Assignment::new(&self.topic, partition, from).until(EndOffset::Latest);
+            match consumer.assign([rest]).await {
+                // No letter follows an offset after the end.
+                Err(error) if error.is(ErrorReason::OffsetOutOfRange) => {}
+                assigned => assigned?,
+            }
             Ok(DeadLetterReader {
                 consumer,
                 filter,

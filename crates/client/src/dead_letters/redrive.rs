@@ -1,36 +1,36 @@
-//! Sends the dead letters of one partition back to their original topics.
+//! Sends the dead letters of one partition back.
 
 use std::{collections::HashSet, sync::Arc};
 
-use futures::future::{BoxFuture, OptionFuture};
-use quipu_model::headers;
+use futures::future::BoxFuture;
 
 use super::{
-    DeadLetter, DeadLetterQueue, DeadLetterReader, RedriveSummary,
+    DeadLetterQueue, DeadLetterReader, RedriveSummary,
+    courier::{Courier, Fate, Parcel},
     handled::{Handled, Place},
     intent::Intent,
     sqs::{SqsPartition, push_span},
 };
-use crate::{
-    DeliveryFuture, Error, FailureMetadata, Payload, Producer, Queue, Record, Result,
-    borrow_headers, dead_letter_topic,
-};
+use crate::{Error, FailureMetadata, Producer, Queue, Result, dead_letter_topic};
 
 /// The number of dead letters after which the progress of a redrive is committed.
 const LETTERS_PER_COMMIT: usize = 1000;
+/// The same for their size. They wait in memory until then.
+const BYTES_PER_COMMIT: usize = 16 << 20;
 
 pub(super) struct PartitionRedrive<'a> {
     queue: &'a DeadLetterQueue,
-    producer: &'a Producer,
+    courier: Courier<'a>,
     sqs: Option<SqsPartition>,
     /// Whether the caller wants to send handled letters again.
     repeats: bool,
     /// The dead letters whose records are acknowledged.
     redriven: Handled,
-    /// The dead letters in `redriven` and in `unacknowledged`.
+    /// The dead letters in `redriven` and in `parcels`.
     sent: Intent<'a>,
-    /// A letter that was skipped has no delivery.
-    unacknowledged: Vec<(Place, Option<DeliveryFuture>)>,
+    /// The letters since the last commit, and whether each has a parcel.
+    places: Vec<(Place, bool)>,
+    parcels: Vec<Parcel>,
     /// The topics and groups that are known to have this dead-letter topic.
     origins: HashSet<(Arc<str>, String)>,
 }
@@ -39,12 +39,13 @@ impl<'a> PartitionRedrive<'a> {
     pub(super) fn new(sent: Intent<'a>, producer: &'a Producer, sqs: Option<SqsPartition>) -> Self {
         Self {
             queue: sent.queue,
-            producer,
+            courier: Courier::new(&sent.queue.client, producer),
             sqs,
             repeats: false,
             redriven: sent.handled.clone(),
             sent,
-            unacknowledged: Vec::new(),
+            places: Vec::new(),
+            parcels: Vec::new(),
             origins: HashSet::new(),
         }
     }
@@ -59,10 +60,8 @@ impl<'a> PartitionRedrive<'a> {
         Box::pin(async move {
             self.repeats = letters.filter.include_redriven;
             let sent = self.send_all(letters, summary).await;
-            let committed = self.commit_progress().await;
-            sent?;
-            summary.sent += committed?;
-            Ok(())
+            let committed = self.commit_progress(summary).await;
+            sent.and(committed)
         })
     }
 
@@ -73,21 +72,25 @@ impl<'a> PartitionRedrive<'a> {
     ) -> Result<()> {
         // A filter's queue comes from the caller, and the reader returns only its dead letters.
         let is_trusted = letters.filter.queue.is_some();
-        while let Some((letter, place)) = letters.next().await? {
-            let delivery = match letter.failure.as_ref().filter(|_| !letter.value_omitted) {
-                Some(failure) if is_trusted || self.is_origin(failure).await? => {
+        let mut bytes = 0;
+        while let Some((mut letter, place)) = letters.next().await? {
+            let has_parcel = match letter.failure.take().filter(|_| !letter.value_omitted) {
+                Some(failure) if is_trusted || self.is_origin(&failure).await? => {
                     self.sent.add(&place).await?;
-                    Some(self.resend(&letter, failure).await?)
+                    let parcel = Parcel::new(&self.queue.topic, letter, failure);
+                    bytes += parcel.size();
+                    self.parcels.push(parcel);
+                    true
                 }
                 _ => {
-                    summary.skipped += 1;
                     self.sent.handled.leave(&place);
-                    None
+                    false
                 }
             };
-            self.unacknowledged.push((place, delivery));
-            if self.unacknowledged.len() == LETTERS_PER_COMMIT {
-                summary.sent += self.commit_progress().await?;
+            self.places.push((place, has_parcel));
+            if self.places.len() == LETTERS_PER_COMMIT || bytes >= BYTES_PER_COMMIT {
+                self.commit_progress(summary).await?;
+                bytes = 0;
             }
         }
         Ok(())
@@ -115,53 +118,32 @@ impl<'a> PartitionRedrive<'a> {
         }
     }
 
-    async fn resend(
-        &self,
-        letter: &DeadLetter,
-        failure: &FailureMetadata,
-    ) -> Result<DeliveryFuture> {
-        let from = format!(
-            "{}/{}/{}",
-            self.queue.topic, letter.partition, letter.offset
-        );
-        let marks = [
-            (headers::REDRIVEN, from.as_str()),
-            (headers::REDRIVEN_FOR, &failure.group),
-            (headers::REDRIVEN_TO, &failure.topic),
-        ];
-        let mut headers = borrow_headers(&letter.headers);
-        for (name, value) in marks {
-            headers.retain(|(other, _)| *other != name);
-            headers.push((name, Some(value.as_bytes())));
-        }
-        let record = Record {
-            key: letter.key.as_ref().map(Payload::from),
-            value: letter.value.as_ref().map(Payload::from),
-            ..Record::new(&failure.topic)
-                .partition(failure.partition)
-                .headers(&headers)
-        };
-        self.producer.enqueue(record).await
-    }
-
-    /// Waits until each sent record is acknowledged or has failed, and commits the acknowledged
-    /// ones. Returns their number, or the first error.
-    async fn commit_progress(&mut self) -> Result<u64> {
+    /// Delivers the parcels, and commits those that have arrived. Returns the first error.
+    async fn commit_progress(&mut self, summary: &mut RedriveSummary) -> Result<()> {
+        let parcels = std::mem::take(&mut self.parcels);
+        let mut fates = self.courier.deliver(&parcels).await.into_iter();
         let (mut acknowledged, mut spans) = (Vec::new(), Vec::new());
         let mut first_failure = Ok(());
-        for (place, delivery) in self.unacknowledged.drain(..) {
-            match OptionFuture::from(delivery).await {
-                Some(Ok(_)) => {
-                    self.redriven.add(&place);
-                    push_span(&mut spans, place.span.clone());
-                    acknowledged.push(place);
+        for (place, has_parcel) in self.places.drain(..) {
+            let has_arrived = match has_parcel.then(|| fates.next()).flatten() {
+                Some(Fate::InQueue) => Ok(true),
+                Some(Fate::Appending(delivery)) => delivery.await.map(|_| true),
+                Some(Fate::Failed(error)) => Err(error),
+                Some(Fate::Skipped) | None => {
+                    summary.skipped += 1;
+                    Ok(false)
                 }
-                failed => {
-                    self.redriven.leave(&place);
-                    first_failure = first_failure.and(failed.transpose().map(drop));
-                }
+            };
+            if let Ok(true) = has_arrived {
+                self.redriven.add(&place);
+                push_span(&mut spans, place.span.clone());
+                acknowledged.push(place);
+            } else {
+                self.redriven.leave(&place);
+                first_failure = first_failure.and(has_arrived.map(drop));
             }
         }
+        summary.sent += acknowledged.len() as u64;
         if !acknowledged.is_empty() {
             self.sent.commit(self.redriven.encode()).await?;
             if let Some(sqs) = &self.sqs {
@@ -175,7 +157,7 @@ impl<'a> PartitionRedrive<'a> {
                 "another redrive or discard has also handled {twice} dead letters of {} that this redrive has sent: let it end, and then redrive the rest",
                 self.queue.topic
             ))),
-            _ => Ok(acknowledged.len() as u64),
+            _ => Ok(()),
         }
     }
 }

@@ -19,6 +19,11 @@ pub fn dead_letter_topic(topic: &str, group: &str) -> Result<String> {
     }
 }
 
+/// Returns the topic from which a transforming worker reads its redriven records.
+pub(crate) fn redrive_topic(topic: &str, group: &str) -> String {
+    format!("{topic}.{}.dead.redrive", escape_group(group))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;

@@ -135,6 +135,9 @@ services! {
         LIST_SUBSCRIPTIONS = "ListSubscriptions"(ListSubscriptionsRequest) -> ListSubscriptionsResponse;
         DELETE_SUBSCRIPTION = "DeleteSubscription"(QueueName) -> DeleteQueueResponse;
     }
+    dead_letters = "DeadLetters" {
+        REDRIVE = "Redrive"(RedriveRequest) -> RedriveResponse;
+    }
     schemas = "Schemas" {
         LIST_SCHEMAS = "ListSchemas"(ListSchemasRequest) -> ListSchemasResponse;
         GET_SCHEMA = "GetSchema"(GetSchemaRequest) -> GetSchemaResponse;

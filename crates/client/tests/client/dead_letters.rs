@@ -67,15 +67,13 @@ async fn failed_redrive_does_not_send_acknowledged_records_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn redriven_record_keeps_own_headers_and_names_its_queue() {
+async fn redriven_record_keeps_own_headers_and_names_its_letter() {
     let broker = Broker::start(1, |_| ProduceBehavior::Normal);
     let letters = fill_queue(&broker).await;
     letters.redrive(&DeadLetterFilter::default()).await.unwrap();
     let expected = [
         headers::new("quipu-mine", "x"),
         headers::new(headers::REDRIVEN, "t.g.dead/0/0"),
-        headers::new(headers::REDRIVEN_FOR, "g"),
-        headers::new(headers::REDRIVEN_TO, TOPIC),
     ];
     assert_eq!(broker.records(TOPIC, 0)[0].headers, expected);
 }

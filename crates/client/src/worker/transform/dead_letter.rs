@@ -3,10 +3,7 @@
 use quipu_model::{TopicConfig, headers};
 
 use super::config::TransformConfig;
-use crate::{
-    Admin, ConsumerRecord, ErrorReason, Failure, FailureMetadata, NewTopic, OwnedRecord, Result,
-    Work, producer::now,
-};
+use crate::{ConsumerRecord, Failure, FailureMetadata, OwnedRecord, Work, producer::now};
 
 /// The maximum size of a dead letter. It leaves room for the framing of its batch.
 const MAX_LETTER_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize - (16 << 10);
@@ -54,23 +51,8 @@ pub(super) fn build(
     }
 }
 
-/// Creates a dead-letter topic unless it exists. An existing one needs no right to create topics.
-pub(super) async fn ensure_topic(admin: &Admin, name: &str) -> Result<()> {
-    match admin.describe_topic(name).await {
-        Err(error) if error.is(ErrorReason::UnknownTopic) => {}
-        described => return described.map(drop),
-    }
-    let topic = NewTopic::new(name)
-        .partitions(1)
-        .config("max.message.bytes", TopicConfig::MAX_MESSAGE_BYTES_LIMIT);
-    match admin.create_topic(topic).await {
-        Err(error) if error.is(ErrorReason::TopicAlreadyExists) => Ok(()),
-        created => created.map(drop),
-    }
-}
-
-/// Returns whether a record is the redriven dead letter of another group. This group has already
-/// received the original.
+/// Returns whether a record is a dead letter that was redriven through the topic for another
+/// group, as release 0.6 did. This group has already received the original.
 pub(super) fn is_for_other_group(record: &ConsumerRecord, group: &str) -> bool {
     headers::text(&record.headers, headers::REDRIVEN_TO) == Some(&record.topic)
         && headers::text(&record.headers, headers::REDRIVEN_FOR).is_some_and(|it| it != group)

@@ -8,6 +8,7 @@
 
 mod config;
 mod dead_letter;
+mod redriven;
 mod rejected;
 
 use std::{collections::BTreeSet, panic::AssertUnwindSafe, pin::pin, sync::Arc};
@@ -18,17 +19,21 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::rejected::{is_fault_of_record, is_rejection, name_input};
 pub use self::{config::TransformConfig, rejected::RejectedOutput};
+use self::{
+    redriven::RedriveTopics,
+    rejected::{is_fault_of_record, is_rejection, name_input},
+};
 use super::{
     attempt::{describe_panic, within},
     work::{Failure, Work},
 };
 use crate::{
-    Admin, Client, ConsumerRecord, GroupConsumer, OwnedRecord, Result, TransactionError,
+    Client, ConsumerRecord, GroupConsumer, NewTopic, OwnedRecord, Result, TransactionError,
     TransactionalProducer,
     backoff::backoff,
     dead_letter_topic,
+    dead_letters::ensure_topic,
     error::{Error, ErrorReason},
     producer::now,
     retry::{INITIAL_BACKOFF, MAX_BACKOFF},
@@ -99,7 +104,8 @@ pub(super) struct TransformTask<F> {
     config: TransformConfig,
     on_rejected: RejectedOutput,
     handler: F,
-    admin: Admin,
+    client: Client,
+    redrive_topics: RedriveTopics,
     consumer: GroupConsumer,
     producer: TransactionalProducer,
     output: Output,
@@ -126,12 +132,15 @@ where
         let producer = client
             .transactional_producer(&config.transactional_id, config.producer.clone())
             .await?;
+        let redrive_topics = RedriveTopics::of(&config.group.group);
+        let group = redrive_topics.subscribe(client.admin(), config.group.clone());
         Ok(Self {
-            consumer: client.group_consumer(config.group.clone())?,
+            consumer: client.group_consumer(group)?,
             config,
             on_rejected,
             handler,
-            admin: client.admin(),
+            client: client.clone(),
+            redrive_topics,
             producer,
             output: Output::default(),
             max_inputs: usize::MAX,
@@ -199,12 +208,13 @@ where
     async fn collect(&mut self, max_bytes: usize) -> Result<Collected> {
         let mut due = pin!(sleep(self.config.commit_interval));
         while self.output.bytes < max_bytes && self.output.inputs < self.max_inputs {
-            let record = tokio::select! {
+            let mut record = tokio::select! {
                 biased;
                 _ = &mut self.closed => return Ok(Collected::Closed),
                 Some(record) = self.consumer.recv() => record?,
                 () = &mut due => break,
             };
+            self.redrive_topics.restore_origin(&mut record);
             if !dead_letter::is_for_other_group(&record, &self.config.group.group)
                 && !self.process(record).await?
             {
@@ -309,7 +319,7 @@ where
     /// Stores output and the positions of the consumer in one transaction.
     async fn write(&mut self, output: &Output) -> Result<(), WriteError> {
         for topic in &output.dead_letter_topics {
-            let ensured = dead_letter::ensure_topic(&self.admin, topic).await;
+            let ensured = ensure_topic(&self.client, topic, NewTopic::new(topic)).await;
             ensured.map_err(|it| WriteError::Transaction(TransactionError::Aborted(it)))?;
         }
         let transaction = self

@@ -8,6 +8,7 @@
 )]
 
 mod admin;
+mod dead_letters;
 mod decisions;
 mod faults;
 mod groups;
@@ -208,6 +209,7 @@ impl Broker {
             Server::builder()
                 .add_service(log)
                 .add_service(queue)
+                .add_service(dead_letters_server::DeadLettersServer::new(service.clone()))
                 .add_service(operations::NoOwners)
                 .add_service(TransactionsServer::new(service.clone()))
                 .add_service(AdminServer::new(service.clone()))

@@ -63,6 +63,7 @@ impl Fixture {
     pub(super) async fn read(&self, isolation: Isolation) -> Vec<String> {
         let mut consumer = self.client.consumer(ConsumerConfig {
             isolation,
+            awaits_transactions: false,
             ..ConsumerConfig::default()
         });
         let mut values = Vec::new();

@@ -102,7 +102,10 @@ async fn failing_records_become_dead_letters_that_can_be_redriven() {
     let admin = fixture.client.admin();
     let progress = admin.list_group_offsets("in.billing.dead.redrive").await;
     assert_eq!(progress.unwrap()[0].metadata, "", "markers leave no gaps");
+    // The input has five records, and the redrive topic two.
     eventually(async || fixture.committed().await == 7).await;
+    let input = admin.list_offset("in", 0, quipu_client::OffsetSpec::Latest);
+    assert_eq!(input.await.unwrap().offset.get(), 5);
     worker.close().await.unwrap();
     assert_eq!(
         fixture.output().await,
