@@ -24,7 +24,11 @@ fn produce(cluster: &Cluster, range: Range<u32>) -> Result<()> {
 /// Checks that every value of the range exists exactly once and that the values of each key are in
 /// order.
 fn check_records(cluster: &Cluster, range: Range<u32>) -> Result<()> {
-    let arguments = ["consume", "orders", "--format", "json"];
+    check_records_with(cluster, &[], range)
+}
+
+fn check_records_with(cluster: &Cluster, options: &[&str], range: Range<u32>) -> Result<()> {
+    let arguments = [&["consume", "orders", "--format", "json"], options].concat();
     let text = cluster.client_ok(&arguments, b"")?;
     let mut numbers = Vec::new();
     let mut last = [None; 7];
@@ -285,7 +289,8 @@ fn lost_quorum_rejects_writes_and_serves_reads() -> Result<()> {
     thread::sleep(Duration::from_millis(100));
     produce(&cluster, 100..101)?;
     cluster.take(dead)?.kill()?;
-    check_records(&cluster, 0..100).or_else(|_| check_records(&cluster, 0..101))?;
+    let rescue = |range| check_records_with(&cluster, &["--allow-stale"], range);
+    rescue(0..100).or_else(|_| rescue(0..101))?;
     let arguments = ["produce", "orders", "--timeout", "3"];
     let output = cluster.client(&arguments, b"one more\n")?;
     ensure!(!output.status.success(), "written without a majority");

@@ -68,13 +68,9 @@ async fn stalled_readers_use_bounded_memory() -> Result<()> {
     let mut readers = Vec::new();
     for _ in 0..READERS {
         let request = FetchStreamRequest {
-            rack: String::new(),
             isolation: quipu_proto::v1::Isolation::ReadCommitted.into(),
             topic: "t".to_owned(),
-            partition: 0,
-            offset: 0,
-            max_bytes: 0,
-            end_offset: None,
+            ..Default::default()
         };
         let mut stream = log(&broker)
             .await?

@@ -52,7 +52,11 @@ fn lost_quorum_error_names_missing_nodes() -> Result<()> {
         ensure!(took < Duration::from_secs(20), "{command:?} took {took:?}");
     }
     // Records that are known to be committed can still be read.
-    let read = cluster.client_ok(&["consume", "orders", "--format", "raw"], b"")?;
+    let refused = cluster.client_ok(&["consume", "orders", "--timeout", "5"], b"");
+    let error = format!("{:?}", refused.err());
+    ensure!(error.contains("--allow-stale"), "{error}");
+    let stale = ["consume", "orders", "--format", "raw", "--allow-stale"];
+    let read = cluster.client_ok(&stale, b"")?;
     ensure!(read.lines().next().context("nothing")? == "one", "{read}");
     Ok(())
 }

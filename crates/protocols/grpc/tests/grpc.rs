@@ -2,6 +2,7 @@
 
 mod admin;
 mod cleanup;
+mod complete_reads;
 mod exactly_once;
 mod groups;
 mod listener;

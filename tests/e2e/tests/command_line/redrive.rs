@@ -1,4 +1,6 @@
-//! Tests that the headers of records do not choose the topic that a redrive writes to.
+//! Tests that a redrive reaches only its own queue, whatever the headers of its records claim.
+
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use quipu_client::{
@@ -43,6 +45,55 @@ fn redrive_writes_only_to_the_queues_of_the_dead_letter_topic() -> Result<()> {
     assert_eq!(run("dlq redrive jobs")?, "sent back: 0\n");
     assert_eq!(run("consume payments")?, "");
     assert_eq!(run("consume jobs --format raw")?, "pay\npay\n");
+    Ok(())
+}
+
+#[test]
+fn redrive_reaches_only_its_queue_also_after_the_original_is_deleted() -> Result<()> {
+    let dir = scratch()?;
+    let start = || Launch::dev(&dir.path().join("data")).start();
+    let run = |broker: &Broker, line: &str| broker.client_ok(&Vec::from_iter(line.split(' ')), b"");
+    let receive = |broker: &Broker, options: &str| {
+        run(
+            broker,
+            &format!("queue receive orders -g shipping --wait 120 {options}"),
+        )
+    };
+    let redrive = |broker: &Broker| {
+        let deadline = Instant::now() + Duration::from_secs(120);
+        // The broker forwards a dead letter after the rejection.
+        while run(broker, "dlq redrive orders -g shipping")? != "sent back: 1\n" {
+            anyhow::ensure!(Instant::now() < deadline, "there is no dead letter");
+        }
+        Ok(())
+    };
+    let broker = start()?;
+    run(&broker, "topic create orders --partitions 1")?;
+    run(&broker, "queue create orders -g shipping")?;
+    let large = "x".repeat(1_000_000);
+    broker.client_ok(
+        &["produce", "orders"],
+        format!("a\nb\n{large}\n").as_bytes(),
+    )?;
+    let log = run(&broker, "consume orders --group billing")?;
+    receive(&broker, "-n 2")?;
+    let rejected = receive(&broker, "-n 1 --action reject")?;
+
+    redrive(&broker)?;
+    assert!(receive(&broker, "-n 1 --action reject")? == rejected);
+    assert_eq!(run(&broker, "consume orders --group billing")?, "");
+    assert!(run(&broker, "consume orders")? == log);
+
+    redrive(&broker)?;
+    receive(&broker, "-n 1 --action reject")?;
+    while run(&broker, "dlq list orders -g shipping --json")?.is_empty() {}
+    run(&broker, "topic delete-records orders --before latest --yes")?;
+    redrive(&broker)?;
+    broker.kill()?;
+    let broker = start()?;
+    assert!(receive(&broker, "-n 1")? == rejected);
+    assert_eq!(run(&broker, "queue receive orders -g shipping")?, "");
+    assert_eq!(run(&broker, "consume orders")?, "");
     Ok(())
 }
 

@@ -98,8 +98,10 @@ async fn readers_skip_aborted_records_and_end_before_an_open_transaction() -> Re
         ("--isolation uncommitted --last 3", "Xde"),
         ("--isolation uncommitted --group u", "abcXXXXde"),
     ] {
-        assert_eq!(node.consume(options)?, expected, "{options}");
+        let read = node.consume(&format!("{options} --skip-open-transactions"))?;
+        assert_eq!(read, expected, "{options}");
     }
+    node.refused("consume t --timeout 1", "--skip-open-transactions");
     assert_eq!(node.json("bench consume --topic t")?["records"], 3);
     assert_eq!(node.json("bench worker --topic t")?["records"], 3);
     assert_eq!(node.json("group describe g")?["partitions"][0]["lag"], 2);
@@ -193,7 +195,16 @@ async fn a_read_and_a_group_name_the_transaction_that_holds_them_back() -> Resul
     while node.consume("--isolation uncommitted")? != "abc" {
         sleep(Duration::from_millis(20)).await;
     }
-    assert!(warns(&["consume", "t"])? && warns(&["group", "describe", "g"])?);
+    let held = node
+        .broker
+        .client(&["consume", "t", "--timeout", "2"], b"")?;
+    let error = String::from_utf8(held.stderr)?;
+    assert!(
+        !held.status.success() && error.contains("--skip-open-transactions"),
+        "{error}"
+    );
+    assert_eq!(node.consume("--skip-open-transactions")?, "a");
+    assert!(warns(&["group", "describe", "g"])?);
     assert!(!warns(&["consume", "t", "--isolation", "uncommitted"])?);
     transaction.commit().await?;
     while node.consume("")? != "abc" {

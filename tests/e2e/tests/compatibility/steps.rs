@@ -224,7 +224,12 @@ impl<'a> Target<'a> {
                 input,
                 output,
             } => {
-                let printed = self.quipu(arguments, input)?;
+                // The upgrade step of a read that 0.6 has ended before an open transaction.
+                let mut arguments = arguments.clone();
+                if arguments.starts_with(&["consume".into(), "east.ledger".into()]) {
+                    arguments.push("--skip-open-transactions".into());
+                }
+                let printed = self.quipu(&arguments, input)?;
                 let is_expected = output.as_ref().is_none_or(|it| *it == printed);
                 ensure!(is_expected, "the output is {printed:.4000}");
             }

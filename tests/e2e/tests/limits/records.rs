@@ -56,7 +56,7 @@ pub(super) async fn end(client: &mut LogClient<Channel>) -> Result<u64> {
         topic: "t".to_owned(),
         partition: 0,
         at: Some(At::Latest(Latest {})),
-        allow_stale: false,
+        ..Default::default()
     };
     Ok(client.list_offsets(request).await?.into_inner().offset)
 }

@@ -99,7 +99,11 @@ fn node_without_its_peers_sends_clients_away_and_still_answers() {
     }
     // No other node may be left, so new connections are served.
     drop((open_kafka(), open_redis()));
-    assert!(consume(&cluster, "orders").into_iter().eq(0..10));
+    assert!(
+        consume(&cluster, "orders --allow-stale")
+            .into_iter()
+            .eq(0..10)
+    );
 
     others().for_each(|node| cluster.spawn(node).unwrap());
     cluster.wait_ready(survivor).unwrap();

@@ -62,7 +62,7 @@ fn survivor_continues_the_cluster_and_keeps_the_lost_nodes_out() {
     cluster.start_node(1).unwrap();
     until(&cluster, "cluster status", |it| it["healthy"] == true);
     assert_eq!(
-        consume(&cluster, "orders --group billing"),
+        consume(&cluster, "orders --group billing --skip-deleted"),
         Vec::from_iter(100..150)
     );
     assert!(ok(&cluster, "queue receive jobs --count 1").contains("job"));
@@ -177,7 +177,15 @@ fn single_partitions_recover_while_the_cluster_runs() {
     }
     assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..60));
     assert_eq!(consume(&cluster, "gone"), Vec::from_iter(50..60));
-    for (partition, kept) in [("orders --partition 0", 50), ("gone", 0)] {
+    ok(&cluster, "topic alter orders --partitions 2");
+    let added = words("produce orders --partition 1");
+    cluster.client_ok(&added, b"60\n").unwrap();
+    // The lost metadata could have had the added partition too.
+    for (partition, kept) in [
+        ("orders --partition 0", 50),
+        ("gone", 0),
+        ("orders --partition 1", 0),
+    ] {
         let lines = ok(&cluster, &format!("consume {partition} --format json"));
         let records = lines.lines().map(|it| it.parse::<Value>().unwrap());
         let offsets = Vec::from_iter(records.map(|it| it["offset"].as_u64().unwrap()));
@@ -211,7 +219,10 @@ fn restarted_survivor_serves_its_records_and_names_the_recovery() {
         .unwrap()
         .wait_unready("quipu cluster recover")
         .unwrap();
-    assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..50));
+    assert_eq!(
+        consume(&cluster, "orders --allow-stale"),
+        Vec::from_iter(0..50)
+    );
     let status = cluster.client(&words("cluster status"), b"").unwrap();
     assert!(
         String::from_utf8_lossy(&status.stdout).contains("quipu cluster recover"),

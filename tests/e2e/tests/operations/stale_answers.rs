@@ -44,6 +44,7 @@ fn node_without_a_quorum_serves_records_but_names_no_end() {
         assert_eq!(look_up(at, true), Ok(10));
     }
     assert_eq!(look_up(At::TimestampMs(0), false), Ok(0));
-    assert_eq!(consume(&cluster, "orders").len(), 10);
-    assert_eq!(consume(&cluster, "orders --from 7 --to 9"), [7, 8]);
+    assert_eq!(consume(&cluster, "orders --allow-stale").len(), 10);
+    let range = "orders --from 7 --to 9 --allow-stale";
+    assert_eq!(consume(&cluster, range), [7, 8]);
 }

@@ -199,6 +199,7 @@ async fn failed_record_is_retried_becomes_a_dead_letter_and_is_redriven_with_its
     let request = endpoint.next().await;
     assert_eq!(request.body, "a");
     assert_eq!(request.header("traceparent"), Some(&*trace().parent));
+    assert_ne!(secret.verify(&request.headers, b"a").unwrap(), ids[0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,8 @@
 
 mod complete;
 mod figures;
+mod losses;
+mod model;
 mod protocols;
 mod stalls;
 mod starts;

@@ -37,7 +37,7 @@ fn exchange(address: &str, request: &str) -> Result<String> {
     Ok(response)
 }
 
-fn http(address: &str, line: &str, headers: &str, body: &Value) -> Result<Value> {
+pub(crate) fn http(address: &str, line: &str, headers: &str, body: &Value) -> Result<Value> {
     let body = if body.is_null() {
         String::new()
     } else {

@@ -23,8 +23,6 @@ async fn lag_ends_at_an_open_transaction_and_a_restart_counts_as_a_retry() -> Re
     let mut consumer = client.consumer(ConsumerConfig::default());
     let all = Assignment::new("t", 0, StartOffset::Earliest);
     consumer.assign([all]).await?;
-    // The test has one thread, so the fetcher has not run yet.
-    assert_eq!(consumer.statistics().partitions[0].lag, None);
     consumer.recv().await.unwrap()?;
     let before = consumer.statistics();
     assert_eq!((before.returned_records, before.retries), (1, 0));

@@ -87,8 +87,8 @@ async fn all_methods_honor_the_isolation_level_and_hide_markers() {
                 topic: "a".into(),
                 partition: 0,
                 at: Some(at),
-                allow_stale: false,
                 isolation: isolation.into(),
+                ..Default::default()
             };
             assert_eq!(
                 log.list_offsets(request).await.unwrap().get_ref().offset,

@@ -183,7 +183,7 @@ fn a_survivor_that_was_behind_takes_the_later_records_and_offsets_from_the_bucke
         values(&ok(&cluster, "consume orders")) == lines(12..22)
     });
     assert_eq!(values(&ok(&cluster, "consume later")), lines(0..3));
-    let rest = ok(&cluster, "consume orders --group billing");
+    let rest = ok(&cluster, "consume orders --group billing --skip-deleted");
     assert_eq!(values(&rest), lines(15..22));
 }
 
@@ -317,7 +317,10 @@ fn a_survivor_takes_the_topics_partitions_groups_and_queues_that_it_has_missed()
 
     put(&cluster, "produce orders --partition 1", 10..12);
     let read = |line| values(&ok(&cluster, line));
-    assert_eq!(read("consume orders --group billing"), lines(4..12));
+    assert_eq!(
+        read("consume orders --group billing --skip-deleted"),
+        lines(4..12)
+    );
     assert_eq!(read("consume renewed"), lines(5..10));
     assert_eq!(read("queue receive renewed --count 3"), lines(7..10));
 }

@@ -198,8 +198,7 @@ async fn revenue_since(client: &Client, time: TimestampMs) -> Result<u64> {
     consumer.assign(assignments).await?;
     let mut cents = 0;
     while let Some(batch) = consumer.next_batch().await {
-        // A record behind the start can have an earlier timestamp.
-        for record in batch?.into_records().filter(|it| it.timestamp >= time) {
+        for record in batch?.into_records() {
             cents += record.json::<Order>()?.cents;
         }
     }
