@@ -1020,6 +1020,9 @@ pub enum ErrorReason {
     NotInTransaction = 52,
     /// A transaction has pending offsets for a requested partition. Retry until it has ended.
     UnstableOffsets = 53,
+    /// The change would lose data or a quorum, or more than its plan has shown. Confirm a new plan
+    /// with the service Plans.
+    ConfirmationRequired = 54,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1082,6 +1085,7 @@ impl ErrorReason {
             Self::TransactionAborted => "TRANSACTION_ABORTED",
             Self::NotInTransaction => "NOT_IN_TRANSACTION",
             Self::UnstableOffsets => "UNSTABLE_OFFSETS",
+            Self::ConfirmationRequired => "CONFIRMATION_REQUIRED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1141,6 +1145,7 @@ impl ErrorReason {
             "TRANSACTION_ABORTED" => Some(Self::TransactionAborted),
             "NOT_IN_TRANSACTION" => Some(Self::NotInTransaction),
             "UNSTABLE_OFFSETS" => Some(Self::UnstableOffsets),
+            "CONFIRMATION_REQUIRED" => Some(Self::ConfirmationRequired),
             _ => None,
         }
     }
@@ -4457,6 +4462,10 @@ pub struct CreateSubscriptionRequest {
     /// subscription requires it. No call returns it.
     #[prost(string, optional, tag = "3")]
     pub secret: ::core::option::Option<::prost::alloc::string::String>,
+    /// Whether the call may change the URL of a subscription, or take the messages of a queue that
+    /// has none. Otherwise, it fails with CONFIRMATION_REQUIRED.
+    #[prost(bool, tag = "4")]
+    pub replace: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateSubscriptionResponse {}
@@ -8613,7 +8622,7 @@ pub struct AlterClusterConfigRequest {
     /// The names of settings to reset to their default values.
     #[prost(string, repeated, tag = "2")]
     pub reset: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Whether the change may shorten the retention of topics.
+    /// Whether the change may delete records. See the service Plans.
     #[prost(bool, tag = "3")]
     pub confirm_deletion: bool,
     /// If true, the call changes nothing. It needs no confirmation.
@@ -9159,8 +9168,8 @@ pub mod operations_client {
                 .insert(GrpcMethod::new("quipu.v1.Operations", "DescribeClusterConfig"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes settings of the cluster. Fails with INVALID_CONFIG if a setting is invalid, or if the
-        /// change shortens the retention of topics and the request does not confirm that.
+        /// Changes settings of the cluster. Fails with INVALID_CONFIG if a setting is invalid, and with
+        /// CONFIRMATION_REQUIRED if the change deletes records and the request does not confirm that.
         pub async fn alter_cluster_config(
             &mut self,
             request: impl tonic::IntoRequest<super::AlterClusterConfigRequest>,
@@ -9683,8 +9692,8 @@ pub mod operations_server {
             tonic::Response<super::DescribeClusterConfigResponse>,
             tonic::Status,
         >;
-        /// Changes settings of the cluster. Fails with INVALID_CONFIG if a setting is invalid, or if the
-        /// change shortens the retention of topics and the request does not confirm that.
+        /// Changes settings of the cluster. Fails with INVALID_CONFIG if a setting is invalid, and with
+        /// CONFIRMATION_REQUIRED if the change deletes records and the request does not confirm that.
         async fn alter_cluster_config(
             &self,
             request: tonic::Request<super::AlterClusterConfigRequest>,
@@ -10079,6 +10088,436 @@ pub mod operations_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "quipu.v1.Operations";
     impl<T> tonic::server::NamedService for OperationsServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+/// A change that can lose data or a quorum.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Change {
+    /// Whether the deletion of a topic or a queue also takes the records that arrive after its plan.
+    #[prost(bool, tag = "13")]
+    pub includes_new_records: bool,
+    #[prost(oneof = "change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    pub kind: ::core::option::Option<change::Kind>,
+}
+/// Nested message and enum types in `Change`.
+pub mod change {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Kind {
+        #[prost(message, tag = "1")]
+        AlterTopic(super::AlterTopicConfigRequest),
+        #[prost(message, tag = "2")]
+        AlterCluster(super::AlterClusterConfigRequest),
+        #[prost(message, tag = "3")]
+        AlterQueue(super::AlterQueue),
+        #[prost(message, tag = "4")]
+        AddPartitions(super::AddPartitionsRequest),
+        #[prost(message, tag = "5")]
+        SetReplicationFactor(super::SetReplicationFactorRequest),
+        /// The name of the topic.
+        #[prost(string, tag = "6")]
+        DeleteTopic(::prost::alloc::string::String),
+        #[prost(message, tag = "7")]
+        DeleteRecords(super::RecordDeletion),
+        #[prost(message, tag = "8")]
+        PurgeQueue(super::QueueName),
+        #[prost(message, tag = "9")]
+        DeleteQueue(super::QueueName),
+        /// The name of the group.
+        #[prost(string, tag = "10")]
+        DeleteGroup(::prost::alloc::string::String),
+        #[prost(message, tag = "11")]
+        ResetOffsets(super::OffsetReset),
+        /// The id of the node.
+        #[prost(uint64, tag = "12")]
+        StartMaintenance(u64),
+    }
+}
+/// Changes the settings of a queue's group, and creates the queue if it is missing.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AlterQueue {
+    #[prost(message, optional, tag = "1")]
+    pub queue: ::core::option::Option<QueueName>,
+    #[prost(map = "string, string", tag = "2")]
+    pub set: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RecordDeletion {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// Unset for all partitions.
+    #[prost(uint32, optional, tag = "2")]
+    pub partition: ::core::option::Option<u32>,
+    /// The first record to keep. If it is unset, none of the present records stays.
+    #[prost(oneof = "record_deletion::Before", tags = "3, 4")]
+    pub before: ::core::option::Option<record_deletion::Before>,
+}
+/// Nested message and enum types in `RecordDeletion`.
+pub mod record_deletion {
+    /// The first record to keep. If it is unset, none of the present records stays.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Before {
+        #[prost(uint64, tag = "3")]
+        Offset(u64),
+        /// The first record with this timestamp or a later one.
+        #[prost(int64, tag = "4")]
+        TimestampMs(i64),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct OffsetReset {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<TopicOffsets>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Plan {
+    #[prost(message, optional, tag = "1")]
+    pub change: ::core::option::Option<Change>,
+    /// What the change does, such as "delete topic orders".
+    #[prost(string, tag = "2")]
+    pub effect: ::prost::alloc::string::String,
+    /// Each value that changes, with its old and its new value.
+    #[prost(string, repeated, tag = "3")]
+    pub details: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What goes, in words. Without any, the change needs no confirmation.
+    #[prost(string, repeated, tag = "4")]
+    pub losses: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The most records that go, and their size on one replica. Unset if that is unknown.
+    #[prost(uint64, optional, tag = "5")]
+    pub records: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "6")]
+    pub bytes: ::core::option::Option<u64>,
+    /// The ids of the topics, by name.
+    #[prost(map = "string, string", tag = "7")]
+    pub topic_ids: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The records that the plan has seen.
+    #[prost(message, repeated, tag = "8")]
+    pub partitions: ::prost::alloc::vec::Vec<PlannedPartition>,
+    /// For a reset: the offsets that the group has.
+    #[prost(message, repeated, tag = "9")]
+    pub committed: ::prost::alloc::vec::Vec<TopicOffsets>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PlannedPartition {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The offset before which the plan takes records.
+    #[prost(uint64, tag = "2")]
+    pub end_offset: u64,
+    /// The number of these records.
+    #[prost(uint64, tag = "3")]
+    pub records: u64,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Applied {
+    /// The records that this call has deleted, discarded or skipped.
+    #[prost(uint64, tag = "1")]
+    pub records: u64,
+    /// The records of the plan that were gone before, for example by an earlier call.
+    #[prost(uint64, tag = "2")]
+    pub earlier: u64,
+}
+/// Generated client implementations.
+pub mod plans_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Both calls need the rights of their change. For a group, call its coordinator.
+    #[derive(Debug, Clone)]
+    pub struct PlansClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl PlansClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> PlansClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> PlansClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            PlansClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Checks a change, and returns its plan. Changes nothing.
+        pub async fn prepare(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Change>,
+        ) -> std::result::Result<tonic::Response<super::Plan>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Plans/Prepare");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Plans", "Prepare"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes the change of a plan, and loses no more than the plan has shown. A repetition changes
+        /// nothing more.
+        ///
+        /// Fails with CONFIRMATION_REQUIRED if the change would now lose more, and with UNKNOWN_TOPIC if
+        /// another topic has the name. Send a deletion of records to the leader of each of its partitions,
+        /// with only that partition in `partitions`.
+        pub async fn apply(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Plan>,
+        ) -> std::result::Result<tonic::Response<super::Applied>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Plans/Apply");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Plans", "Apply"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "server")]
+pub mod plans_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with PlansServer.
+    #[trait_variant::make(Send)]
+    pub trait Plans: std::marker::Send + std::marker::Sync + 'static {
+        /// Checks a change, and returns its plan. Changes nothing.
+        async fn prepare(
+            &self,
+            request: tonic::Request<super::Change>,
+        ) -> std::result::Result<tonic::Response<super::Plan>, tonic::Status>;
+        /// Makes the change of a plan, and loses no more than the plan has shown. A repetition changes
+        /// nothing more.
+        ///
+        /// Fails with CONFIRMATION_REQUIRED if the change would now lose more, and with UNKNOWN_TOPIC if
+        /// another topic has the name. Send a deletion of records to the leader of each of its partitions,
+        /// with only that partition in `partitions`.
+        async fn apply(
+            &self,
+            request: tonic::Request<super::Plan>,
+        ) -> std::result::Result<tonic::Response<super::Applied>, tonic::Status>;
+    }
+    /// Both calls need the rights of their change. For a group, call its coordinator.
+    #[derive(Debug)]
+    pub struct PlansServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> PlansServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for PlansServer<T>
+    where
+        T: Plans,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/quipu.v1.Plans/Prepare" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Plans>::prepare(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Plans/Apply" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Plans>::apply(&inner, request).await
+                    })
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for PlansServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "quipu.v1.Plans";
+    impl<T> tonic::server::NamedService for PlansServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
