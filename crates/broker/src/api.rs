@@ -16,6 +16,7 @@ mod mirrors;
 mod monitor;
 mod operations;
 mod plain;
+mod plans;
 mod port;
 mod queue_rights;
 mod queues;
@@ -55,6 +56,7 @@ pub use self::{
     monitor::MonitorCalls,
     operations::{Activity, LostReplicas, MoveProgress, OperationCalls, Quorum, QuorumMember},
     plain::PlainCalls,
+    plans::PlanCalls,
     port::{Front, NO_SLOT, Opened, Port},
     queues::QueueCalls,
     records::{ChargedProduce, RecordCalls},

@@ -14,7 +14,7 @@ use quipu_proto::v1::{
     ListQuotasRequest, ListQuotasResponse, ListTopicsRequest, ListTopicsResponse, Node,
     PlanRebalanceRequest, PlanRebalanceResponse, ReassignPartitionRequest,
     ReassignPartitionResponse, RemoveNodeRequest, RemoveNodeResponse, TransferLeaderRequest,
-    TransferLeaderResponse, admin_server::Admin, delete_records_request::Before,
+    TransferLeaderResponse, admin_server::Admin, change::Kind, delete_records_request::Before,
 };
 use tonic::{Request, Response, Status};
 
@@ -99,6 +99,8 @@ impl Admin for AdminService {
         for name in &request.reset {
             check_setting_name(name).map_err(BrokerError::from)?;
         }
+        let change = Kind::AlterTopic(request.clone());
+        session.plans().require_harmless(change).await?;
         let topic = session
             .topics()
             .alter_topic(&request.name, request.set, request.reset)
@@ -158,6 +160,8 @@ impl Admin for AdminService {
         request: Request<AddPartitionsRequest>,
     ) -> Result<Response<AddPartitionsResponse>, Status> {
         let (session, request) = accept(request)?;
+        let change = Kind::AddPartitions(request.clone());
+        session.plans().require_harmless(change).await?;
         let topic = session
             .topics()
             .add_partitions(&request.name, request.partitions, &[])

@@ -21,6 +21,7 @@ mod metered;
 mod mirrors_service;
 mod monitor_service;
 mod operations_service;
+mod plans_service;
 mod produce;
 mod produce_body;
 mod produce_stream;

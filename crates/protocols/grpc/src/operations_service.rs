@@ -14,7 +14,8 @@ use quipu_proto::v1::{
     ReleasePlacementResponse, RequestQuota, Resilience, RestorePointSummary, RestoreRequest,
     RestoreResponse, ReviewTopicRequest, ReviewTopicResponse, SetMaintenanceRequest,
     SetMaintenanceResponse, SetReplicationFactorRequest, SetReplicationFactorResponse, TopicOwner,
-    UsageQuotas, VerifyBucketRequest, VerifyBucketResponse, operations_server::Operations,
+    UsageQuotas, VerifyBucketRequest, VerifyBucketResponse, change::Kind,
+    operations_server::Operations,
 };
 use tonic::{Request, Response, Status};
 
@@ -48,7 +49,12 @@ impl Operations for OperationsService {
         &self,
         request: Request<AlterClusterConfigRequest>,
     ) -> Result<Response<AlterClusterConfigResponse>, Status> {
-        let (session, request) = accept(request)?;
+        let (session, mut request) = accept(request)?;
+        if !(request.confirm_deletion || request.validate_only) {
+            let change = Kind::AlterCluster(request.clone());
+            session.plans().require_harmless(change).await?;
+            request.confirm_deletion = true;
+        }
         let shortened = session.operations().alter_config(request).await?;
         Ok(Response::new(AlterClusterConfigResponse {
             shortened_topics: shortened.iter().map(ToString::to_string).collect(),
@@ -61,6 +67,10 @@ impl Operations for OperationsService {
     ) -> Result<Response<SetMaintenanceResponse>, Status> {
         let (session, request) = accept(request)?;
         let node = NodeId::new(request.node_id);
+        if request.maintenance {
+            let change = Kind::StartMaintenance(request.node_id);
+            session.plans().require_harmless(change).await?;
+        }
         session
             .operations()
             .set_maintenance(node, request.maintenance)

@@ -5,7 +5,7 @@ use quipu_broker::{
     BrokerError,
     api::{
         Cron, GroupId, MemberId, NewQueue, NewSubscription, PublishTime, QueueName, Resource,
-        decode_range, decode_record, encode_pending, encode_range, encode_record,
+        Session, decode_range, decode_record, encode_pending, encode_range, encode_record,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -31,6 +31,7 @@ impl Queue for QueueService {
         request: Request<v1::CreateQueueRequest>,
     ) -> Reply<v1::CreateQueueResponse> {
         let (session, request) = accept(request)?;
+        check_settings(&session, &request).await?;
         let (name, new) = new_queue(request)?;
         session.queues().create_queue(&name, new).await?;
         Ok(Response::new(v1::CreateQueueResponse {}))
@@ -253,11 +254,15 @@ impl Queue for QueueService {
         request: Request<v1::CreateSubscriptionRequest>,
     ) -> Reply<v1::CreateSubscriptionResponse> {
         let (session, request) = accept(request)?;
-        let (name, queue) = new_queue(request.queue.unwrap_or_default())?;
+        let queue = request.queue.unwrap_or_default();
+        session.check(Operation::Alter, Resource::Cluster)?;
+        check_settings(&session, &queue).await?;
+        let (name, queue) = new_queue(queue)?;
         let new = NewSubscription {
             queue,
             url: request.url,
             secret: request.secret.map(Into::into),
+            replaces: request.replace,
         };
         session
             .subscriptions()
@@ -293,6 +298,21 @@ impl Queue for QueueService {
             .await?;
         Ok(Response::new(v1::DeleteQueueResponse {}))
     }
+}
+
+/// Fails if new settings would discard messages that a queue of the group has.
+async fn check_settings(
+    session: &Session,
+    request: &v1::CreateQueueRequest,
+) -> Result<(), BrokerError> {
+    if request.keep_existing_settings || request.settings.is_empty() {
+        return Ok(());
+    }
+    let change = v1::change::Kind::AlterQueue(v1::AlterQueue {
+        queue: request.queue.clone(),
+        set: request.settings.clone(),
+    });
+    session.plans().require_harmless(change).await
 }
 
 fn new_queue(request: v1::CreateQueueRequest) -> Result<(QueueName, NewQueue), BrokerError> {

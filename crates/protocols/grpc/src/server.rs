@@ -14,6 +14,7 @@ use quipu_proto::v1::{
     mirrors_server::{self, MirrorsServer},
     monitor_server::{self, MonitorServer},
     operations_server::{self, OperationsServer},
+    plans_server::{self, PlansServer},
     queue_server::{self, QueueServer},
     records_server::{self, RecordsServer},
     schemas_server::{self, SchemasServer},
@@ -28,8 +29,9 @@ use crate::{
     cluster_id_check::ClusterIdCheck, dead_letters_service::DeadLettersService,
     groups_service::GroupsService, log_service::LogService, mirrors_service::MirrorsService,
     monitor_service::MonitorService, operations_service::OperationsService,
-    queue_service::QueueService, records_service::RecordsService, schemas_service::SchemasService,
-    session::Authenticated, throttle::ThrottledService, transactions_service::TransactionsService,
+    plans_service::PlansService, queue_service::QueueService, records_service::RecordsService,
+    schemas_service::SchemasService, session::Authenticated, throttle::ThrottledService,
+    transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -61,6 +63,8 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             QueueServer::new(QueueService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let dead_letters =
             DeadLettersServer::new(DeadLettersService).max_decoding_message_size(MAX_MESSAGE_BYTES);
+        let plans =
+            PlansServer::new(PlansService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let access =
             AccessServer::new(AccessService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let transactions = TransactionsServer::new(TransactionsService)
@@ -83,6 +87,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .add_client_service(checked(&api, groups))
             .add_client_service(checked(&api, queue))
             .add_client_service(checked(&api, dead_letters))
+            .add_client_service(checked(&api, plans))
             .add_client_service(checked(&api, access))
             .add_client_service(checked(&api, transactions))
             .add_client_service(checked(&api, mirrors))
@@ -144,6 +149,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         groups_server::SERVICE_NAME,
         queue_server::SERVICE_NAME,
         dead_letters_server::SERVICE_NAME,
+        plans_server::SERVICE_NAME,
         access_server::SERVICE_NAME,
         transactions_server::SERVICE_NAME,
         mirrors_server::SERVICE_NAME,

@@ -105,7 +105,7 @@ impl ErrorCode {
 impl From<&BrokerError> for ErrorCode {
     fn from(error: &BrokerError) -> Self {
         match error.reason {
-            Reason::InvalidRequest => Self::InvalidRequest,
+            Reason::ConfirmationRequired | Reason::InvalidRequest => Self::InvalidRequest,
             Reason::InvalidBatch => Self::CorruptMessage,
             Reason::InvalidTimestamp => Self::InvalidTimestamp,
             Reason::BatchTooLarge => Self::MessageTooLarge,

@@ -58,6 +58,8 @@ pub enum Reason {
     OtherCluster,
     /// A queue of the topic has reached its maximum length.
     QueueFull,
+    /// The change would lose data or a quorum, and no confirmed plan has shown that.
+    ConfirmationRequired,
     /// The member does not hold the message.
     NotLocked,
     /// The credentials are missing, wrong, expired or revoked.

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod altered;
 mod assignment;
 mod balance;
 mod cluster_config;
@@ -43,6 +44,7 @@ mod voters;
 mod warnings;
 
 pub use access::{decode_acl, derive_credentials, encode_acl, encode_credential};
+pub use altered::{AlteredTopic, ShorterRetention};
 pub use assignment::Assignment;
 pub use balance::{Move, plan_moves};
 pub use cluster_config::{BucketConfig, ClusterConfig, ClusterSetting};

@@ -9,7 +9,7 @@ use quipu_coordinator::{
     queue::{Effects, OffsetRange, QueueCoordinator, QueueError},
 };
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, PartitionId};
+use quipu_model::{Isolation, Offset, PartitionId, PartitionKey};
 use tokio::time::Instant;
 
 use crate::{
@@ -28,10 +28,10 @@ impl Queues {
         let ends = self
             .in_all_partitions(&topic, &|_| Purge { group, end: None })
             .await?;
-        for (partition, mut end) in (0..).zip(ends) {
-            let key = topic.key(PartitionId::new(partition));
-            while end.is_some() {
-                end = self.on_leader(key, Purge { group, end }).await?;
+        for (partition, end) in (0..).zip(ends) {
+            if let Some(end) = end {
+                let key = topic.key(PartitionId::new(partition));
+                self.purge_before(key, group, end).await?;
             }
         }
         // Delayed messages count as waiting until they are scanned.
@@ -39,6 +39,20 @@ impl Queues {
         Ok(before
             .waiting
             .saturating_sub(after.delayed.saturating_sub(before.delayed)))
+    }
+
+    /// Finishes the messages of a partition before an offset.
+    pub async fn purge_before(
+        self: &Arc<Self>,
+        key: PartitionKey,
+        group: &GroupId,
+        end: Offset,
+    ) -> Result<(), BrokerError> {
+        let mut end = Some(end);
+        while end.is_some() {
+            end = self.on_leader(key, Purge { group, end }).await?;
+        }
+        Ok(())
     }
 }
 
@@ -49,7 +63,9 @@ impl LedQueue<'_> {
         group: &GroupId,
         end: Option<Offset>,
     ) -> Result<Option<Offset>, BrokerError> {
-        let end = end.unwrap_or_else(|| self.high_watermark());
+        let end = end
+            .unwrap_or(Offset::new(u64::MAX))
+            .min(self.high_watermark());
         let config = self.queues.group_config(group);
         if !config.queue.follows_amqp {
             let all = OffsetRange::new(Offset::ZERO, end);

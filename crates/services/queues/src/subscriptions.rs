@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use quipu_auth::SecretString;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget};
+use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget, Reason};
 use quipu_model::{PartitionId, TopicId};
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
@@ -21,6 +21,8 @@ pub struct NewSubscription {
     pub url: String,
     /// `None` keeps the secret of an existing subscription.
     pub secret: Option<SecretString>,
+    /// Whether it may take the messages of another endpoint, or of the members of a queue.
+    pub replaces: bool,
 }
 
 /// A subscription, with a task for each partition that has a replica on this node.
@@ -41,6 +43,11 @@ impl Queues {
         author: Author<'_>,
     ) -> Result<(), BrokerError> {
         self.node.check_ready()?;
+        if !new.replaces {
+            // Another node can have created the queue a moment ago.
+            self.node.controller()?.catch_up().await?;
+            self.check_unused(name, &new.url)?;
+        }
         let subscribe = |topic| {
             let set = PushTarget::settings(topic, &new.url, new.secret.as_ref())?;
             Ok((set, PushTarget::disabling_setting(topic)))
@@ -55,6 +62,25 @@ impl Queues {
         }
         let creating = self.create_with(name, new.queue.clone(), Some(&subscribe), author);
         creating.await.map(drop)
+    }
+
+    /// Fails if another reader gets the messages of this queue.
+    fn check_unused(&self, name: &QueueName, url: &str) -> Result<(), BrokerError> {
+        let (image, QueueName { topic, group }) = (self.node.metadata.image(), name);
+        let mut all = image.subscriptions();
+        let target = all.find(|(of, other, _)| of.name == *topic && *other == group);
+        let is_queue =
+            (image.topic(topic)).is_some_and(|it| image.group_configs.is_queue(it.id, group));
+        let reader = match target {
+            Some((_, _, target)) if url.parse().is_ok_and(|it| target.url == it) => return Ok(()),
+            Some(_) => "is a subscription with another URL",
+            None if is_queue => "is a queue, whose workers would lose its messages",
+            None => return Ok(()),
+        };
+        let message = format!(
+            "group {group} of topic {topic} {reader}, so nothing was changed: give the subscription another group, or confirm this with --replace"
+        );
+        Err(BrokerError::new(Reason::ConfirmationRequired, message))
     }
 
     /// Returns whether the brokers deliver the messages of a queue to an endpoint.

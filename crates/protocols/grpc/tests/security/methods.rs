@@ -309,6 +309,14 @@ fn groups_methods() -> Vec<Method> {
 }
 
 fn queue_methods() -> Vec<Method> {
+    let deletion = v1::Change {
+        kind: Some(v1::change::Kind::DeleteRecords(v1::RecordDeletion {
+            topic: TOPIC.to_owned(),
+            partition: Some(999),
+            before: None,
+        })),
+        ..Default::default()
+    };
     vec![
         method(
             "Queue/CreateQueue",
@@ -382,6 +390,15 @@ fn queue_methods() -> Vec<Method> {
             &[topic(Write)],
             v1::RedriveRequest {
                 queue: Some(queue()),
+                ..Default::default()
+            },
+        ),
+        method("Plans/Prepare", &[topic(Delete)], deletion.clone()),
+        method(
+            "Plans/Apply",
+            &[topic(Delete)],
+            v1::Plan {
+                change: Some(deletion),
                 ..Default::default()
             },
         ),

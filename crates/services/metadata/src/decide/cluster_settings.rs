@@ -1,13 +1,13 @@
 //! Decides a change of the settings of the cluster.
 
-use quipu_model::{TopicConfig, TopicName};
+use quipu_model::TopicName;
 use quipu_proto::{
     internal::v1::{ClusterConfigChanged, metadata_record::Record},
     v1::AlterClusterConfigRequest,
 };
 
 use crate::{
-    MetadataImage,
+    AlteredTopic, MetadataImage, ShorterRetention,
     cluster_config::{ClusterConfig, stored},
     error::{BrokerError, Reason},
     settings::check_min_insync_replicas,
@@ -23,29 +23,9 @@ pub fn shortened_topics(
     image: &MetadataImage,
     alter: &AlterClusterConfigRequest,
 ) -> Result<Vec<TopicName>, BrokerError> {
-    let altered = image.cluster_config.altered(alter)?;
-    let limits = |config: &TopicConfig| {
-        [
-            config.retention_ms,
-            config.retention_bytes,
-            config.retention_records,
-        ]
-        .map(|limit| limit.filter(|_| config.cleanup.delete).unwrap_or(u64::MAX))
-    };
-    let mut names = Vec::new();
-    for topic in image.topics().filter(|topic| !topic.is_hidden()) {
-        let after =
-            limits(&altered.topic_config(&topic.name, topic.stored_role(), &topic.settings)?);
-        if after
-            .iter()
-            .zip(limits(&topic.config))
-            .any(|(after, before)| *after < before)
-        {
-            names.push(topic.name.clone());
-        }
-    }
-    names.sort();
-    Ok(names)
+    let all = AlteredTopic::all(image, alter)?.into_iter();
+    let shortened = all.filter(|it| it.shortened() != ShorterRetention::default());
+    Ok(shortened.map(|it| it.topic.name.clone()).collect())
 }
 
 /// Checks the settings of Kafka whose valid values depend on the cluster.

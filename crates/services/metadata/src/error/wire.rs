@@ -47,6 +47,7 @@ impl From<Reason> for v1::ErrorReason {
             Reason::QuorumLost => Self::QuorumLost,
             Reason::OtherCluster => Self::OtherCluster,
             Reason::QueueFull => Self::QueueFull,
+            Reason::ConfirmationRequired => Self::ConfirmationRequired,
             Reason::NotLocked => Self::NotLocked,
             Reason::Unauthenticated => Self::Unauthenticated,
             Reason::TopicForbidden => Self::TopicForbidden,
@@ -108,6 +109,7 @@ impl From<v1::Error> for BrokerError {
             v1::ErrorReason::QuorumLost => Reason::QuorumLost,
             v1::ErrorReason::OtherCluster => Reason::OtherCluster,
             v1::ErrorReason::QueueFull => Reason::QueueFull,
+            v1::ErrorReason::ConfirmationRequired => Reason::ConfirmationRequired,
             v1::ErrorReason::NotLocked => Reason::NotLocked,
             v1::ErrorReason::Unauthenticated => Reason::Unauthenticated,
             v1::ErrorReason::TopicForbidden => Reason::TopicForbidden,
@@ -178,6 +180,7 @@ fn code(reason: Reason) -> Code {
         | Reason::UpgradeRequired
         | Reason::InvalidTransactionState => Code::FailedPrecondition,
         Reason::TransactionAborted | Reason::NotInTransaction => Code::Aborted,
+        Reason::ConfirmationRequired => Code::FailedPrecondition,
         Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit | Reason::QueueFull => {
             Code::ResourceExhausted
         }
