@@ -231,6 +231,13 @@ impl Client {
         rack.clone_into(&mut self.cluster.rack.lock());
     }
 
+    /// Returns the client that shows what a change would lose, and then makes it.
+    pub fn plans(&self) -> crate::Plans {
+        crate::Plans {
+            cluster: Arc::clone(&self.cluster),
+        }
+    }
+
     /// Returns the client for the settings, the healing and the recovery of the cluster.
     pub fn operations(&self) -> crate::Operations {
         crate::Operations {

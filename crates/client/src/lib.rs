@@ -165,6 +165,7 @@ pub mod monitor;
 pub mod operations;
 #[cfg(feature = "otel")]
 mod otel;
+mod plans;
 pub mod producer;
 pub mod push;
 pub mod queue;
@@ -209,6 +210,7 @@ pub use groups::{
 };
 pub use monitor::Monitor;
 pub use operations::{Operations, TopicOwner};
+pub use plans::{Applied, Change, DeleteBefore, Plan, Plans};
 pub use producer::{
     Acks, DeliveryFuture, OwnedRecord, Payload, Producer, ProducerConfig, ProducerSink,
     ProducerStatistics, Record, RecordMetadata, SequencedProducer, murmur2, partition_for_key,

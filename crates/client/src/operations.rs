@@ -55,7 +55,7 @@ impl Operations {
     /// Changes settings of the cluster. Returns the topics whose retention the change shortens.
     ///
     /// # Errors
-    /// Returns an error if a setting is invalid, or if the change shortens the retention of topics
+    /// Returns an error if a setting is invalid, or if the change would delete records
     /// without [`ClusterConfigChange::confirm_deletion`].
     pub async fn alter_config(&self, change: &ClusterConfigChange) -> Result<Vec<String>> {
         let call = operations::ALTER_CLUSTER_CONFIG.with(change);

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 
-use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, sqs::push_span, stored::Stored};
+use super::{DeadLetterFilter, DeadLetterQueue, intent::Intent, sqs::push_span};
 use crate::Result;
 
 /// Marks the selected dead letters of one partition as handled, and returns their number.
@@ -10,9 +10,9 @@ pub(super) fn discard<'a>(
     queue: &'a DeadLetterQueue,
     filter: &'a DeadLetterFilter,
     partition: u32,
-    stored: Stored,
 ) -> BoxFuture<'a, Result<u64>> {
     Box::pin(async move {
+        let stored = queue.load_partition(partition).await?;
         let sqs = queue.writable_sqs(partition).await?;
         let mut letters = queue
             .open(filter, partition, &stored.offsets, sqs.as_ref())

@@ -6,11 +6,13 @@ mod failure_metadata;
 mod handled;
 mod intent;
 mod pages;
+mod plan;
 mod progress;
 mod redrive;
 mod sqs;
 mod stored;
 mod topic_name;
+mod turn;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -197,14 +199,18 @@ impl DeadLetterQueue {
     pub async fn redrive(&self, filter: &DeadLetterFilter) -> Result<RedriveSummary> {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();
-        for (partition, stored) in self.begin(filter).await? {
-            let sqs = self.writable_sqs(partition).await?;
-            let mut letters = self
-                .open(filter, partition, &stored.offsets, sqs.as_ref())
-                .await?;
-            PartitionRedrive::new(Intent::new(self, &mut letters, stored), &producer, sqs)
-                .run(letters, &mut summary)
-                .await?;
+        for partition in self.begin(filter).await? {
+            let redriving = async {
+                let stored = self.load_partition(partition).await?;
+                let sqs = self.writable_sqs(partition).await?;
+                let mut letters = self
+                    .open(filter, partition, &stored.offsets, sqs.as_ref())
+                    .await?;
+                PartitionRedrive::new(Intent::new(self, &mut letters, stored), &producer, sqs)
+                    .run(letters, &mut summary)
+                    .await
+            };
+            self.in_turn(partition, redriving).await?;
         }
         producer.close().await?;
         Ok(summary)
@@ -218,8 +224,9 @@ impl DeadLetterQueue {
     /// or not at all.
     pub async fn discard(&self, filter: &DeadLetterFilter) -> Result<u64> {
         let mut count = 0;
-        for (partition, handled) in self.begin(filter).await? {
-            count += discard::discard(self, filter, partition, handled).await?;
+        for partition in self.begin(filter).await? {
+            let discarding = discard::discard(self, filter, partition);
+            count += self.in_turn(partition, discarding).await?;
         }
         Ok(count)
     }
@@ -250,7 +257,7 @@ impl DeadLetterQueue {
     }
 
     /// Like [`Self::partitions`], and resets the progress.
-    async fn begin(&self, filter: &DeadLetterFilter) -> Result<Vec<(u32, Stored)>> {
+    async fn begin(&self, filter: &DeadLetterFilter) -> Result<Vec<u32>> {
         let (admin, partitions) = (self.client.admin(), self.partitions(filter).await?);
         let mut progress = DeadLetterProgress::default();
         for (partition, handled) in &partitions {
@@ -263,7 +270,7 @@ impl DeadLetterQueue {
             progress.total += latest.gaps.count(first, end);
         }
         self.progress.with(|it| *it = progress);
-        Ok(partitions)
+        Ok(partitions.into_iter().map(|it| it.0).collect())
     }
 
     /// Returns the selected partitions, each with its redriven offsets.
@@ -283,16 +290,12 @@ impl DeadLetterQueue {
                     known.saturating_sub(1)
                 )));
             }
-            let mut stored = self.load().await?;
             let mut partitions = Vec::new();
             let meant = (0..)
                 .take(known)
                 .filter(|partition| filter.partition.is_none_or(|only| only == *partition));
             for partition in meant {
-                let mut handled = stored.remove(&partition).unwrap_or_default();
-                let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
-                handled.offsets.advance_to(earliest.await?.offset.get());
-                partitions.push((partition, handled));
+                partitions.push((partition, self.load_partition(partition).await?));
             }
             Ok(partitions)
         })

@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, HashSet};
 
 use quipu_model::RedrivenOffsets;
 
+/// The page whose group stores the turn of the programs.
+pub(super) const TURN_PAGE: u32 = u32::MAX;
+
 /// The pages of a partition after page 0, by number.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Pages(pub(super) BTreeMap<u32, String>);
 
 pub(super) fn new_number() -> u32 {
-    rand::random_range(1..=u32::MAX)
+    rand::random_range(1..TURN_PAGE)
 }
 
 impl Pages {

@@ -14,7 +14,7 @@ use super::{
     pages::{self, Pages},
 };
 use crate::{
-    Error, ErrorReason, GroupOffset, Result,
+    Error, ErrorReason, GroupOffset, OffsetSpec, Result,
     backoff::backoff,
     groups::{Replacement, replace_offset},
     retry::{INITIAL_BACKOFF, MAX_BACKOFF},
@@ -54,13 +54,14 @@ impl Stored {
 }
 
 impl DeadLetterQueue {
-    /// Returns what is stored for each partition.
-    pub(super) async fn load(&self) -> Result<HashMap<u32, Stored>> {
-        let mut all = HashMap::new();
-        for (partition, first) in self.read_page(0).await? {
-            all.insert(partition, self.load_from(partition, first).await?);
-        }
-        Ok(all)
+    /// Returns what is stored for one partition.
+    pub(super) async fn load_partition(&self, partition: u32) -> Result<Stored> {
+        let first = self.read_page_of(partition, 0).await?;
+        let mut stored = self.load_from(partition, first).await?;
+        let admin = self.client.admin();
+        let earliest = admin.list_offset(&self.topic, partition, OffsetSpec::Earliest);
+        stored.offsets.advance_to(earliest.await?.offset.get());
+        Ok(stored)
     }
 
     async fn load_from(&self, partition: u32, mut first: Encoded) -> Result<Stored> {
@@ -159,7 +160,7 @@ impl DeadLetterQueue {
         Box::pin(self.client.admin().alter_group_offsets(&group, &offsets)).await
     }
 
-    async fn remove_page(&self, partition: u32, page: u32) -> Result<()> {
+    pub(super) async fn remove_page(&self, partition: u32, page: u32) -> Result<()> {
         let group = RedrivenOffsets::group_of(&self.topic, page);
         let (admin, name) = (self.client.admin(), [(&*self.topic, partition)]);
         match Box::pin(admin.delete_group_offsets(&group, &name)).await {
@@ -171,14 +172,14 @@ impl DeadLetterQueue {
         }
     }
 
-    fn group_offset(&self, partition: u32, (next, metadata): Encoded) -> GroupOffset {
+    pub(super) fn group_offset(&self, partition: u32, (next, metadata): Encoded) -> GroupOffset {
         GroupOffset {
             metadata,
             ..GroupOffset::new(&self.topic, partition, Offset::new(next))
         }
     }
 
-    async fn read_page_of(&self, partition: u32, page: u32) -> Result<Encoded> {
+    pub(super) async fn read_page_of(&self, partition: u32, page: u32) -> Result<Encoded> {
         let mut partitions = self.read_page(page).await?;
         Ok(partitions.remove(&partition).unwrap_or_default())
     }

@@ -255,7 +255,7 @@ async fn commit(
     }
 }
 
-fn topic_offsets(offsets: &[GroupOffset]) -> Vec<TopicOffsets> {
+pub(crate) fn topic_offsets(offsets: &[GroupOffset]) -> Vec<TopicOffsets> {
     let mut topics = BTreeMap::<&str, Vec<PartitionOffset>>::new();
     for offset in offsets {
         let partition = PartitionOffset {

@@ -34,7 +34,7 @@ pub(super) async fn call<R>(
 
 /// Like [`call`], for a deletion. It waits for a silent coordinator, because a second attempt
 /// would find the group missing.
-pub(super) async fn call_patiently<R>(cluster: &Cluster, group: &str, call: &Call<R>) -> Result<R> {
+pub(crate) async fn call_patiently<R>(cluster: &Cluster, group: &str, call: &Call<R>) -> Result<R> {
     call.decode(
         send(
             cluster,

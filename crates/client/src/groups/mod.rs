@@ -21,7 +21,9 @@ pub use self::admin::{
     GroupDescription, GroupListing, GroupOffset, MemberDescription, TopicPartitions,
 };
 pub(crate) use self::{
+    admin::topic_offsets,
     admin::{Replacement, replace_offset},
+    coordinator::call_patiently,
     progress::is_membership_lost,
 };
 pub use self::{

@@ -74,7 +74,32 @@ impl Subscriptions {
     /// Returns an error if a parameter is invalid, if a new subscription has no secret, if the
     /// cluster has 256 subscriptions, or if it is unavailable.
     pub async fn create(&self, topic: &str, group: &str, config: SubscriptionConfig) -> Result<()> {
+        self.send(topic, group, config, false).await
+    }
+
+    /// Like [`Self::create`], but also changes the URL of a subscription, and takes the messages of
+    /// a queue from its workers.
+    ///
+    /// # Errors
+    /// Returns an error if the URL, the secret or a setting is invalid.
+    pub async fn replace(
+        &self,
+        topic: &str,
+        group: &str,
+        config: SubscriptionConfig,
+    ) -> Result<()> {
+        self.send(topic, group, config, true).await
+    }
+
+    async fn send(
+        &self,
+        topic: &str,
+        group: &str,
+        config: SubscriptionConfig,
+        replace: bool,
+    ) -> Result<()> {
         let request = v1::CreateSubscriptionRequest {
+            replace,
             queue: Some(config.queue.into_request(name(topic, group))),
             url: config.url,
             secret: config.secret.map(|it| it.expose_secret().to_owned()),

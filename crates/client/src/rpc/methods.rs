@@ -138,6 +138,10 @@ services! {
     dead_letters = "DeadLetters" {
         REDRIVE = "Redrive"(RedriveRequest) -> RedriveResponse;
     }
+    plans = "Plans" {
+        PREPARE = "Prepare"(Change) -> Plan;
+        APPLY = "Apply"(Plan) -> Applied;
+    }
     schemas = "Schemas" {
         LIST_SCHEMAS = "ListSchemas"(ListSchemasRequest) -> ListSchemasResponse;
         GET_SCHEMA = "GetSchema"(GetSchemaRequest) -> GetSchemaResponse;

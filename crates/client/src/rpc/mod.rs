@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::{Buf, BufMut, Bytes};
 use http::uri::PathAndQuery;
 pub(crate) use methods::{
-    access, admin, amqp, dead_letters, groups, log, mirrors, monitor, operations, queue, schemas,
-    transactions,
+    access, admin, amqp, dead_letters, groups, log, mirrors, monitor, operations, plans, queue,
+    schemas, transactions,
 };
 use prost::DecodeError;
 use tonic::{

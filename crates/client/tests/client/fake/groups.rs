@@ -222,9 +222,11 @@ impl Groups for Services {
 
     async fn delete_offsets(
         &self,
-        _: Request<DeleteOffsetsRequest>,
+        request: Request<DeleteOffsetsRequest>,
     ) -> Result<Response<DeleteOffsetsResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        let (group, mut state) = (request.into_inner().group, self.0.state.lock());
+        state.offsets.retain(|key, _| key.0 != group);
+        Ok(Response::new(DeleteOffsetsResponse {}))
     }
 
     async fn list_groups(
