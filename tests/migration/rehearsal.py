@@ -157,7 +157,7 @@ class Rehearsal:
         produce(self.quipu, UNREAD, ABORTED)
         consume_until(self.quipu, "observer", UNREAD)
         self.guide("mirror delete")
-        self.terminal.run("quipu topic alter visits --config retention.ms=1d --config segment.ms=1d")
+        self.terminal.run("quipu topic alter visits --config retention.ms=1d --config segment.ms=1d --yes")
         eventually(lambda: logs.values(self.quipu, "visits") == ["new"], "an old record stays", TIMEOUT, 2)
 
     def go_back(self):

@@ -1,12 +1,12 @@
 //! Confirmation of commands that delete or discard data.
 
-use std::io::{IsTerminal, stdin};
+use std::io::{IsTerminal, Write, stdin, stdout};
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_client::Client;
+use quipu_client::{Applied, Change, Client, ErrorReason, Plan};
 
-use crate::connect::ConnectArgs;
+use crate::{connect::ConnectArgs, table::escape};
 
 /// Names the cluster before a command deletes something, if a profile has selected it. Neither the
 /// command line nor the variables need to show that.
@@ -16,31 +16,15 @@ pub(crate) fn name_cluster() {
     }
 }
 
-/// A topic as the user has seen it. Requests name a topic, and would reach its successor too.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SeenTopic {
-    pub(crate) name: String,
-    pub(crate) id: String,
+/// Returns a plan as lines for a terminal.
+pub(crate) fn lines(plan: &Plan) -> String {
+    let lines = plan.details().iter().chain(plan.losses());
+    let lines = lines.map(|line| format!("\n  {}", escape(line)));
+    escape(plan.effect()) + &String::from_iter(lines)
 }
 
-impl SeenTopic {
-    async fn read(client: &Client, name: &str) -> Result<Self> {
-        let topic = client.admin().describe_topic(name).await?.topic;
-        Ok(Self {
-            name: name.to_owned(),
-            id: topic.unwrap_or_default().id,
-        })
-    }
-
-    /// Fails if the topic was deleted, even if another one has its name.
-    pub(crate) async fn check(&self, client: &Client) -> Result<()> {
-        ensure!(
-            Self::read(client, &self.name).await? == *self,
-            "topic {} was deleted and created again in the meantime, and is left as it is: run the command again",
-            self.name
-        );
-        Ok(())
-    }
+fn is_unconfirmed(error: &quipu_client::Error) -> bool {
+    error.is(ErrorReason::ConfirmationRequired)
 }
 
 #[derive(Debug, Args)]
@@ -64,19 +48,39 @@ impl ConfirmArgs {
         Ok(())
     }
 
-    /// Like [`Self::ask`], for data of a topic. The answer does not apply to its successor.
-    pub(crate) async fn ask_about(
-        &self,
-        client: &Client,
-        topic: &str,
-        question: &str,
-    ) -> Result<()> {
-        if !self.asks() {
-            return self.ask(question);
+    /// Shows a plan and asks, if it has a loss and standard input is a terminal.
+    pub(crate) fn ask_for(&self, plan: &Plan) -> Result<()> {
+        if plan.losses().is_empty() {
+            name_cluster();
+            return Ok(());
         }
-        let seen = SeenTopic::read(client, topic).await?;
-        self.ask(question)?;
-        seen.check(client).await
+        self.ask(&format!("{}\nGo on?", lines(plan)))
+    }
+
+    /// After `--yes`, nobody has seen figures that new records could outdate.
+    pub(crate) fn widened(&self, change: Change) -> Change {
+        match self.yes {
+            true => change.with_new_records(),
+            false => change,
+        }
+    }
+
+    /// Makes a change whose command names its effect, so that a script needs no confirmation.
+    pub(crate) async fn apply(&self, client: &Client, mut change: Change) -> Result<Applied> {
+        loop {
+            if !self.asks() {
+                change = change.with_new_records();
+            }
+            let plan = client.plans().prepare(&change).await?;
+            self.ask_for(&plan)?;
+            match client.plans().apply(&plan).await {
+                Err(error) if is_unconfirmed(&error) && self.asks() => {
+                    eprintln!("nothing was changed, because the plan is outdated");
+                    change = change.with_new_records();
+                }
+                applied => return Ok(applied?),
+            }
+        }
     }
 
     /// Asks for confirmation if standard input is a terminal. Connect first, so that the question
@@ -119,9 +123,62 @@ impl ApproveArgs {
         self.yes
     }
 
+    /// Returns the confirmation of an option that names its loss.
+    pub(crate) fn named(&self) -> ConfirmArgs {
+        ConfirmArgs { yes: self.yes }
+    }
+
+    /// Makes a change by its own `request`, unless the broker finds that it has a loss. Then its
+    /// plan needs a confirmation. Returns `false` after a dry run.
+    pub(crate) async fn guard<T>(
+        &self,
+        client: &Client,
+        change: Change,
+        request: impl Future<Output = quipu_client::Result<T>>,
+    ) -> Result<bool> {
+        if self.dry_run {
+            let plan = client.plans().prepare(&change).await?;
+            writeln!(stdout(), "would {}", lines(&plan))?;
+            return Ok(false);
+        }
+        match request.await {
+            Err(error) if is_unconfirmed(&error) => {}
+            done => return done.map(|_| true).map_err(Into::into),
+        }
+        let plan = client.plans().prepare(&change).await?;
+        if !plan.losses().is_empty() {
+            eprintln!("{}", lines(&plan));
+            self.ask("Go on?")?;
+        }
+        client.plans().apply(&plan).await?;
+        Ok(true)
+    }
+
     pub(crate) fn ask(&self, question: &str) -> Result<()> {
-        let confirm = ConfirmArgs { yes: self.yes };
+        let confirm = self.named();
         confirm.require_answer()?;
         confirm.ask(question)
+    }
+}
+
+/// The options of a command that names its loss, so that a script needs no confirmation.
+#[derive(Debug, Args)]
+pub(crate) struct PlanArgs {
+    /// Print what would be lost, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
+}
+
+impl PlanArgs {
+    /// Like [`ConfirmArgs::apply`]. Returns `None` after a dry run.
+    pub(crate) async fn apply(&self, client: &Client, change: Change) -> Result<Option<Applied>> {
+        if self.dry_run {
+            let plan = client.plans().prepare(&change).await?;
+            writeln!(stdout(), "would {}", lines(&plan))?;
+            return Ok(None);
+        }
+        self.confirm.apply(client, change).await.map(Some)
     }
 }

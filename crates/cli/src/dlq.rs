@@ -254,10 +254,12 @@ pub(crate) async fn run(args: DlqArgs) -> Result<()> {
         DlqCommand::Discard {
             filter, confirm, ..
         } => {
-            let question = format!("Discard the selected dead letters in topic {topic}?");
-            confirm.ask_about(&client, &topic, &question).await?;
             let filter = filter.letters(queue, false)?;
-            let count = with_progress(&letters, letters.discard(&filter)).await?;
+            let (plan, mut count) = (letters.plan(&filter).await?, 0);
+            confirm.ask_for(&plan)?;
+            for filter in letters.planned(&filter, &plan).await? {
+                count += with_progress(&letters, letters.discard(&filter)).await?;
+            }
             Ok(writeln!(stdout(), "discarded: {count}")?)
         }
     }

@@ -5,10 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Client, ExposeSecret, Queue, Subscription, SubscriptionConfig, Subscriptions, WebhookSecret,
+    Change, Client, ExposeSecret, Queue, QueueName, Subscription, SubscriptionConfig,
+    Subscriptions, WebhookSecret,
 };
 use serde_json::{Value, json};
 
@@ -30,7 +31,8 @@ pub(crate) struct PushArgs {
 
 #[derive(Debug, Subcommand)]
 enum PushCommand {
-    /// Make the brokers deliver the records of a topic to a URL, or change a subscription
+    /// Make the brokers deliver the records of a topic to a URL, or change the secret or the
+    /// settings of a subscription
     ///
     /// A request may take half of --lock. The default of --backoff is 5s,1m,10m,1h.
     Create(Box<CreateArgs>),
@@ -95,6 +97,9 @@ struct CreateArgs {
     queue: QueueOptions,
     #[command(flatten)]
     existing: IfNotExists,
+    /// Change the URL of a subscription, or take the messages of a queue from its workers
+    #[arg(long, conflicts_with = "if_not_exists")]
+    replace: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -110,9 +115,16 @@ pub(crate) async fn run(args: PushArgs) -> Result<()> {
         }
         PushCommand::Delete { target, confirm } => {
             let (client, topic, group) = target.open().await?;
-            let question = format!("Delete subscription {topic} of group {group}?");
-            confirm.ask_about(&client, &topic, &question).await?;
-            Subscriptions::new(&client).delete(&topic, &group).await?;
+            let queue = QueueName {
+                topic: topic.clone(),
+                group: group.clone(),
+            };
+            let mut all = Subscriptions::new(&client).list().await?.into_iter();
+            ensure!(
+                all.any(|it| it.queue.as_ref() == Some(&queue)),
+                "topic {topic} has no push subscription of group {group:?}: `quipu push list` shows them"
+            );
+            confirm.apply(&client, Change::delete_queue(queue)).await?;
             Ok(writeln!(
                 stdout(),
                 "deleted subscription {topic} of group {group}"
@@ -152,7 +164,10 @@ async fn create(args: CreateArgs) -> Result<()> {
     };
     let others = shared::OtherQueues::changed_by(&client, (&topic, &group), &config.queue).await;
     let given = config.queue.settings.clone();
-    subscriptions.create(&topic, &group, config).await?;
+    match args.replace {
+        true => subscriptions.replace(&topic, &group, config).await?,
+        false => subscriptions.create(&topic, &group, config).await?,
+    }
     others.warn();
     shared::warn_of_inherited(&queue, &given).await;
 
@@ -179,11 +194,7 @@ fn read_secret(path: &Path) -> Result<WebhookSecret> {
     secret.with_context(|| path.display().to_string())
 }
 
-fn print(
-    subscriptions: Vec<Subscription>,
-    disabled: &[quipu_client::QueueName],
-    json: bool,
-) -> Result<()> {
+fn print(subscriptions: Vec<Subscription>, disabled: &[QueueName], json: bool) -> Result<()> {
     let named = subscriptions
         .into_iter()
         .map(|it| (it.queue.unwrap_or_default(), it.url));

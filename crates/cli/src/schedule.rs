@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
 use quipu_client::{Cron, OneTimeSchedule, Record, Scheduler, TimestampMs};
 use quipu_storage::io::{Clock, SystemClock};
@@ -85,11 +85,14 @@ struct CreateArgs {
     /// Publish the record periodically: five fields, or six with leading seconds, in UTC
     #[arg(long, group = "when", value_name = "EXPRESSION", requires = "name")]
     cron: Option<String>,
-    /// The name of the periodic schedule. It replaces the topic's schedule with the same name
+    /// The name of the periodic schedule
     #[arg(long, conflicts_with_all = ["delay", "at"])]
     name: Option<String>,
     #[command(flatten)]
     existing: IfNotExists,
+    /// Replace the topic's schedule with the same name
+    #[arg(long, requires = "name", conflicts_with = "if_not_exists")]
+    replace: bool,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -134,19 +137,19 @@ pub(crate) async fn run(args: ScheduleArgs) -> Result<()> {
 async fn create(args: CreateArgs) -> Result<()> {
     let (client, topic) = args.connect.connect_to(&args.topic).await?;
     let scheduler = Scheduler::new(&client);
-    if args.existing.keeps {
-        // Without a name, a second run would publish the record twice.
-        let name = args.name.as_ref().context(
-            "--if-not-exists needs --cron and --name, because only a periodic schedule has a name",
-        )?;
-        if scheduler
-            .list(&topic)
-            .await?
-            .iter()
-            .any(|it| it.name == *name)
-        {
-            return existing::report(&format_args!("schedule {name}"));
-        }
+    // Without a name, a second run would publish the record twice.
+    ensure!(
+        !args.existing.keeps || args.name.is_some(),
+        "--if-not-exists needs --cron and --name, because only a periodic schedule has a name"
+    );
+    if let Some(name) = args.name.as_ref().filter(|_| !args.replace)
+        && (scheduler.list(&topic).await?.iter()).any(|it| it.name == *name)
+    {
+        ensure!(
+            args.existing.keeps,
+            "topic {topic} has a schedule {name:?}, so nothing was changed: give another --name, --if-not-exists or --replace"
+        );
+        return existing::report(&format_args!("schedule {name}"));
     }
     let headers: Vec<_> = args
         .header

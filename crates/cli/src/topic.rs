@@ -178,7 +178,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
                 }
                 let described = figures::describe(&shared.connect, &client, name).await?;
                 print_warnings(&client, name, HashMap::new()).await;
-                describe(&described.description, &owners, shared.json)?;
+                describe(&described, &owners, shared.json)?;
             }
             Ok(())
         }

@@ -6,8 +6,6 @@ use anyhow::Result;
 use quipu_broker::api::Role;
 use quipu_client::{Client, Topic, TopicOwner};
 
-use crate::confirm::SeenTopic;
-
 #[derive(Debug)]
 pub(super) struct Catalog {
     pub(super) topics: BTreeMap<String, Topic>,
@@ -28,13 +26,6 @@ impl Catalog {
             topics: topics.map(|it| (it.name.clone(), it)).collect(),
             owners: owners.map(|it| (it.topic.clone(), it)).collect(),
             nodes: cluster.nodes.len().saturating_sub(draining) as u32,
-        })
-    }
-
-    pub(super) fn seen(&self, topic: &str) -> Option<SeenTopic> {
-        self.topics.get(topic).map(|it| SeenTopic {
-            name: it.name.clone(),
-            id: it.id.clone(),
         })
     }
 

@@ -56,7 +56,10 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
     }
     let client = args.connect.connect().await?;
     let planning = || make_plan(&client, &args.connect, &wanted);
-    let plan = planning().await.with_context(path)?;
+    let mut plan = planning().await.with_context(path)?;
+    plan.review(&client, args.approve.is_given())
+        .await
+        .with_context(path)?;
     // A closed pipe ends other commands with success. Here it would hide that nothing happened.
     writeln!(stdout(), "cluster: {}\n{plan}", args.connect.cluster_name())
         .map_err(|error| anyhow!("cannot print the plan, so nothing was changed: {error}"))?;
@@ -71,7 +74,7 @@ pub(crate) async fn run(args: ApplyArgs) -> Result<()> {
         args.approve.ask("This plan deletes data. Apply it?")?;
         // An answer can take minutes, in which a topic can be replaced or get a queue.
         ensure!(
-            args.approve.is_given() || planning().await.with_context(path)? == plan,
+            args.approve.is_given() || planning().await.with_context(path)?.has_steps_of(&plan),
             "the cluster has changed since the plan was made, so nothing was changed: run the command again"
         );
     }

@@ -4,12 +4,12 @@ use std::{collections::HashMap, fmt};
 
 use anyhow::{Context, Result};
 use quipu_client::{
-    Client, NewTopic, Queue, QueueConfig, QuotaChange, Schema,
+    Change, Client, NewTopic, Queue, QueueConfig, QueueName, QuotaChange, Schema,
     acl::Acl,
     operations::{ConnectionQuota, RequestQuota},
 };
 
-use crate::{acl, confirm::SeenTopic, table::escape, topic::print_warnings};
+use crate::{acl, table::escape, topic::print_warnings};
 
 /// So many ACLs fit into one request.
 const MAX_BATCH_ACLS: usize = 1000;
@@ -43,14 +43,32 @@ pub(super) enum Action {
     DeleteAcl(Acl),
 }
 
+impl Action {
+    /// Returns the part that can lose data.
+    fn change(&self) -> Option<Change> {
+        let queue = |topic: &String, group: &String| QueueName {
+            topic: topic.clone(),
+            group: group.clone(),
+        };
+        Some(match self {
+            Self::AlterTopic(topic, set) => Change::alter_topic(topic, set.clone(), Vec::new()),
+            Self::AddPartitions(topic, count) => Change::add_partitions(topic, *count),
+            Self::SetQueue(topic, group, config) => {
+                Change::alter_queue(queue(topic, group), config.settings.clone())
+            }
+            Self::DeleteQueue(topic, group) => Change::delete_queue(queue(topic, group)),
+            Self::DeleteTopic(topic) => Change::delete_topic(topic),
+            _ => return None,
+        })
+    }
+}
+
 #[derive(Debug, PartialEq)]
 pub(super) struct Step {
     effect: Effect,
     text: String,
-    /// How the step loses records or messages, other than by deleting its subject.
-    pub(super) losses: Vec<&'static str>,
-    /// The topic whose data the step can lose. Its successor must not get the step.
-    pub(super) topic: Option<SeenTopic>,
+    /// What the broker has found that the step loses.
+    guard: Option<quipu_client::Plan>,
     action: Action,
 }
 
@@ -62,16 +80,13 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn add(&mut self, effect: Effect, text: String, action: Action) -> &mut Step {
-        let index = self.steps.len();
+    pub(super) fn add(&mut self, effect: Effect, text: String, action: Action) {
         self.steps.push(Step {
             effect,
             text,
-            losses: Vec::new(),
-            topic: None,
+            guard: None,
             action,
         });
-        &mut self.steps[index]
     }
 
     pub(super) fn keep(&mut self, reason: String) {
@@ -89,8 +104,35 @@ impl Plan {
     }
 
     pub(super) fn is_destructive(&self) -> bool {
-        let destroys = |step: &Step| step.effect == Effect::Delete || !step.losses.is_empty();
+        let destroys = |step: &Step| step.effect == Effect::Delete || step.guard.is_some();
         self.steps.iter().any(destroys)
+    }
+
+    /// Asks the broker what each step loses. `has_answer` says that nobody will read the figures.
+    pub(super) async fn review(&mut self, client: &Client, has_answer: bool) -> Result<()> {
+        for step in self.steps.iter_mut().filter(|it| it.effect != Effect::Pin) {
+            let Some(change) = step.action.change() else {
+                continue;
+            };
+            let change = if has_answer {
+                change.with_new_records()
+            } else {
+                change
+            };
+            step.guard = match client.plans().prepare(&change).await {
+                // An earlier step creates the topic, or grants the right. The broker checks again.
+                Err(error) if error.is_unknown_resource() || error.is_forbidden() => None,
+                plan => Some(plan.with_context(|| step.text.clone())?)
+                    .filter(|it| !it.losses().is_empty()),
+            };
+        }
+        Ok(())
+    }
+
+    /// Returns whether both plans make the same changes.
+    pub(super) fn has_steps_of(&self, other: &Self) -> bool {
+        let same = |(a, b): (&Step, &Step)| a.text == b.text && a.action == b.action;
+        self.steps.len() == other.steps.len() && self.steps.iter().zip(&other.steps).all(same)
     }
 
     /// Gives the warnings of the steps without taking them.
@@ -140,8 +182,12 @@ fn count_shown(steps: &[Step]) -> usize {
 
 /// Takes one step, or several that create or delete ACLs.
 async fn send(client: &Client, batch: &[Step]) -> Result<()> {
-    if let Some(topic) = &batch[0].topic {
-        topic.check(client).await?;
+    if let Some(plan) = &batch[0].guard {
+        client.plans().apply(plan).await?;
+        // The plan of a queue has only its settings.
+        if !matches!(batch[0].action, Action::SetQueue(..)) {
+            return Ok(());
+        }
     }
     let acls = batch.iter().filter_map(|step| match &step.action {
         Action::CreateAcl(acl) | Action::DeleteAcl(acl) => Some(acl.clone()),
@@ -188,8 +234,8 @@ impl fmt::Display for Plan {
                 Effect::Pin => continue,
             };
             writeln!(f, "{verb} {}", escape(&step.text))?;
-            for loss in &step.losses {
-                writeln!(f, "  warning: {loss}")?;
+            for loss in step.guard.iter().flat_map(quipu_client::Plan::losses) {
+                writeln!(f, "  warning: {}", escape(loss))?;
             }
         }
         for reason in &self.kept {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::queue::{
     OPTION_SETTINGS,
-    shared::{default_settings, inherited, losses},
+    shared::{default_settings, inherited},
 };
 
 const MAX_CONCURRENT_DESCRIPTIONS: usize = 16;
@@ -252,10 +252,7 @@ impl Queues {
             ..QueueConfig::default()
         };
         let text = with_details(subject(&topic, &group), &details);
-        let step = plan.add(effect, text, Action::SetQueue(topic, group.clone(), config));
-        if !before.is_empty() {
-            step.losses = losses(&before, &after);
-        }
+        plan.add(effect, text, Action::SetQueue(topic, group.clone(), config));
         self.settings.insert(group, after);
         Ok(())
     }
@@ -291,7 +288,7 @@ impl Queues {
                     _ => format!("{subject} with its unfinished messages"),
                 };
                 let action = Action::DeleteQueue(topic.clone(), group.clone());
-                plan.add(Effect::Delete, text, action).topic = catalog.seen(topic);
+                plan.add(Effect::Delete, text, action);
                 return false;
             };
             plan.keep(format!("{subject}: {doubt}"));

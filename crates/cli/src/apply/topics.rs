@@ -153,9 +153,7 @@ impl WantedTopic {
             check_together(&after, replicas)?;
             let details = describe_settings(&topic.config, &set);
             let text = with_details(format!("topic {}", self.name), &details);
-            let step = plan.add(Effect::Change, text, action);
-            step.losses = losses(&effective(&topic.config)?, &effective(&after)?);
-            step.topic = catalog.seen(&self.name);
+            plan.add(Effect::Change, text, action);
         } else if !self.settings.is_empty() {
             plan.add(Effect::Pin, format!("topic {}", self.name), action);
         }
@@ -213,33 +211,6 @@ fn check_together(settings: &HashMap<String, String>, replicas: u32) -> Result<(
     Ok(())
 }
 
-/// Returns the ways in which new settings delete records that the old ones keep.
-fn losses(before: &TopicConfig, after: &TopicConfig) -> Vec<&'static str> {
-    let retention = |it: &TopicConfig| {
-        [it.retention_ms, it.retention_bytes, it.retention_records]
-            .map(|limit| limit.filter(|_| it.cleanup.delete).unwrap_or(u64::MAX))
-    };
-    // The last element differs if compaction is switched on.
-    let delays = |it: &TopicConfig| {
-        [it.min_compaction_lag_ms, it.delete_retention_ms, 0]
-            .map(|delay| if it.cleanup.compact { delay } else { u64::MAX })
-    };
-    let shrinks = |of: &dyn Fn(&TopicConfig) -> [u64; 3]| {
-        of(after).into_iter().zip(of(before)).any(|(a, b)| a < b)
-    };
-    let mut losses = Vec::new();
-    if shrinks(&retention) {
-        losses.push("the shorter retention deletes older records");
-    }
-    if shrinks(&delays) {
-        losses.push(match before.cleanup.compact {
-            true => "compaction deletes replaced records or tombstones earlier",
-            false => "compaction deletes all but the newest record of each key",
-        });
-    }
-    losses
-}
-
 /// Deletes the logs and the topics of deleted queues that the file lacks. `in_use` has the reason
 /// to keep each topic that a queue needs.
 pub(super) fn prune(
@@ -267,7 +238,7 @@ pub(super) fn prune(
                     topic.id
                 );
                 let action = Action::DeleteTopic(name.clone());
-                plan.add(Effect::Delete, text, action).topic = catalog.seen(name);
+                plan.add(Effect::Delete, text, action);
             }
         }
     }
@@ -287,10 +258,9 @@ pub(super) async fn check_deletion_is_enabled(client: &Client) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use quipu_client::NewTopic;
-    use quipu_model::TopicConfig;
     use quipu_testing::TestCluster;
 
-    use super::{Catalog, Plan, losses, prune};
+    use super::{Catalog, Plan, prune};
     use crate::apply::file::Wanted;
 
     #[tokio::test]
@@ -310,6 +280,9 @@ mod tests {
         let file = "[[topic]]\nname='old'\nconfig.retention.ms=1\n[prune]\ntopics='*'";
         let wanted = Wanted::parse(file, true).unwrap();
         create().await;
+        let producer = client.producer(Default::default()).await.unwrap();
+        let record = quipu_client::Record::new("old").value("a");
+        producer.send(record).await.unwrap();
         let catalog = Catalog::read(&client).await.unwrap();
         let (mut deletion, mut change) = (Plan::default(), Plan::default());
         let (declared, in_use) = (Default::default(), Default::default());
@@ -321,6 +294,9 @@ mod tests {
             &mut deletion,
         );
         wanted.topics[0].plan(&catalog, &mut change).unwrap();
+        for plan in [&mut deletion, &mut change] {
+            plan.review(&client, false).await.unwrap();
+        }
 
         admin.delete_topic("old").await.unwrap();
         let successor = create().await;
@@ -332,30 +308,5 @@ mod tests {
             );
         }
         assert_eq!(admin.list_topics(false).await.unwrap(), [successor]);
-    }
-
-    #[test]
-    fn each_setting_that_deletes_more_records_is_a_loss() {
-        let config = |text: &str| {
-            TopicConfig::from_settings(text.split(' ').filter_map(|it| it.split_once('='))).unwrap()
-        };
-        let compacted = "cleanup.policy=compact min.compaction.lag.ms=9";
-        for (before, after, expected) in [
-            ("", "retention.ms=1", 1),
-            ("retention.ms=-1", "", 1),
-            ("", "retention.bytes=9999999999", 1),
-            ("retention.records=9", "retention.records=8", 1),
-            ("", "cleanup.policy=compact", 1),
-            ("cleanup.policy=", "cleanup.policy=compact,delete", 2),
-            (compacted, "cleanup.policy=delete", 1),
-            (compacted, "cleanup.policy=compact", 1),
-            (compacted, &format!("{compacted} delete.retention.ms=1"), 1),
-            (compacted, &format!("{compacted} retention.ms=1"), 0),
-            ("", "retention.ms=-1 delete.retention.ms=1", 0),
-            ("", "cleanup.policy= retention.ms=1", 0),
-        ] {
-            let found = losses(&config(before), &config(after));
-            assert_eq!(found.len(), expected, "from {before} to {after}: {found:?}");
-        }
     }
 }

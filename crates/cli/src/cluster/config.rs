@@ -5,7 +5,7 @@ use std::io::{Write, stdout};
 use anyhow::{Result, bail};
 use clap::Args;
 use quipu_client::{
-    Client,
+    Change, Client,
     operations::{ClusterConfigChange, ClusterSetting},
 };
 use quipu_model::RemoteConfig;
@@ -52,25 +52,19 @@ pub(super) async fn run(args: ConfigArgs) -> Result<()> {
     }
     let is_change = !change.set.is_empty() || !change.reset.is_empty();
     if is_change {
-        let shortened = operations.alter_config(&change).await?;
-        if !shortened.is_empty() {
-            eprintln!(
-                "the change shortens the retention of these topics, and deletes their older records:"
-            );
-            shortened.iter().for_each(|topic| eprintln!("  {topic}"));
-        }
+        operations.alter_config(&change).await?;
         if change.set.contains_key(BUCKET_URL) {
             warn_of_tiered_topics(&client).await?;
         }
-        if args.approve.dry_run {
+        change.validate_only = false;
+        let (planned, request) = (
+            Change::alter_cluster(change.clone()),
+            operations.alter_config(&change),
+        );
+        if !args.approve.guard(&client, planned, request).await? {
             eprintln!("the change is valid, and nothing was changed");
             return Ok(());
         }
-        if !shortened.is_empty() {
-            args.approve.ask("Change the settings?")?;
-        }
-        (change.confirm_deletion, change.validate_only) = (!shortened.is_empty(), false);
-        operations.alter_config(&change).await?;
     }
     let mut settings = operations.config().await?;
     settings.retain(|it| {

@@ -7,11 +7,11 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use quipu_client::Admin;
+use quipu_client::{Admin, Change};
 use tokio::time::{Instant, sleep};
 
 use super::{POLL_INTERVAL, can_stop};
-use crate::{connect::ConnectArgs, progress};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, progress};
 
 /// The time without progress after which the command gives up.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -25,17 +25,32 @@ pub(super) struct MaintenanceArgs {
     /// The id of the node
     node: u64,
     /// End the maintenance. The node then takes its leaderships back
-    #[arg(long)]
+    #[arg(long, conflicts_with = "dry_run")]
     end: bool,
+    #[command(flatten)]
+    approve: ApproveArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
 
 pub(super) async fn run(args: MaintenanceArgs) -> Result<()> {
     let (client, node) = (args.connect.connect().await?, args.node);
-    client.operations().set_maintenance(node, !args.end).await?;
+    let operations = client.operations();
     if args.end {
+        operations.set_maintenance(node, false).await?;
         return Ok(writeln!(stdout(), "node {node} is not in maintenance")?);
+    }
+    if !(args.approve.is_given() || args.approve.dry_run) {
+        // A node that has just returned needs a moment to catch up.
+        can_stop::wait_for(&client, node, PATIENCE).await?;
+    }
+    let request = operations.set_maintenance(node, true);
+    if !args
+        .approve
+        .guard(&client, Change::start_maintenance(node), request)
+        .await?
+    {
+        return Ok(());
     }
     let left = wait_for_transfers(&client.admin(), node).await?;
     ensure!(

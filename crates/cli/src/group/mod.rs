@@ -11,12 +11,17 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use quipu_client::{
-    Admin, Client, GroupDescription, GroupListing, GroupOffset, MemberDescription, Offset,
+    Admin, Change, Client, GroupDescription, GroupListing, GroupOffset, MemberDescription, Offset,
     OffsetSpec, PartitionEnd, monitor::StatisticsQuery,
 };
 use serde_json::{Value, json};
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table, units::format_seconds};
+use crate::{
+    confirm::{ConfirmArgs, PlanArgs},
+    connect::ConnectArgs,
+    table,
+    units::format_seconds,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct GroupArgs {
@@ -73,7 +78,7 @@ Examples:
         /// The group's name
         name: String,
         #[command(flatten)]
-        confirm: ConfirmArgs,
+        confirm: PlanArgs,
         #[command(flatten)]
         connect: ConnectArgs,
     },
@@ -129,10 +134,14 @@ pub(crate) async fn run(args: GroupArgs) -> Result<()> {
             confirm,
             connect,
         } => {
-            let admin = connect.connect().await?.admin();
-            confirm.ask(&format!("Delete group {name} and its offsets?"))?;
-            admin.delete_group(&name).await?;
-            writeln!(stdout(), "deleted group {name}")?;
+            let client = connect.connect().await?;
+            if confirm
+                .apply(&client, Change::delete_group(&name))
+                .await?
+                .is_some()
+            {
+                writeln!(stdout(), "deleted group {}", table::escape(&name))?;
+            }
             Ok(())
         }
     }
@@ -152,8 +161,9 @@ async fn delete_offsets(
         "group {group} has no offsets in topic {topic}: see `quipu group describe`"
     );
     let what = format!(
-        "{} offset(s) of group {group} in topic {topic}",
-        partitions.len()
+        "{} offset(s) of group {} in topic {topic}",
+        partitions.len(),
+        table::escape(group)
     );
     confirm.ask(&format!("Delete {what}?"))?;
     admin.delete_group_offsets(group, &partitions).await?;

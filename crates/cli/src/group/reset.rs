@@ -11,9 +11,13 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use clap::{ArgGroup, Args};
 use futures::future::join_all;
-use quipu_client::{Admin, Client, GroupOffset, StartOffset};
+use quipu_client::{Admin, Change, Client, ErrorReason, GroupOffset, StartOffset};
 
-use crate::{confirm::name_cluster, connect::ConnectArgs, dlq, table};
+use crate::{
+    confirm::{ConfirmArgs, lines},
+    connect::ConnectArgs,
+    dlq, table,
+};
 
 /// A lookup by time can wait for the bucket.
 const MAX_CONCURRENT_LOOKUPS: usize = 32;
@@ -63,6 +67,8 @@ pub(super) struct ResetArgs {
     /// Show the new offsets and change nothing
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    confirm: ConfirmArgs,
     #[command(flatten)]
     connect: ConnectArgs,
 }
@@ -154,9 +160,15 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
             args.name
         );
     }
-    if !args.dry_run {
-        name_cluster();
-        admin.alter_group_offsets(&args.name, &offsets).await?;
+    let change = Change::reset_offsets(&args.name, &offsets);
+    if args.dry_run {
+        match client.plans().prepare(&change).await {
+            // The figures help to decide whether to stop the group.
+            Err(error) if error.is(ErrorReason::GroupNotEmpty) => eprintln!("warning: {error}"),
+            plan => eprintln!("would {}", lines(&plan?)),
+        }
+    } else {
+        args.confirm.apply(&client, change).await?;
     }
     let row = |offset: &GroupOffset| {
         let previous = find(&stored, &offset.topic, offset.partition);

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use quipu_client::{Queue, QueueConfig};
+use quipu_client::{Change, Queue, QueueConfig, QueueName};
 
 use super::{Target, shared};
 use crate::{
@@ -40,6 +40,8 @@ pub(super) struct CreateArgs {
     options: QueueOptions,
     #[command(flatten)]
     existing: IfNotExists,
+    #[command(flatten)]
+    approve: crate::confirm::ApproveArgs,
 }
 
 #[derive(Debug, Args)]
@@ -114,6 +116,15 @@ pub(super) async fn run(args: CreateArgs) -> Result<()> {
         }
     }
     let others = shared::OtherQueues::changed_by(&client, (&topic, &group), &config).await;
+    let change = Change::alter_queue(QueueName { topic, group }, config.settings.clone());
+    if !args
+        .approve
+        .guard(&client, change, queue.create(config.clone()))
+        .await?
+    {
+        return Ok(());
+    }
+    // A confirmed plan has only the settings of the queue.
     queue.create(config.clone()).await?;
     others.warn();
     shared::warn_of_inherited(&queue, &config.settings).await;

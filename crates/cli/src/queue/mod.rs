@@ -13,10 +13,10 @@ use std::{
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use quipu_client::{Client, Queue};
+use quipu_client::{Applied, Change, Client, Queue, QueueName};
 
 pub(crate) use self::create::{OPTION_SETTINGS, QueueOptions};
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, table};
+use crate::{confirm::PlanArgs, connect::ConnectArgs, table};
 
 #[derive(Debug, Args)]
 pub(crate) struct QueueArgs {
@@ -60,7 +60,7 @@ enum QueueCommand {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        confirm: ConfirmArgs,
+        confirm: PlanArgs,
     },
     /// Delete a queue
     ///
@@ -71,7 +71,7 @@ enum QueueCommand {
         #[command(flatten)]
         target: Target,
         #[command(flatten)]
-        confirm: ConfirmArgs,
+        confirm: PlanArgs,
     },
 }
 
@@ -101,11 +101,16 @@ impl Target {
         Ok((client, queue))
     }
 
-    /// Opens the queue, and asks before its messages are discarded.
-    async fn confirm(&self, confirm: &ConfirmArgs, question: &str) -> Result<Queue> {
+    /// Makes a change that discards messages of the queue.
+    async fn apply(
+        &self,
+        confirm: &PlanArgs,
+        change: fn(QueueName) -> Change,
+    ) -> Result<Option<Applied>> {
         let (client, topic, group) = self.resolve().await?;
-        confirm.ask_about(&client, &topic, question).await?;
-        Ok(Queue::with_group(&client, &topic, &group))
+        confirm
+            .apply(&client, change(QueueName { topic, group }))
+            .await
     }
 
     async fn open(&self) -> Result<Queue> {
@@ -138,13 +143,21 @@ pub(crate) async fn run(args: QueueArgs) -> Result<()> {
         QueueCommand::Pending(args) => inspect::pending(args).await,
         QueueCommand::Claim(args) => receive::claim(args).await,
         QueueCommand::Purge { target, confirm } => {
-            let question = format!("Discard all messages of {target}?");
-            target.confirm(&confirm, &question).await?.purge().await?;
+            let Some(applied) = target.apply(&confirm, Change::purge_queue).await? else {
+                return Ok(());
+            };
+            // Scripts rely on the one line of the standard output.
+            eprintln!("discarded: {}", applied.records);
             Ok(writeln!(stdout(), "purged {target}")?)
         }
         QueueCommand::Delete { target, confirm } => {
-            let question = format!("Delete {target}?");
-            target.confirm(&confirm, &question).await?.delete().await?;
+            if target
+                .apply(&confirm, Change::delete_queue)
+                .await?
+                .is_none()
+            {
+                return Ok(());
+            }
             Ok(writeln!(stdout(), "deleted {target}")?)
         }
     }

@@ -6,14 +6,14 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use quipu_client::Client;
+use quipu_client::{Change, Client};
 use quipu_notation::Owners;
 
 use super::{Shared, list, print_warnings};
 use crate::{
-    confirm::{ConfirmArgs, name_cluster},
+    confirm::{ApproveArgs, lines, name_cluster},
     progress::{self, CatchUpBar},
     values::{parse_setting, to_map},
 };
@@ -47,10 +47,10 @@ pub(super) struct AlterArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     replication_factor: Option<u32>,
     /// Add replicas to each topic that has fewer than --replication-factor
-    #[arg(long, requires = "replication_factor", conflicts_with_all = ["name", "partitions", "config", "reset"])]
+    #[arg(long, requires = "replication_factor", conflicts_with_all = ["name", "partitions", "config", "reset", "dry_run"])]
     all: bool,
     #[command(flatten)]
-    confirm: ConfirmArgs,
+    approve: ApproveArgs,
     #[command(flatten)]
     shared: Shared,
 }
@@ -65,30 +65,54 @@ pub(super) async fn run(args: AlterArgs) -> Result<()> {
     let (client, name) = args.shared.connect.connect_to(name).await?;
     let (admin, owners) = (client.admin(), Owners::read(&client).await?);
     name_cluster();
-    let mut altered = None;
+    let has_settings = !args.config.is_empty() || !args.reset.is_empty();
+    ensure!(
+        has_settings || args.partitions.or(args.replication_factor).is_some(),
+        "nothing to change: use --config NAME=VALUE, --reset NAME, --partitions N or --replication-factor N"
+    );
     if let Some(factor) = args.replication_factor {
-        let partitions = admin.describe_topic(&name).await?.partitions;
-        if partitions
-            .iter()
-            .any(|it| it.replicas.len() > factor as usize)
-        {
-            let question =
-                format!("Keep only {factor} replica(s) of each partition of topic {name}?");
-            args.confirm.ask_about(&client, &name, &question).await?;
+        let change = Change::set_replication_factor(&name, factor);
+        let plan = client.plans().prepare(&change).await?;
+        if args.approve.dry_run {
+            writeln!(stdout(), "would {}", lines(&plan))?;
+        } else {
+            args.approve.named().ask_for(&plan)?;
+            client.plans().apply(&plan).await?;
+            replicate(&client, Some(&name), factor).await?;
         }
-        replicate(&client, Some(&name), factor).await?;
-        altered = admin.describe_topic(&name).await?.topic;
     }
-    if !args.config.is_empty() || !args.reset.is_empty() {
-        let altering = admin.alter_topic_config(&name, to_map(args.config), args.reset);
-        altered = Some(altering.await?);
+    let mut altered = None;
+    if has_settings {
+        let (set, reset) = (to_map(args.config), args.reset);
+        let change = Change::alter_topic(&name, set.clone(), reset.clone());
+        let request = async {
+            admin
+                .alter_topic_config(&name, set, reset)
+                .await
+                .map(|it| altered = Some(it))
+        };
+        args.approve.guard(&client, change, request).await?;
     }
     if let Some(partitions) = args.partitions {
-        altered = Some(admin.add_partitions(&name, partitions).await?);
+        altered = None;
+        let request = async {
+            admin
+                .add_partitions(&name, partitions)
+                .await
+                .map(|it| altered = Some(it))
+        };
+        (args
+            .approve
+            .guard(&client, Change::add_partitions(&name, partitions), request))
+        .await?;
     }
-    let altered = altered.context(
-        "nothing to change: use --config NAME=VALUE, --reset NAME, --partitions N or --replication-factor N",
-    )?;
+    if args.approve.dry_run {
+        return Ok(());
+    }
+    let altered = match altered {
+        Some(altered) => altered,
+        None => admin.describe_topic(&name).await?.topic.unwrap_or_default(),
+    };
     print_warnings(&client, &name, HashMap::new()).await;
     args.shared.print(&altered, &owners, "altered")
 }

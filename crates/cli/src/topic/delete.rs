@@ -4,17 +4,13 @@ use std::io::{Write, stdout};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use quipu_client::Client;
-use quipu_notation::{
-    Owners,
-    deletion::{Before, Deletion},
-};
+use quipu_client::{Change, Client, DeleteBefore, OffsetSpec};
+use quipu_notation::deletion::parse_before;
 
-use super::{figures, selection::Topics};
+use super::selection::Topics;
 use crate::{
-    confirm::{ConfirmArgs, SeenTopic},
+    confirm::{ConfirmArgs, lines},
     connect::ConnectArgs,
-    table,
 };
 
 #[derive(Debug, Args)]
@@ -31,8 +27,8 @@ pub(super) struct RecordsArgs {
     partition: Option<u32>,
     /// The first offset to keep, @TIME for the first record from then on, or latest to delete all
     /// records
-    #[arg(long, value_name = "OFFSET")]
-    before: Before,
+    #[arg(long, value_name = "OFFSET", value_parser = parse_before)]
+    before: DeleteBefore,
     #[command(flatten)]
     shared: Shared,
 }
@@ -68,31 +64,31 @@ pub(super) async fn records(args: RecordsArgs) -> Result<()> {
         connect,
     } = args.shared;
     let (client, name) = connect.connect_to(&args.name).await?;
+    let change = Change::delete_records(&name, args.partition, args.before);
+    let plan = client.plans().prepare(&change).await?;
+    if dry_run {
+        return Ok(writeln!(stdout(), "would {}", lines(&plan))?);
+    }
+    if args.partition.is_none() {
+        let context = || format!("this would {}", lines(&plan));
+        confirm.require_answer().with_context(context)?;
+    }
+    confirm.ask_for(&plan)?;
+    client.plans().apply(&plan).await?;
+    print_starts(&client, &name, args.partition).await
+}
+
+async fn print_starts(client: &Client, name: &str, only: Option<u32>) -> Result<()> {
     let admin = client.admin();
-    let deletion = Deletion::plan(&admin, &name, args.partition, args.before).await?;
-    let deletion = deletion
-        .context("an offset belongs to one partition: add --partition, or use @TIME or latest")?;
-    let question = match args.partition {
-        // The figures are left out, because a damaged partition may have none.
-        Some(it) if !dry_run => format!("Delete records of partition {it} of topic {name}?"),
-        _ => {
-            let (deleted, kept) = deletion.count(&admin, &name).await?;
-            if dry_run {
-                return Ok(writeln!(
-                    stdout(),
-                    "would delete {deleted} record(s) of topic {name}, and keep {kept}"
-                )?);
-            }
-            let effect = format!("{deleted} record(s) of topic {name}, and keep {kept}");
-            confirm
-                .require_answer()
-                .context(format!("this would delete {effect}"))?;
-            format!("Delete {effect}?")
-        }
-    };
-    confirm.ask_about(&client, &name, &question).await?;
-    for (partition, first) in deletion.0 {
-        let start = admin.delete_records(&name, partition, first).await?;
+    let all = admin.describe_topic(name).await?.partitions.into_iter();
+    for partition in all
+        .map(|it| it.partition)
+        .filter(|it| only.is_none_or(|only| only == *it))
+    {
+        let start = admin
+            .list_offset(name, partition, OffsetSpec::Earliest)
+            .await?
+            .offset;
         writeln!(
             stdout(),
             "partition {partition} of topic {name} starts at offset {start}"
@@ -103,68 +99,32 @@ pub(super) async fn records(args: RecordsArgs) -> Result<()> {
 
 pub(super) async fn topics(TopicsArgs { topics, shared }: TopicsArgs) -> Result<()> {
     let client = shared.connect.connect().await?;
-    let (owners, mut planned) = (Owners::read(&client).await?, Vec::new());
-    // A misspelled name fails here, before any topic is deleted.
-    for name in topics.resolve(&client).await? {
-        planned.push(preview(&shared.connect, &client, &owners, name).await?);
-    }
-    if let ([(topic, what, owner)], true, false) =
-        (&planned[..], topics.is_single(), shared.dry_run)
-    {
-        let question = format!("Delete {what}?{owner}");
+    let names = topics.resolve(&client).await?;
+    if let ([name], true, false) = (&names[..], topics.is_single(), shared.dry_run) {
         shared
             .confirm
-            .ask_about(&client, &topic.name, &question)
+            .apply(&client, Change::delete_topic(name))
             .await?;
-        return delete(&client, &topic.name).await;
+        return Ok(writeln!(stdout(), "deleted topic {name}")?);
     }
-    for (_, what, owner) in &planned {
-        writeln!(
-            stdout(),
-            "{} {what}.{owner}",
-            if shared.dry_run {
-                "would delete"
-            } else {
-                "to delete:"
-            }
-        )?;
+    // A misspelled name fails here, before any topic is deleted.
+    let mut plans = Vec::new();
+    for name in &names {
+        let change = shared.confirm.widened(Change::delete_topic(name));
+        plans.push(client.plans().prepare(&change).await?);
+    }
+    let prefix = if shared.dry_run { "would" } else { "to" };
+    for plan in &plans {
+        writeln!(stdout(), "{prefix} {}", lines(plan))?;
     }
     if shared.dry_run {
         return Ok(());
     }
     shared.confirm.require_answer()?;
-    shared
-        .confirm
-        .ask(&format!("Delete {} topic(s)?", planned.len()))?;
-    for (topic, ..) in &planned {
-        topic.check(&client).await?;
-        delete(&client, &topic.name).await?;
+    (shared.confirm).ask(&format!("Delete {} topic(s)?", plans.len()))?;
+    for (name, plan) in names.iter().zip(&plans) {
+        client.plans().apply(plan).await?;
+        writeln!(stdout(), "deleted topic {name}")?;
     }
     Ok(())
-}
-
-/// Returns the topic, its size in words, and a sentence about its owner.
-async fn preview(
-    connect: &ConnectArgs,
-    client: &Client,
-    owners: &Owners,
-    name: String,
-) -> Result<(SeenTopic, String, String)> {
-    let described = figures::describe(connect, client, &name).await?;
-    let (partitions, size) = (described.description.partitions.len(), described.size());
-    let owner = match owners.get(&name) {
-        Some(it) if it.has_messages && it.state != "deleted" => {
-            format!(" This deletes the {} too.", it.description)
-        }
-        Some(it) => format!(" Its owner: {}.", it.description),
-        None => String::new(),
-    };
-    let what = format!("topic {name} with {partitions} partition(s) and {size}");
-    let id = described.description.topic.unwrap_or_default().id;
-    Ok((SeenTopic { name, id }, what, table::escape(&owner)))
-}
-
-async fn delete(client: &Client, name: &str) -> Result<()> {
-    client.admin().delete_topic(name).await?;
-    Ok(writeln!(stdout(), "deleted topic {name}")?)
 }

@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, time::Duration};
 use anyhow::{Context, Result};
 use futures::future::join_all;
 use quipu_client::{Client, PartitionDescription, PartitionExtent, TopicDescription};
-use quipu_model::RemoteConfig;
 
 use crate::connect::ConnectArgs;
 
@@ -14,36 +13,13 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The beginning of the state of a partition whose leader has not answered.
 const UNKNOWN: &str = "the offsets and the size are unknown";
 
-pub(super) struct Described {
-    pub(super) description: TopicDescription,
-    have_leaders_responded: bool,
-}
-
-impl Described {
-    /// Names the size of the topic. Records that are not counted must not make it seem empty.
-    pub(super) fn size(&self) -> String {
-        let partitions = &self.description.partitions;
-        let bytes: u64 = partitions.iter().map(|it| it.size_bytes).sum();
-        let is_available = |it: &PartitionDescription| it.leader.is_some() && it.damage.is_empty();
-        let mut size = format!("{bytes} bytes of records");
-        if !(self.have_leaders_responded && partitions.iter().all(is_available)) {
-            size.push_str(", plus any in its unavailable partitions");
-        }
-        let topic = self.description.topic.as_ref();
-        if topic.is_some_and(|it| RemoteConfig::is_enabled(&it.config)) {
-            size.push_str(", plus any in the bucket");
-        }
-        size
-    }
-}
-
 /// Describes a topic. A broker waits only briefly for the leaders, so this asks them for the
 /// figures that it lacks.
 pub(super) async fn describe(
     connect: &ConnectArgs,
     client: &Client,
     name: &str,
-) -> Result<Described> {
+) -> Result<TopicDescription> {
     let mut description = client.admin().describe_topic(name).await?;
     let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for partition in &mut description.partitions {
@@ -56,7 +32,6 @@ pub(super) async fn describe(
     }
     let requests = by_leader.keys().map(|it| describe_at(connect, &it.1, name));
     let responses = join_all(requests).await;
-    let have_leaders_responded = responses.iter().all(Result::is_ok);
     for (((leader, _), partitions), response) in by_leader.into_iter().zip(responses) {
         match response {
             Ok(theirs) => partitions.into_iter().for_each(|it| fill(it, &theirs)),
@@ -68,10 +43,7 @@ pub(super) async fn describe(
             }
         }
     }
-    Ok(Described {
-        description,
-        have_leaders_responded,
-    })
+    Ok(description)
 }
 
 async fn describe_at(connect: &ConnectArgs, address: &str, name: &str) -> Result<TopicDescription> {
