@@ -115,7 +115,7 @@ test("one partition is reset, and a topic is emptied after its name is typed", a
   node.sh(await apply());
   assert.equal(node.sh("quipu consume logs --group reader --format raw"), "line\n".repeat(7));
   await review("/topics/logs/records", "Delete records", { "Up to": "latest" });
-  assert.match(await text(".figures"), /Records to delete\s+10\s+Records to keep\s+0/);
+  assert.match(await text(".notice"), /loses 10 record\(s\) .*, and keeps 0/);
   await page.getByLabel("to confirm").fill("logs");
   node.sh(`${await apply()} --dry-run`);
   assert.deepEqual(await stored("logs"), []);

@@ -2,20 +2,19 @@
 
 use std::collections::HashMap;
 
-use quipu_client::{NewTopic, Queue, QueueName, Schema, TimestampMs};
-use quipu_model::{batch::Record, shell_word as word, units::parse_setting_value};
-use quipu_notation::{
-    deletion::{Before, Deletion},
-    record_json::ParsedRecord,
+use quipu_client::{Applied, DeleteBefore, NewTopic, Plan, QueueName, Schema, TimestampMs};
+use quipu_model::{
+    ProducerId, batch::Record, partition_for_key, shell_word as word, units::parse_setting_value,
 };
+use quipu_notation::{deletion::parse_before, record_json::ParsedRecord};
 
 use crate::{
-    dead_letters::{self, LetterId},
+    dead_letters::{self, LetterId, Selection},
     error::{Error, Result},
     offsets,
     params::Params,
     record_form::NewRecord,
-    records,
+    records::{self, Decoding, Encoded, Fit, Part},
     visit::Visit,
 };
 
@@ -45,7 +44,7 @@ pub(crate) enum Change {
         partition: Option<u32>,
         /// As the visitor has typed it.
         before: String,
-        deletion: Deletion,
+        first_kept: DeleteBefore,
     },
     RegisterSchema {
         subject: String,
@@ -120,17 +119,12 @@ impl Change {
             }
             "delete-records" => {
                 let (topic, partition) = (topic?, form.parse("partition")?);
-                let before: Before = form.require("before")?;
-                let planned = Deletion::plan(&visit.admin(), &topic, partition, before).await?;
-                let advice =
-                    "an offset belongs to one partition: choose that, or use a time or latest";
-                let deletion = planned.ok_or_else(|| Error::invalid(advice))?;
-                let before = form.require("before")?;
+                let before: String = form.require("before")?;
                 Self::DeleteRecords {
                     topic,
                     partition,
+                    first_kept: parse_before(&before).map_err(Error::invalid)?,
                     before,
-                    deletion,
                 }
             }
             "register-schema" => {
@@ -179,27 +173,69 @@ impl Change {
         })
     }
 
-    /// The name that the visitor must type, if the change destroys data.
-    pub(crate) fn name_to_confirm(&self) -> Option<&str> {
+    /// The name that the visitor must type, if the plan of the change has a loss.
+    pub(crate) fn name_to_confirm(&self) -> Option<String> {
         match self {
-            Self::DeleteTopic { topic } | Self::DeleteRecords { topic, .. } => Some(topic),
-            Self::DeleteGroup { group } | Self::PurgeQueue(QueueName { group, .. }) => Some(group),
-            Self::Discard(queue, selection) if selection.is_empty() => Some(&queue.group),
+            Self::AlterTopic { topic, .. }
+            | Self::DeleteTopic { topic }
+            | Self::DeleteRecords { topic, .. } => Some(topic.clone()),
+            Self::DeleteGroup { group } | Self::PurgeQueue(QueueName { group, .. }) => {
+                Some(group.clone())
+            }
+            Self::Discard(queue, selection) if selection.is_empty() => Some(queue.group.clone()),
+            Self::Maintenance { node, .. } => Some(node.to_string()),
             _ => None,
         }
     }
 
-    /// The topic whose records the change can delete or skip.
-    pub(crate) fn topic_at_risk(&self) -> Option<&str> {
-        match self {
-            Self::AlterTopic { topic, .. }
-            | Self::DeleteTopic { topic }
-            | Self::DeleteRecords { topic, .. }
-            | Self::ResetOffsets { topic, .. }
-            | Self::PurgeQueue(QueueName { topic, .. })
-            | Self::Discard(QueueName { topic, .. }, _) => Some(topic),
-            _ => None,
-        }
+    /// Returns what the change loses, or `None` if its kind loses nothing. With
+    /// `takes_new_records`, a deletion also applies to a topic that is still written.
+    pub(crate) async fn plan(
+        &self,
+        visit: &Visit,
+        takes_new_records: bool,
+    ) -> Result<Option<Plan>> {
+        use quipu_client::Change as Losing;
+        let change = match self {
+            Self::AlterTopic { topic, name, value } => match value {
+                Some(value) => {
+                    Losing::alter_topic(topic, [(name.clone(), value.clone())].into(), Vec::new())
+                }
+                None => Losing::alter_topic(topic, HashMap::new(), vec![name.clone()]),
+            },
+            Self::DeleteTopic { topic } if takes_new_records => {
+                Losing::delete_topic(topic).with_new_records()
+            }
+            Self::DeleteTopic { topic } => Losing::delete_topic(topic),
+            Self::DeleteRecords {
+                topic,
+                partition,
+                first_kept,
+                ..
+            } => Losing::delete_records(topic, *partition, *first_kept),
+            Self::ResetOffsets {
+                group,
+                topic,
+                partition,
+                to,
+            } => {
+                let targets = offsets::resolve(visit, topic, *partition, to.parse()?).await?;
+                Losing::reset_offsets(group, &offsets::of(topic, &targets))
+            }
+            Self::DeleteGroup { group } => Losing::delete_group(group),
+            Self::PurgeQueue(queue) => Losing::purge_queue(queue.clone()),
+            Self::Maintenance {
+                node,
+                is_starting: true,
+            } => Losing::start_maintenance(*node),
+            Self::Redrive(queue, selection) | Self::Discard(queue, selection)
+                if selection.is_empty() =>
+            {
+                return dead_letters::plan(visit, queue).await.map(Some);
+            }
+            _ => return Ok(None),
+        };
+        Ok(Some(visit.client().plans().prepare(&change).await?))
     }
 
     /// The shell commands that make the same change.
@@ -289,34 +325,38 @@ impl Change {
         }
     }
 
-    /// Makes the change, and returns a sentence about the result.
-    pub(crate) async fn apply(&self, visit: &Visit) -> Result<String> {
+    /// Makes the change, and returns a sentence about the result. `form` has what its review has
+    /// added.
+    pub(crate) async fn apply(&self, visit: &Visit, form: &Params) -> Result<String> {
+        let plan: Option<Plan> = form.parse("plan")?;
         let (client, admin) = (visit.client(), visit.admin());
         match self {
             Self::CreateTopic(topic) => drop(admin.create_topic(topic.clone()).await?),
-            Self::AlterTopic { topic, name, value } => {
-                let (set, reset) = match value {
-                    Some(value) => ([(name.clone(), value.clone())].into(), Vec::new()),
-                    None => (HashMap::new(), vec![name.clone()]),
+            Self::AlterTopic { .. }
+            | Self::DeleteTopic { .. }
+            | Self::DeleteRecords { .. }
+            | Self::ResetOffsets { .. }
+            | Self::DeleteGroup { .. }
+            | Self::PurgeQueue(_)
+            | Self::Maintenance {
+                is_starting: true, ..
+            } => {
+                let Some(plan) = plan else {
+                    // A missing right is the better answer.
+                    self.plan(visit, false).await?;
+                    return Err(Error::invalid(
+                        "nothing was changed: review the change first",
+                    ));
                 };
-                admin.alter_topic_config(topic, set, reset).await?;
+                return Ok(self.result(client.plans().apply(&plan).await?));
             }
-            Self::DeleteTopic { topic } => admin.delete_topic(topic).await?,
             Self::TransferLeader {
                 topic,
                 partition,
                 to,
             } => admin.transfer_leader(topic, *partition, *to).await?,
-            Self::Produce { topic, new } => return store(visit, topic, new.record.clone()).await,
-            Self::DeleteRecords {
-                topic, deletion, ..
-            } => {
-                for (done, (partition, first)) in deletion.0.iter().enumerate() {
-                    match admin.delete_records(topic, *partition, *first).await {
-                        Err(error) if done > 0 => return Err(Error::from(error).indefinite()),
-                        deleted => deleted?,
-                    };
-                }
+            Self::Produce { topic, new } => {
+                return store(visit, topic, new.record.clone(), form).await;
             }
             Self::RegisterSchema { subject, schema } => {
                 let it = client.schemas().register(subject, schema).await?;
@@ -331,40 +371,32 @@ impl Change {
                 offset,
                 to,
             } => {
-                let record = records::record_at(visit, topic, *partition, *offset).await?;
-                if record.offset.get() != *offset {
-                    return Err(Error::not_found("the record no longer exists"));
-                }
-                return store(visit, to, copy(record)).await;
-            }
-            Self::ResetOffsets {
-                group,
-                topic,
-                partition,
-                to,
-            } => {
-                let targets = offsets::resolve(visit, topic, *partition, to.parse()?).await?;
-                offsets::commit(visit, group, topic, &targets).await?;
-            }
-            Self::DeleteGroup { group } => admin.delete_group(group).await?,
-            Self::PurgeQueue(queue) => {
-                Queue::with_group(client, &queue.topic, &queue.group)
-                    .purge()
-                    .await?
+                let record = copy_of(visit, topic, *partition, *offset, to).await?;
+                return store(visit, to, record, form).await;
             }
             Self::Redrive(queue, selection) => {
-                let summary = dead_letters::redrive(visit, queue, selection).await?;
-                return Ok(match summary.skipped {
-                    0 => format!("Sent back: {}.", summary.sent),
+                let selection = Selection::new(selection, plan)?;
+                let summary = dead_letters::redrive(visit, queue, &selection).await?;
+                let skipped = match summary.skipped {
+                    0 => String::new(),
                     skipped => format!(
-                        "Sent back: {}. Skipped: {skipped}, whose value is not in the dead-letter topic, or whose queue or topic was deleted since.",
-                        summary.sent
+                        " Skipped: {skipped}, whose value is not in the dead-letter topic, or whose queue or topic was deleted since."
                     ),
-                });
+                };
+                let earlier = earlier(
+                    selection
+                        .count()
+                        .saturating_sub(summary.sent + summary.skipped),
+                );
+                return Ok(format!("Sent back: {}.{skipped}{earlier}", summary.sent));
             }
             Self::Discard(queue, selection) => {
-                let count = dead_letters::discard(visit, queue, selection).await?;
-                return Ok(format!("Discarded: {count}."));
+                let selection = Selection::new(selection, plan)?;
+                let count = dead_letters::discard(visit, queue, &selection).await?;
+                return Ok(format!(
+                    "Discarded: {count}.{}",
+                    earlier(selection.count().saturating_sub(count))
+                ));
             }
             Self::AbortTransaction { id, started_at } => {
                 let current = client.transactions().describe(id).await?.started_at;
@@ -376,27 +408,78 @@ impl Change {
                 client.transactions().abort(id).await?;
             }
             Self::DrainNode(node) => admin.drain_node(*node).await?,
-            Self::Maintenance { node, is_starting } => {
-                client
-                    .operations()
-                    .set_maintenance(*node, *is_starting)
-                    .await?
+            Self::Maintenance { node, .. } => {
+                client.operations().set_maintenance(*node, false).await?
             }
         }
         Ok("The change is applied.".to_owned())
     }
+
+    fn result(&self, applied: Applied) -> String {
+        let verb = match self {
+            Self::DeleteTopic { .. } | Self::DeleteRecords { .. } => "Deleted",
+            Self::PurgeQueue(_) => "Discarded",
+            Self::ResetOffsets { .. } => "Skipped",
+            _ => return "The change is applied.".to_owned(),
+        };
+        format!(
+            "The change is applied. {verb}: {}.{}",
+            applied.records,
+            earlier(applied.earlier)
+        )
+    }
 }
 
-async fn store(visit: &Visit, topic: &str, record: ParsedRecord) -> Result<String> {
-    let stored = records::produce(visit, topic, &[record]).await?;
-    let places = stored.iter().map(|stored| match stored.offset {
-        Some(offset) => format!(
-            "Stored in partition {} at offset {offset}.",
-            stored.partition
-        ),
-        None => format!("Stored in partition {}.", stored.partition),
+fn earlier(count: u64) -> String {
+    match count {
+        0 => String::new(),
+        _ => format!(" Already done before this request, for example by a second click: {count}."),
+    }
+}
+
+/// Returns a copy of a record, unless the consumers of the target could not decode it.
+pub(crate) async fn copy_of(
+    visit: &Visit,
+    topic: &str,
+    partition: u32,
+    offset: u64,
+    to: &str,
+) -> Result<ParsedRecord> {
+    let record = records::record_at(visit, topic, partition, offset).await?;
+    if record.offset.get() != offset {
+        return Err(Error::not_found("the record no longer exists"));
+    }
+    if record.value.is_some()
+        && let Encoded::With(schema) = records::topic_schema(visit, to, Part::Value).await?
+        && let Fit::Plain = Decoding::new(visit, topic).apply(&mut record.clone()).await
+    {
+        return Err(Error::invalid(format_args!(
+            "nothing was stored: the value has no schema, but topic {to} expects one of the subject {}. Use \"Edit and send again\" to encode it",
+            schema.subject
+        )));
+    }
+    Ok(copy(record))
+}
+
+/// Stores the record of a form once, however often the form is sent. Its review has chosen a
+/// producer id, with which the partition recognizes a repetition.
+async fn store(visit: &Visit, topic: &str, parsed: ParsedRecord, form: &Params) -> Result<String> {
+    let id = match form.parse("producer")? {
+        Some(id) => ProducerId::new(id),
+        None => visit.client().new_producer_id().await?,
+    };
+    let count = visit.admin().describe_topic(topic).await?.partitions.len() as u32;
+    let partition = parsed.partition.unwrap_or_else(|| match &parsed.key {
+        Some(key) => partition_for_key(key, count),
+        None => (id.get().unsigned_abs() % u64::from(count.max(1))) as u32,
     });
-    Ok(places.collect())
+    let headers = records::borrow_headers(&parsed);
+    let producer = (visit.client()).sequenced_producer(topic, partition, id);
+    let record = records::borrow_record(topic, &parsed, &headers);
+    let offset = producer.send(0, &[record]).await?.unwrap_or_default();
+    Ok(format!(
+        "Stored in partition {partition} at offset {offset}."
+    ))
 }
 
 fn copy(record: Record) -> ParsedRecord {

@@ -3,8 +3,8 @@
 use std::num::NonZeroUsize;
 
 use quipu_client::{
-    DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, FailureMetadata, Offset, Queue,
-    QueueName, RedriveSummary, StoredRecord, dead_letter_topic,
+    DeadLetter, DeadLetterFilter, DeadLetterQueue, ErrorReason, FailureMetadata, Offset, Plan,
+    Queue, QueueName, RedriveSummary, StoredRecord, dead_letter_topic,
 };
 
 use crate::{
@@ -120,19 +120,70 @@ impl LetterId {
     }
 }
 
-/// Sends back the selected dead letters, or all if the selection is empty.
-///
+/// The dead letters of a redrive or a discard.
+pub(crate) enum Selection {
+    Letters(Vec<LetterId>),
+    /// All that the plan has seen.
+    Planned(Box<Plan>),
+    /// All that there are.
+    All,
+}
+
+impl Selection {
+    /// Returns the selection of a reviewed form.
+    pub(crate) fn new(letters: &[LetterId], plan: Option<Plan>) -> Result<Self> {
+        match plan {
+            _ if !letters.is_empty() => Ok(Self::Letters(letters.to_vec())),
+            Some(plan) => Ok(Self::Planned(Box::new(plan))),
+            None => Err(Error::invalid(
+                "nothing was changed: review the change first",
+            )),
+        }
+    }
+
+    /// Returns the number of letters that the visitor has seen.
+    pub(crate) fn count(&self) -> u64 {
+        match self {
+            Self::Letters(letters) => letters.len() as u64,
+            Self::Planned(plan) => plan.records().unwrap_or(0),
+            Self::All => 0,
+        }
+    }
+
+    async fn filters(
+        &self,
+        source: &DeadLetterQueue,
+        queue: &QueueName,
+    ) -> Result<Vec<DeadLetterFilter>> {
+        let single = |id: &LetterId| DeadLetterFilter {
+            partition: Some(id.partition),
+            from: Some(id.offset),
+            to: Some(id.offset.plus(1)),
+            ..filter(queue)
+        };
+        Ok(match self {
+            Self::Letters(letters) => letters.iter().map(single).collect(),
+            Self::Planned(plan) => source.planned(&filter(queue), plan).await?,
+            Self::All => vec![filter(queue)],
+        })
+    }
+}
+
+pub(crate) async fn plan(visit: &Visit, queue: &QueueName) -> Result<Plan> {
+    let _turn = visit.reader().await?;
+    let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
+    Ok(source.plan(&filter(queue)).await?)
+}
+
 /// The work continues if the visitor disconnects, because an interrupted redrive repeats records.
 pub(crate) async fn redrive(
     visit: &Visit,
     queue: &QueueName,
-    selection: &[LetterId],
+    selection: &Selection,
 ) -> Result<RedriveSummary> {
     let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
-    let filters = filters(queue, selection);
-    let console = visit.console.clone();
+    let filters = selection.filters(&source, queue).await?;
     let task = tokio::spawn(async move {
-        let _alone = console.redriving.lock().await;
         let mut sum = RedriveSummary::default();
         for filter in &filters {
             let summary = source.redrive(filter).await;
@@ -140,39 +191,42 @@ pub(crate) async fn redrive(
             sum.sent += summary.sent;
             sum.skipped += summary.skipped;
         }
-        Ok(sum)
+        match sum {
+            RedriveSummary {
+                sent: 0,
+                skipped: skipped @ 1..,
+            } => Err(Error::new(
+                http::StatusCode::CONFLICT,
+                format_args!(
+                    "none of {skipped} dead letter(s) can be sent back: their values are not in the dead-letter topic, or their queue or topic was deleted"
+                ),
+            )),
+            _ => Ok(sum),
+        }
     });
     task.await
         .map_err(|it| Error::unavailable(it).indefinite())?
 }
 
-/// Discards the selected dead letters, or all if the selection is empty. Returns their number.
+/// Returns the number of discarded letters. The work continues if the visitor disconnects, because
+/// the next request would have to wait for its turn.
 pub(crate) async fn discard(
     visit: &Visit,
     queue: &QueueName,
-    selection: &[LetterId],
+    selection: &Selection,
 ) -> Result<u64> {
     let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
-    let _alone = visit.console.redriving.lock().await;
-    let mut count = 0;
-    for filter in filters(queue, selection) {
-        let discarded = source.discard(&filter).await;
-        count += discarded.map_err(|error| Error::from(error).indefinite())?;
-    }
-    Ok(count)
-}
-
-fn filters(queue: &QueueName, selection: &[LetterId]) -> Vec<DeadLetterFilter> {
-    let single = |id: &LetterId| DeadLetterFilter {
-        partition: Some(id.partition),
-        from: Some(id.offset),
-        to: Some(id.offset.plus(1)),
-        ..filter(queue)
-    };
-    match selection {
-        [] => vec![filter(queue)],
-        _ => selection.iter().map(single).collect(),
-    }
+    let filters = selection.filters(&source, queue).await?;
+    let task = tokio::spawn(async move {
+        let mut count = 0;
+        for filter in &filters {
+            let discarded = source.discard(filter).await;
+            count += discarded.map_err(|error| Error::from(error).indefinite())?;
+        }
+        Ok(count)
+    });
+    task.await
+        .map_err(|it| Error::unavailable(it).indefinite())?
 }
 
 fn filter(queue: &QueueName) -> DeadLetterFilter {

@@ -14,6 +14,8 @@ pub(crate) struct Error {
     pub(crate) status: StatusCode,
     pub(crate) message: String,
     pub(crate) outcome: Outcome,
+    /// Whether the change needs the confirmation of a new plan.
+    pub(crate) needs_plan: bool,
 }
 
 impl Error {
@@ -22,6 +24,7 @@ impl Error {
             status,
             message: message.to_string(),
             outcome: Outcome::Definite,
+            needs_plan: false,
         }
     }
 
@@ -63,7 +66,9 @@ impl From<quipu_client::Error> for Error {
             ErrorKind::Broker(
                 UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransactionalId,
             ) => StatusCode::NOT_FOUND,
-            ErrorKind::Broker(TopicAlreadyExists | GroupNotEmpty) => StatusCode::CONFLICT,
+            ErrorKind::Broker(TopicAlreadyExists | GroupNotEmpty | ConfirmationRequired) => {
+                StatusCode::CONFLICT
+            }
             ErrorKind::Broker(BatchTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
             _ if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Broker(Internal | StorageFailed | PartitionDamaged) => {
@@ -74,6 +79,7 @@ impl From<quipu_client::Error> for Error {
         };
         Self {
             outcome: error.outcome(),
+            needs_plan: error.is(ConfirmationRequired),
             ..Self::new(status, error)
         }
     }

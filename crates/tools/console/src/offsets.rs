@@ -65,16 +65,10 @@ pub(crate) async fn compare(
     Ok(changes.collect())
 }
 
-/// Fails if the group has members.
-pub(crate) async fn commit(
-    visit: &Visit,
-    group: &str,
-    topic: &str,
-    targets: &Bookmark,
-) -> Result<()> {
+/// Returns the offsets that a group commits for these places.
+pub(crate) fn of(topic: &str, targets: &Bookmark) -> Vec<GroupOffset> {
     let offsets = targets.places.iter();
-    let offsets =
-        offsets.map(|(number, it)| GroupOffset::new(topic, *number, it.offset).at_cursor(*it));
-    let offsets: Vec<_> = offsets.collect();
-    Ok(visit.admin().alter_group_offsets(group, &offsets).await?)
+    offsets
+        .map(|(number, it)| GroupOffset::new(topic, *number, it.offset).at_cursor(*it))
+        .collect()
 }

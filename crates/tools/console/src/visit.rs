@@ -10,7 +10,7 @@ use quipu_client::{
 };
 use quipu_model::acl::Principal;
 use quipu_notation::Owners;
-use tokio::sync::{Mutex, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::{
     config::{ConsoleConfig, Mode},
@@ -28,8 +28,6 @@ pub(crate) struct Console {
     pub(crate) release: &'static str,
     connections: Connections,
     readers: Semaphore,
-    /// Two redrives at the same time would both send the same dead letters.
-    pub(crate) redriving: Mutex<()>,
 }
 
 impl Console {
@@ -39,7 +37,6 @@ impl Console {
             release,
             connections: Connections::default(),
             readers: Semaphore::new(MAX_READERS),
-            redriving: Mutex::default(),
         }
     }
 }

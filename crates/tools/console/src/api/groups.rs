@@ -2,14 +2,14 @@
 
 use axum::{extract::Path, response::Response};
 use bytes::Bytes;
-use quipu_client::QueueName;
+use quipu_client::{Change, ErrorReason, QueueName};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{parse_body, reply};
+use super::{parse_body, plans, reply};
 use crate::{
     blockers,
-    dead_letters::{self, LetterId},
+    dead_letters::{self, LetterId, Selection},
     error::{Error, Result},
     offsets,
     records::{Bookmark, Cursor},
@@ -67,7 +67,9 @@ pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<
 }
 
 pub(super) async fn delete(visit: Visit, Path(group): Path<String>) -> Result<Response> {
-    visit.params.accept_only(&[])?;
+    if let Some(plan) = plans::dry_run(&visit, &Change::delete_group(&group)).await? {
+        return Ok(plan);
+    }
     visit.admin().delete_group(&group).await?;
     reply(json!({}))
 }
@@ -100,11 +102,19 @@ pub(super) async fn set_offsets(
     }
     targets.identify(&visit.admin(), &topic).await?;
     targets.offsets().check(&visit.admin(), &topic).await?;
-    let plan = offsets::compare(&visit, &group, &topic, &targets).await?;
+    let moves = offsets::compare(&visit, &group, &topic, &targets).await?;
     if is_applied {
-        offsets::commit(&visit, &group, &topic, &targets).await?;
+        let offsets = offsets::of(&topic, &targets);
+        visit.admin().alter_group_offsets(&group, &offsets).await?;
+        return reply(json!({ "offsets": moves, "applied": true }));
     }
-    reply(json!({ "offsets": plan, "applied": is_applied }))
+    let change = Change::reset_offsets(&group, &offsets::of(&topic, &targets));
+    let plan = match visit.client().plans().prepare(&change).await {
+        // The offsets help to decide whether to stop the group.
+        Err(error) if error.is(ErrorReason::GroupNotEmpty) => Value::Null,
+        plan => plans::to_json(&plan?),
+    };
+    reply(json!({ "offsets": moves, "applied": false, "plan": plan }))
 }
 
 pub(super) async fn subscriptions(visit: Visit) -> Result<Response> {
@@ -136,8 +146,11 @@ pub(super) async fn redrive(
     visit: Visit,
     TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Result<Response> {
-    let selection = selection(&visit)?;
-    let summary = dead_letters::redrive(&visit, &QueueName { topic, group }, &selection).await?;
+    let (queue, selection) = (QueueName { topic, group }, selection(&visit)?);
+    if visit.params.flag("dry_run")? {
+        return letter_plan(&visit, &queue, &selection).await;
+    }
+    let summary = dead_letters::redrive(&visit, &queue, &selection).await?;
     reply(json!({ "sent": summary.sent, "skipped": summary.skipped }))
 }
 
@@ -145,19 +158,35 @@ pub(super) async fn discard(
     visit: Visit,
     TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Result<Response> {
-    let selection = selection(&visit)?;
-    let count = dead_letters::discard(&visit, &QueueName { topic, group }, &selection).await?;
+    let (queue, selection) = (QueueName { topic, group }, selection(&visit)?);
+    if visit.params.flag("dry_run")? {
+        return letter_plan(&visit, &queue, &selection).await;
+    }
+    let count = dead_letters::discard(&visit, &queue, &selection).await?;
     reply(json!({ "discarded": count }))
 }
 
-/// Returns nothing if all dead letters are selected.
-fn selection(visit: &Visit) -> Result<Vec<LetterId>> {
-    visit.params.accept_only(&["all", "letter"])?;
-    let selection = LetterId::parse_all(visit.params.all("letter"))?;
-    if selection.is_empty() != visit.params.flag("all")? {
-        return Err(Error::invalid(
+async fn letter_plan(visit: &Visit, queue: &QueueName, selection: &Selection) -> Result<Response> {
+    let Selection::All = selection else {
+        return Err(Error::invalid("dry_run needs all=true"));
+    };
+    reply(json!({ "plan": plans::to_json(&dead_letters::plan(visit, queue).await?) }))
+}
+
+fn selection(visit: &Visit) -> Result<Selection> {
+    let params = &visit.params;
+    params.accept_only(&["all", "letter", "plan", "dry_run"])?;
+    let letters = LetterId::parse_all(params.all("letter"))?;
+    match (
+        letters.is_empty(),
+        params.flag("all")?,
+        params.parse("plan")?,
+    ) {
+        (false, false, None) => Ok(Selection::Letters(letters)),
+        (true, true, None) => Ok(Selection::All),
+        (true, _, Some(plan)) => Ok(Selection::Planned(Box::new(plan))),
+        _ => Err(Error::invalid(
             "give either letter=PARTITION:OFFSET or all=true",
-        ));
+        )),
     }
-    Ok(selection)
 }

@@ -3,6 +3,7 @@
 mod cluster;
 mod groups;
 mod management;
+mod plans;
 mod records;
 mod topics;
 
@@ -56,6 +57,7 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             get(groups::describe).delete(groups::delete),
         )
         .route("/groups/{group}/offsets", post(groups::set_offsets))
+        .route("/plans", post(plans::apply))
         .route("/queues", get(groups::queues))
         .route("/subscriptions", get(groups::subscriptions))
         .route("/dead-letters/{topic}/{group}", get(groups::dead_letters))

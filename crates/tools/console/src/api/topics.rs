@@ -4,13 +4,13 @@ use std::collections::HashMap;
 
 use axum::response::Response;
 use bytes::Bytes;
-use quipu_client::{NewTopic, Topic};
+use quipu_client::{Change, NewTopic, Topic};
 use quipu_model::{IgnoredSetting, units::parse_setting_value};
 use quipu_notation::Owners;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{parse_body, reply};
+use super::{parse_body, plans, reply};
 use crate::{
     error::{Error, Result},
     topic_path::TopicPath,
@@ -69,18 +69,24 @@ pub(super) async fn alter(
     TopicPath(topic): TopicPath<String>,
     body: Bytes,
 ) -> Result<Response> {
-    visit.params.accept_only(&[])?;
     let mut config = parse_body::<Alter>(&body)?.config;
     let reset = config.extract_if(|_, value| value.is_null());
     let reset: Vec<_> = reset.map(|(name, _)| name).collect();
     let set = settings(config)?;
+    let change = Change::alter_topic(&topic, set.clone(), reset.clone());
+    if let Some(plan) = plans::dry_run(&visit, &change).await? {
+        return Ok(plan);
+    }
     let owners = visit.owners().await?;
-    let altered = visit.admin().alter_topic_config(&topic, set, reset).await?;
+    let altered = visit.admin().alter_topic_config(&topic, set, reset).await;
+    let altered = altered.map_err(plans::with_advice)?;
     reply(topic_json(&visit, &altered, &owners).await)
 }
 
 pub(super) async fn delete(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
-    visit.params.accept_only(&[])?;
+    if let Some(plan) = plans::dry_run(&visit, &Change::delete_topic(&topic)).await? {
+        return Ok(plan);
+    }
     visit.admin().delete_topic(&topic).await?;
     reply(json!({}))
 }

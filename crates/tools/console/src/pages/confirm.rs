@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use maud::{Markup, html};
-use quipu_client::Schema;
+use quipu_client::{Plan, Schema};
 
 use super::{
     format,
@@ -11,7 +11,7 @@ use super::{
     table::{number, table},
 };
 use crate::{
-    change::Change,
+    change::{Change, copy_of},
     error::{Error, Result},
     listing::PAGE_ROWS,
     offsets,
@@ -25,47 +25,83 @@ pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
     let form = Params::decode(&body);
     let change = Change::from_form(&visit, &form).await?;
     let (title, back) = describe(&change);
-    let command = html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) };
-    let topic_id = id_of_topic(&visit, &change).await;
-    let content = match (form.get("confirm"), change.name_to_confirm()) {
-        (None, name) => html! {
-            (preview(&visit, &change).await?)
-            (command)
-            (layout::change_form(&visit, &form.fields().collect::<Vec<_>>(), html! {
-                @if let Some(id) = &topic_id { input type="hidden" name="topic_id" value=(id); }
-                @if let Some(name) = name {
-                    label { span { "This cannot be undone. Type " b { (name) } " to confirm" } input name="confirm" required autocomplete="off"; }
-                    button.danger { "Apply" }
-                } @else {
-                    button.primary name="confirm" value="true" { "Apply" }
-                }
-                a.button href=(back) { "Cancel" }
-            }))
-        },
-        (Some(typed), Some(name)) if typed != name => {
-            return Err(Error::invalid(format_args!(
-                "nothing was changed: go back and type {name:?}"
-            )));
+    let content = match form.get("confirm") {
+        None => review(&visit, &change, &form, &back, false).await?,
+        Some(typed) => {
+            let plan: Option<Plan> = form.parse("plan")?;
+            if let Some(name) = name_to_type(&change, plan.as_ref()).filter(|it| it != typed) {
+                return Err(Error::invalid(format_args!(
+                    "nothing was changed: go back and type {name:?}"
+                )));
+            }
+            match change.apply(&visit, &form).await {
+                Err(error) if error.needs_plan => html! {
+                    p.notice.bad role="alert" { "Nothing was changed, because the change now loses more than its review has shown." }
+                    (review(&visit, &change, &form, &back, true).await?)
+                },
+                result => html! {
+                    p.notice.good role="status" { (result?) }
+                    (command(&change))
+                    p.controls { a #continue .button.primary href=(back) { "Continue" } }
+                },
+            }
         }
-        _ if form.get("topic_id").is_some() && form.get("topic_id") != topic_id.as_deref() => {
-            return Err(Error::not_found(
-                "nothing was changed: the topic was deleted or created again meanwhile, or cannot be read. Open its page again",
-            ));
-        }
-        (Some(_), _) => html! {
-            p.notice.good role="status" { (change.apply(&visit).await?) }
-            (command)
-            p.controls { a #continue .button.primary href=(back) { "Continue" } }
-        },
     };
     layout::page(&visit, "", &title, content)
 }
 
-/// Requests name a topic, so a confirmation would reach its successor too. A volatile queue has no
-/// topic.
-async fn id_of_topic(visit: &Visit, change: &Change) -> Option<String> {
-    let described = visit.admin().describe_topic(change.topic_at_risk()?).await;
-    Some(described.ok()?.topic?.id)
+fn command(change: &Change) -> Markup {
+    html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) }
+}
+
+fn name_to_type(change: &Change, plan: Option<&Plan>) -> Option<String> {
+    let has_loss = plan.is_some_and(|it| !it.losses().is_empty());
+    change.name_to_confirm().filter(|_| has_loss)
+}
+
+/// Shows the change, and the form that confirms it. The form carries the plan, so the confirmation
+/// does no more than was shown.
+async fn review(
+    visit: &Visit,
+    change: &Change,
+    form: &Params,
+    back: &str,
+    is_repeated: bool,
+) -> Result<Markup> {
+    let plan = change.plan(visit, is_repeated).await?;
+    let producer = match change {
+        Change::Produce { .. } | Change::CopyRecord { .. } => {
+            Some(visit.client().new_producer_id().await?)
+        }
+        _ => None,
+    };
+    let fields = form
+        .fields()
+        .filter(|it| !["plan", "producer", "confirm"].contains(&it.0));
+    Ok(html! {
+        @if let Some(plan) = plan.as_ref().filter(|_| !matches!(change, Change::Redrive(..))) { (losses(plan)) }
+        (preview(visit, change, plan.as_ref()).await?)
+        (command(change))
+        (layout::change_form(visit, &fields.collect::<Vec<_>>(), html! {
+            @if let Some(plan) = &plan { input type="hidden" name="plan" value=(plan.token()); }
+            @if let Some(id) = producer { input type="hidden" name="producer" value=(id); }
+            @if let Some(name) = name_to_type(change, plan.as_ref()) {
+                label { span { "This cannot be undone. Type " b { (name) } " to confirm" } input name="confirm" required autocomplete="off"; }
+                button.danger { "Apply" }
+            } @else {
+                button.primary name="confirm" value="true" { "Apply" }
+            }
+            a.button href=(back) { "Cancel" }
+        }))
+    })
+}
+
+fn losses(plan: &Plan) -> Markup {
+    html! {
+        @for detail in plan.details() { p { "This changes " (detail) "." } }
+        @for loss in plan.losses() { p.notice.bad { "Loss: " (loss) "." } }
+        @if plan.losses().is_empty() { p.notice { "At present, this change loses nothing." } }
+    }
 }
 
 /// Returns a title, and the address of the page that shows the effect.
@@ -146,30 +182,27 @@ fn describe(change: &Change) -> (String, String) {
     }
 }
 
-async fn preview(visit: &Visit, change: &Change) -> Result<Markup> {
+async fn preview(visit: &Visit, change: &Change, plan: Option<&Plan>) -> Result<Markup> {
     Ok(html! {
         @match change {
             Change::ResetOffsets { group, topic, partition, to } => (reset_preview(visit, group, (topic, *partition), to).await?),
             Change::Produce { new, .. } => (record_preview(new)),
             Change::RegisterSchema { subject, schema } => (schema_preview(visit, subject, schema).await?),
-            Change::DeleteRecords { topic, deletion, .. } => {
-                @let (deleted, kept) = deletion.count(&visit.admin(), topic).await?;
-                (layout::figures(&[("Records to delete", format::count(deleted)), ("Records to keep", format::count(kept))]))
-                p { "The position is looked up again when you apply the change." }
+            Change::CopyRecord { topic, partition, offset, to } => {
+                @let _ = copy_of(visit, topic, *partition, *offset, to).await?;
             }
             Change::AbortTransaction { started_at, .. } => p {
                 "The transaction has been open since " (format::time(*started_at)) ". Its records are discarded. "
                 "Most Kafka clients then fail, and their application must create a new producer."
             },
-            Change::Redrive(queue, _) => p {
-                "The messages are appended to " (queue.topic) " again. Other queues of the topic skip them, "
-                "but consumer groups read them."
-            },
+            Change::Redrive(..) => {
+                @if let Some(count) = plan.and_then(Plan::records) { (layout::figures(&[("Dead letters", format::count(count))])) }
+                p { "Only this queue gets the messages again. The other readers of the topic do not." }
+            }
             Change::DrainNode(_) => p {
                 "The node receives no replicas again. The command below also removes it from the cluster once it is empty."
             },
             Change::Discard(..) => p {
-                "The dead letters are no longer counted, listed or sent back. "
                 "The dead-letter topic keeps their records until its retention ends."
             },
             _ => {}
@@ -213,9 +246,6 @@ async fn reset_preview(
 ) -> Result<Markup> {
     let targets = offsets::resolve(visit, topic, partition, to.parse()?).await?;
     let changes = offsets::compare(visit, group, topic, &targets).await?;
-    let moves = || changes.iter().filter_map(|it| Some((it.from?, it.to)));
-    let repeated = moves().map(|(from, to)| from.saturating_sub(to)).sum();
-    let skipped = moves().map(|(from, to)| to.saturating_sub(from)).sum();
     let rows = html! {
         @for it in changes.iter().take(PAGE_ROWS) {
             tr {
@@ -226,8 +256,6 @@ async fn reset_preview(
         }
     };
     Ok(html! {
-        p { "The group must have no members. The new offsets are looked up again when you apply the change." }
-        (layout::figures(&[("Records read again", format::count(repeated)), ("Records skipped", format::count(skipped))]))
         (table("New offsets", &[number("Partition"), number("Current offset"), number("New offset")], rows))
     })
 }

@@ -21,23 +21,8 @@ pub(crate) async fn produce(
     };
     let mut deliveries = Vec::new();
     for parsed in records {
-        let headers = parsed.headers.iter();
-        let headers: Vec<_> = headers
-            .map(|(key, value)| (&**key, value.as_deref()))
-            .collect();
-        let mut record = Record::new(topic).headers(&headers);
-        if let Some(key) = &parsed.key {
-            record = record.key(key);
-        }
-        if let Some(value) = &parsed.value {
-            record = record.value(value);
-        }
-        if let Some(partition) = parsed.partition {
-            record = record.partition(partition);
-        }
-        if let Some(timestamp) = parsed.timestamp {
-            record = record.timestamp(timestamp);
-        }
+        let headers = borrow_headers(parsed);
+        let record = borrow_record(topic, parsed, &headers);
         match producer.enqueue(record).await {
             Ok(delivery) => deliveries.push(delivery),
             Err(error) if deliveries.is_empty() => return Err(error.into()),
@@ -49,4 +34,34 @@ pub(crate) async fn produce(
         stored.push(delivery.await.map_err(failed)?);
     }
     Ok(stored)
+}
+
+type Header<'a> = (&'a str, Option<&'a [u8]>);
+
+pub(crate) fn borrow_headers(parsed: &ParsedRecord) -> Vec<Header<'_>> {
+    let headers = parsed.headers.iter();
+    headers
+        .map(|(key, value)| (&**key, value.as_deref()))
+        .collect()
+}
+
+pub(crate) fn borrow_record<'a>(
+    topic: &'a str,
+    parsed: &'a ParsedRecord,
+    headers: &'a [Header<'a>],
+) -> Record<'a> {
+    let mut record = Record::new(topic).headers(headers);
+    if let Some(key) = &parsed.key {
+        record = record.key(key);
+    }
+    if let Some(value) = &parsed.value {
+        record = record.value(value);
+    }
+    if let Some(partition) = parsed.partition {
+        record = record.partition(partition);
+    }
+    if let Some(timestamp) = parsed.timestamp {
+        record = record.timestamp(timestamp);
+    }
+    record
 }
