@@ -25,6 +25,7 @@ mod offsets_in_database;
 mod operations;
 mod patient;
 mod patterns;
+mod plans;
 mod push;
 mod queue_commands;
 mod queue_failover;

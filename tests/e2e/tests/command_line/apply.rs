@@ -115,13 +115,16 @@ fn a_file_that_does_not_fit_the_cluster_changes_nothing() -> Result<()> {
 
 #[test]
 fn settings_that_lose_records_need_a_confirmation() -> Result<()> {
-    let (shell, _broker) = start()?;
+    let (shell, broker) = start()?;
     shell.ok("topic create t --config retention.ms=30d --config segment.ms=1h")?;
     shell.ok("queue create q")?;
+    for topic in ["t", "q"] {
+        broker.client_ok(&["produce", topic, "--key", "k"], b"a\n")?;
+    }
     for (table, expected) in [
         (
-            "[[topic]]\nname='t'\nconfig.retention.ms='7d'",
-            "shorter retention",
+            "[[topic]]\nname='t'\nconfig.retention.ms='50s'",
+            "retention deletes 1 record(s)",
         ),
         (
             "[[topic]]\nname='t'\nconfig.cleanup.policy='compact'",
@@ -142,7 +145,11 @@ fn settings_that_lose_records_need_a_confirmation() -> Result<()> {
         "f",
         "[[topic]]\nname='t'\npartitions=3\nconfig.retention.ms=-1",
     )?;
-    shell.prints("apply f", "plan: 0 to create, 2 to change, 0 to delete")?;
+    shell.refuses("apply f", "keys move to other partitions")?;
+    shell.prints(
+        "apply f --yes",
+        "plan: 0 to create, 2 to change, 0 to delete",
+    )?;
     shell.prints("topic describe t", "partitions 3")?;
     shell.prints("topic describe t", "segment.ms=3600000")
 }

@@ -47,9 +47,10 @@ fn records_are_deleted_by_time_only_after_a_confirmation() -> Result<()> {
         )
     };
     let left = || run(&broker, "consume t --partition 1 --format raw");
-    assert_eq!(
-        delete("@-7d --dry-run")?,
-        "would delete 4 record(s) of topic t, and keep 6\n"
+    let plan = delete("@-7d --dry-run")?;
+    assert!(
+        plan.contains("loses 4 record(s)") && plan.ends_with("and keeps 6\n"),
+        "{plan}"
     );
     for refused in ["@-7d", "latest", "2 --yes", "@2099-01-01 --yes"] {
         assert!(delete(refused).is_err(), "{refused}");

@@ -30,7 +30,7 @@ fn connect(address: &str) -> Result<TcpStream> {
     Ok(stream)
 }
 
-fn exchange(address: &str, request: &str) -> Result<String> {
+pub(crate) fn exchange(address: &str, request: &str) -> Result<String> {
     let (mut stream, mut response) = (connect(address)?, String::new());
     stream.write_all(request.as_bytes())?;
     stream.read_to_string(&mut response)?;
