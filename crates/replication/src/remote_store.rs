@@ -85,6 +85,8 @@ pub(crate) struct Uploads {
     pub(crate) is_paced: AtomicBool,
     /// Whether a reader returns to evicted records in no order.
     pub(crate) has_scattered_reads: AtomicBool,
+    /// The start of the first upload that has not reached its goal.
+    pub(crate) unfinished_since: Mutex<Option<Instant>>,
     pub(crate) swept_at: Mutex<Option<Instant>>,
     /// When this replica last looked for missing objects.
     pub(crate) checked_at: Mutex<Option<Instant>>,

@@ -15,7 +15,7 @@ use futures::{FutureExt, StreamExt};
 use object_store::{
     Error, GetOptions, ObjectStore, ObjectStoreExt, PutMode, PutPayload, path::Path,
 };
-use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts};
+use quipu_remote::{Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, Parts, Priority};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -130,11 +130,16 @@ impl Store {
         }
     }
 
-    async fn upload(&self, path: &str, payload: PutPayload) -> object_store::Result<()> {
+    async fn upload(
+        &self,
+        path: &str,
+        payload: PutPayload,
+        priority: Priority,
+    ) -> object_store::Result<()> {
         let is_large = payload.content_length() >= MIN_BACKGROUND_BYTES;
         let key = self.key(path)?;
         match self.uploader.as_ref().filter(|_| is_large) {
-            Some(uploader) => uploader.put(key, payload).await,
+            Some(uploader) => uploader.put(key, payload, priority).await,
             None => self.store.put(&key, payload).await.map(drop),
         }
     }
@@ -206,6 +211,15 @@ async fn unless_silent<T>(
 
 impl Bucket for Store {
     fn put<'a>(&'a self, path: &'a str, parts: Vec<Bytes>) -> BucketFuture<'a, ()> {
+        self.put_with(path, parts, Priority::Yielding)
+    }
+
+    fn put_with<'a>(
+        &'a self,
+        path: &'a str,
+        parts: Vec<Bytes>,
+        priority: Priority,
+    ) -> BucketFuture<'a, ()> {
         let payload = PutPayload::from_iter(parts);
         Box::pin(async move {
             let Some(transfer) = self.link.admit(payload.content_length()).await else {
@@ -215,7 +229,11 @@ impl Bucket for Store {
                 );
                 return Err(BucketError::new(BucketErrorKind::Unavailable, message));
             };
-            let writing = self.run(("write", path), transfer.limit, self.upload(path, payload));
+            let writing = self.run(
+                ("write", path),
+                transfer.limit,
+                self.upload(path, payload, priority),
+            );
             let written = writing.await;
             transfer.finish(written.is_ok());
             written

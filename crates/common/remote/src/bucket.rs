@@ -46,6 +46,16 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
         })
     }
 
+    /// Like [`Bucket::put`], with a priority. That of `put` is [`Priority::Yielding`].
+    fn put_with<'a>(
+        &'a self,
+        path: &'a str,
+        parts: Vec<Bytes>,
+        _: Priority,
+    ) -> BucketFuture<'a, ()> {
+        self.put(path, parts)
+    }
+
     fn copy<'a>(&'a self, from: &'a str, to: &'a str) -> BucketFuture<'a, ()>;
 
     /// Returns the names directly below a directory, which need not exist.
@@ -53,6 +63,15 @@ pub trait Bucket: fmt::Debug + Send + Sync + 'static {
 
     /// Deletes an object, if it exists.
     fn delete<'a>(&'a self, path: &'a str) -> BucketFuture<'a, ()>;
+}
+
+/// How a large upload shares the processor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// Producers and readers come first.
+    Yielding,
+    /// The upload is behind, and gets as much as any other thread.
+    Equal,
 }
 
 /// The names in a directory, in no particular order.

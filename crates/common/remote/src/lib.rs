@@ -16,7 +16,8 @@ mod object;
 mod parts;
 
 pub use bucket::{
-    Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES, Unfinished,
+    Bucket, BucketError, BucketErrorKind, BucketFuture, Listing, MAX_OBJECT_BYTES, Priority,
+    Unfinished,
 };
 pub use builder::{BuiltObject, ObjectBuilder};
 

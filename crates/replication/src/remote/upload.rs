@@ -8,8 +8,9 @@ use std::{
 
 use futures::{FutureExt, future::BoxFuture};
 use quipu_model::{Offset, Term};
-use quipu_remote::{BucketError, BucketErrorKind, BuiltObject, Change, RemoteLog};
+use quipu_remote::{BucketError, BucketErrorKind, BuiltObject, Change, Priority, RemoteLog};
 use quipu_storage::{ReadError, UploadStart};
+use tokio::time::Instant;
 
 use super::{Place, RemoteError};
 use crate::{
@@ -19,6 +20,9 @@ use crate::{
 
 /// An upload counts for this many mebibytes at least, which limits the number of requests.
 const MIN_UPLOAD_MIB: u64 = 16;
+/// An upload yields the processor for this time. A restore point waits for a minute, and a node
+/// whose cores are always busy needs a backup too.
+const MAX_YIELDING_TIME: Duration = Duration::from_secs(10);
 
 impl Partition {
     /// Returns an estimate of the stable bytes that are not in the bucket.
@@ -55,6 +59,8 @@ impl Partition {
             let (leading, place) = (self.leading_with_list()?, self.place()?);
             let mut goal = (self.start_offset(), self.last_stable_offset());
             let was_on = self.log().is_uploaded();
+            let unfinished_since = &self.inner().uploads().unfinished_since;
+            unfinished_since.lock().get_or_insert_with(Instant::now);
             loop {
                 let list = self.log().remote();
                 // A coordinator deletes records once later ones replace them. The list must then
@@ -64,6 +70,7 @@ impl Partition {
                 }
                 if list.end() >= goal.1 && self.replaceable_damage().is_none() {
                     draft.clear();
+                    *unfinished_since.lock() = None;
                     return Ok(list);
                 }
                 // A backlog can take hours, and an operator expects the setting to apply sooner.
@@ -209,8 +216,20 @@ impl Partition {
         let permits = Arc::clone(&self.inner().remote.upload_mib);
         let permit = permits.acquire_many_owned(mib).await;
         let (max_bytes, random) = (bucket.object_bytes(), rand::random());
+        let unfinished_since = *self.inner().uploads().unfinished_since.lock();
+        let priority = match unfinished_since.is_some_and(|it| it.elapsed() >= MAX_YIELDING_TIME) {
+            true => Priority::Equal,
+            false => Priority::Yielding,
+        };
         let building = self.blocking(move |log| {
-            log.build_object(range, max_bytes, term.leader_epoch(), random, aborts_open)
+            log.build_object(
+                range,
+                max_bytes,
+                term.leader_epoch(),
+                random,
+                aborts_open,
+                priority,
+            )
         });
         let built = building.await?;
         let BuiltObject {
@@ -221,7 +240,7 @@ impl Partition {
         let path = format!("{}/{}", place.directory, object.name());
         let sending = async move {
             let _permit = permit;
-            bucket.put(&path, parts).await
+            bucket.put_with(&path, parts, priority).await
         };
         // A restore point stops waiting after a minute, which must not waste the bytes under way.
         let (piece, sending) = (Piece { object, epochs }, sending.boxed().shared());

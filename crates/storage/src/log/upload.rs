@@ -6,7 +6,7 @@ use std::{
 };
 
 use quipu_model::{LeaderEpoch, Offset, TimestampMs};
-use quipu_remote::{BuiltObject, ObjectBuilder};
+use quipu_remote::{BuiltObject, ObjectBuilder, Priority};
 
 use super::{PartitionLog, ReadError, RewriteTurn, core::LogCore};
 
@@ -131,10 +131,12 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         random: u32,
         aborts_open: bool,
+        priority: Priority,
     ) -> Result<Option<BuiltObject>, ReadError> {
         let (mut builder, mut filled) = (ObjectBuilder::new(from, BLOCK_BYTES / 2), Ok(()));
         let mut fill = || filled = self.fill_object(&mut builder, stable, max_bytes, aborts_open);
-        match self.pending_upload_bytes(stable) < MIN_YIELDING_BYTES {
+        match priority == Priority::Equal || self.pending_upload_bytes(stable) < MIN_YIELDING_BYTES
+        {
             true => fill(),
             false => self.context.workers.run_at_low_priority(&mut fill),
         }

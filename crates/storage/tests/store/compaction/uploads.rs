@@ -28,9 +28,14 @@ fn next_upload(harness: &Harness) -> (Offset, Option<RewriteTurn>) {
 
 fn upload(harness: &mut Harness) {
     let range = (next_upload(harness).0, harness.log.state().end_offset);
-    let built = harness
-        .log
-        .build_object(range, OBJECT_BYTES, LeaderEpoch::new(1), 0, false);
+    let built = harness.log.build_object(
+        range,
+        OBJECT_BYTES,
+        LeaderEpoch::new(1),
+        0,
+        false,
+        quipu_remote::Priority::Yielding,
+    );
     let built = built.unwrap().unwrap();
     let change = Change::Uploaded {
         log_start: Offset::ZERO,
