@@ -2,18 +2,21 @@
 
 use std::path::Path;
 
-use quipu_model::{Position, batch::Marker};
+use quipu_model::{Offset, Position, RecordBatch, batch::Marker};
 
 use super::{DumpItem, batches, damaged, io_error};
 use crate::{
     OpenError,
-    io::{Disk, read_file},
+    io::{Disk, OpenMode, read_file},
     log::{
-        BatchReference, ENTRY_LEN, MarkerFile, PartitionState, ProducerTable, SUMMARY_FILE, Seal,
-        SummaryPart, decode_index_entry,
+        BatchReference, ENTRY_LEN, Extent, MarkerFile, PartitionState, ProducerTable, SUMMARY_FILE,
+        Seal, SummaryPart, decode_index_entry, next_valid_batch,
     },
     store::{CHANGES_FILE, RAFT_STATE_FILE, read_raft_state_at},
-    wal::{FileItem, RecordKind, SET_ASIDE_STEM, dump_file, read_set_aside},
+    wal::{
+        FRAME_HEADER_LEN, FileItem, RecordKind, SET_ASIDE_STEM, dump_file, dump_intact,
+        read_set_aside,
+    },
 };
 
 /// Visits the items of a file in a data directory: a segment (`.log`), its `.index`, `.seal`,
@@ -22,8 +25,8 @@ use crate::{
 /// written may appear incomplete.
 ///
 /// # Errors
-/// Returns an error if the file cannot be read, has another type, or is corrupt. The items before
-/// the corrupt position have been visited then.
+/// Returns an error if the file cannot be read, has another type, or is corrupt. All intact
+/// batches have been visited then, and the other items before the corrupt position.
 pub fn dump(
     disk: &dyn Disk,
     path: &Path,
@@ -39,30 +42,96 @@ pub fn dump(
         return summary(disk, path, visit);
     }
     if path.file_stem().is_some_and(|stem| stem == SET_ASIDE_STEM) {
-        return read_set_aside(disk, path, &mut |item| {
-            visit(wal_item(item));
+        let read = read_set_aside(disk, path, &mut |item| {
+            visit_wal_item(item, visit);
             Ok(())
         });
+        return past_damage(disk, path, read, visit);
     }
     match path.extension().and_then(|extension| extension.to_str()) {
-        Some("log") => batches(disk, path, None, |position, batch| {
-            let header = *batch.header();
-            visit(DumpItem::Batch { position, header });
-            if let Some(marker) = Marker::parse(&header, batch.bytes()) {
-                visit(DumpItem::Marker(marker));
-            }
-        }),
+        Some("log") => segment(disk, path, visit),
         Some("index") => index(disk, path, visit),
         Some("seal") => seal(disk, path, visit),
         Some("producers") => producers(disk, path, visit),
         Some("markers") => markers(disk, path, visit),
-        Some("wal") => dump_file(disk, path, &mut |item| visit(wal_item(item))),
+        Some("wal") => {
+            let read = dump_file(disk, path, &mut |item| visit_wal_item(item, visit));
+            past_damage(disk, path, read, visit)
+        }
         _ => {
             let detail = "only .log, .index, .seal, .producers, .markers and .wal files, \
                           unreplayed.N, summary and raft-state are supported";
             let error = std::io::Error::new(std::io::ErrorKind::InvalidInput, detail);
             Err(io_error(path, error))
         }
+    }
+}
+
+/// Goes on after each damage, and returns the first one.
+fn segment(disk: &dyn Disk, path: &Path, visit: &mut dyn FnMut(DumpItem)) -> Result<(), OpenError> {
+    let failed = |error| io_error(path, error);
+    let file = disk.open(path, OpenMode::Read).map_err(failed)?;
+    let extent = Extent {
+        bytes: file.len().map_err(failed)?,
+        next_offset: Offset::new(u64::MAX),
+    };
+    let (mut start, mut outcome) = (0, Ok(()));
+    loop {
+        let mut reached = start;
+        let read = batches(disk, path, start, None, |position, batch| {
+            reached = position.get() + batch.bytes().len() as u64;
+            visit_batch(position, batch, visit);
+        });
+        // A batch that does not continue the offsets can be intact.
+        let from = reached.max(start + 1);
+        let found = next_valid_batch(&*file, extent, from, Offset::ZERO).map_err(failed)?;
+        outcome = outcome.and(read);
+        let Some((next, _)) = found else {
+            return outcome;
+        };
+        outcome = outcome.and(Err(damaged(path, reached, "zeros replace a batch")));
+        let (position, end) = (Position::new(reached), Position::new(next));
+        visit(DumpItem::Damage { position, end });
+        start = next;
+    }
+}
+
+fn visit_batch(position: Position, batch: &RecordBatch, visit: &mut dyn FnMut(DumpItem)) {
+    let header = *batch.header();
+    visit(DumpItem::Batch { position, header });
+    if let Some(marker) = Marker::parse(&header, batch.bytes()) {
+        visit(DumpItem::Marker(marker));
+    }
+}
+
+/// Visits the intact records after the damage at which the read of a file has ended.
+fn past_damage(
+    disk: &dyn Disk,
+    path: &Path,
+    read: Result<(), OpenError>,
+    visit: &mut dyn FnMut(DumpItem),
+) -> Result<(), OpenError> {
+    if let Err(OpenError::Damaged { position, .. }) = &read {
+        dump_intact(disk, path, *position, &mut |item| {
+            visit_wal_item(item, visit)
+        })?;
+    }
+    read
+}
+
+fn visit_wal_item(item: FileItem, visit: &mut dyn FnMut(DumpItem)) {
+    let batch = match &item {
+        FileItem::Record(position, record) if record.kind == RecordKind::Batch => {
+            let payload = Position::new(position + FRAME_HEADER_LEN as u64);
+            RecordBatch::from_bytes(record.payload.clone())
+                .ok()
+                .zip(Some(payload))
+        }
+        _ => None,
+    };
+    visit(wal_item(item));
+    if let Some((batch, position)) = batch {
+        visit_batch(position, &batch, visit);
     }
 }
 

@@ -13,12 +13,19 @@ use crate::ProducerEntry;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DumpItem {
-    /// A batch in a segment.
+    /// A batch in a segment, or in the preceding record of the write-ahead log.
     Batch {
         /// The position of the batch.
         position: Position,
         /// The header of the batch.
         header: BatchHeader,
+    },
+    /// Bytes that cannot be read, and that intact ones follow.
+    Damage {
+        /// The position of the damage.
+        position: Position,
+        /// The position at which the dump continues.
+        end: Position,
     },
     /// The content of the preceding batch, if that is a transaction marker.
     Marker(Marker),
@@ -158,6 +165,9 @@ impl fmt::Display for DumpItem {
                 header.base_sequence,
                 header.crc,
             ),
+            Self::Damage { position, end } => {
+                write!(f, "position {position} damaged up to position {end}")
+            }
             Self::Index {
                 offset,
                 raft_index,

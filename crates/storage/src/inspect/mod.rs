@@ -37,12 +37,13 @@ fn damaged(path: &Path, position: u64, detail: impl Into<String>) -> OpenError {
     }
 }
 
-/// Visits the batches of a segment file and checks their checksums. Reads up to `end`, or up to the
-/// unused zeros at the end of the file if `end` is unknown. Each batch must start at the end offset
-/// of the one before it, or later if compaction may have written the file.
+/// Visits the batches of a segment file and checks their checksums. Reads from `start` up to `end`,
+/// or up to the unused zeros at the end of the file if `end` is unknown. Each batch must start at
+/// the end offset of the one before it, or later if compaction may have written the file.
 fn batches(
     disk: &dyn Disk,
     path: &Path,
+    start: u64,
     end: Option<u64>,
     mut visit: impl FnMut(Position, &RecordBatch),
 ) -> Result<(), OpenError> {
@@ -59,7 +60,7 @@ fn batches(
             format!("the file should have {end} bytes, but has {len}"),
         ));
     }
-    let (limit, mut position) = (end.unwrap_or(len), 0);
+    let (limit, mut position) = (end.unwrap_or(len), start);
     let has_gaps = may_have_gaps(path);
     let mut expected_offset: Option<Offset> = None;
     while position < limit {

@@ -266,7 +266,7 @@ impl VerifyReport {
             }
         }
         let (mut count, mut first, mut next) = (0, None, segment.base);
-        batches(disk, &path, Some(segment.bytes), |_, batch| {
+        batches(disk, &path, 0, Some(segment.bytes), |_, batch| {
             let header = batch.header();
             is_transactional |= header.is_transactional();
             first.get_or_insert(header.base_offset);

@@ -124,12 +124,16 @@ pub(super) fn find_by_batches(
     let mut corrupt_ranges = Vec::new();
     let (mut position, mut expected_offset) = (0, segment.base);
     let has_gaps = segment.may_have_gaps();
+    let extent = Extent {
+        bytes: segment.bytes,
+        next_offset: segment.next_offset,
+    };
     // The Raft index is unknown after a corrupt range or a gap, because the number of missing
     // entries is unknown.
     let counts = !has_gaps && raft.is_complete_from(segment.first.index);
     let mut index = counts.then_some(segment.first.index);
     while position < segment.bytes || expected_offset < segment.next_offset {
-        if let Some(header) = read_valid_batch(file, segment, position)?
+        if let Some(header) = read_valid_batch(file, extent, position)?
             && (header.base_offset == expected_offset
                 || (has_gaps && header.base_offset > expected_offset))
             && index.is_none_or(|index| is_of_term(&header, raft, index))
@@ -139,7 +143,8 @@ pub(super) fn find_by_batches(
             index = index.map(|index| raft.batch_index_from(index.next()));
             continue;
         }
-        let (end, next) = match next_valid_batch(file, segment, position, expected_offset)? {
+        let found = next_valid_batch(file, extent, position + 1, expected_offset.plus(1))?;
+        let (end, next) = match found {
             Some((end, header)) => (end, header.base_offset),
             None => (segment.bytes, segment.next_offset),
         };
@@ -157,13 +162,20 @@ fn is_of_term(header: &BatchHeader, raft: &RaftMetadata, index: RaftIndex) -> bo
     epoch.is_none_or(|epoch| epoch == header.leader_epoch)
 }
 
+/// The limits of the batches in a file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Extent {
+    pub(crate) bytes: u64,
+    pub(crate) next_offset: Offset,
+}
+
 /// Returns the header of the batch at a position, or `None` if there is no valid batch.
 fn read_valid_batch(
     file: &dyn DiskFile,
-    segment: &SegmentState,
+    extent: Extent,
     position: u64,
 ) -> io::Result<Option<BatchHeader>> {
-    let left = segment.bytes.saturating_sub(position);
+    let left = extent.bytes.saturating_sub(position);
     let mut header = [0; BatchHeader::LEN];
     if left < header.len() as u64 {
         return Ok(None);
@@ -172,7 +184,7 @@ fn read_valid_batch(
     let Ok(header) = BatchHeader::parse(&header) else {
         return Ok(None);
     };
-    if header.total_len() as u64 > left || header.next_offset() > segment.next_offset {
+    if header.total_len() as u64 > left || header.next_offset() > extent.next_offset {
         return Ok(None);
     }
     let bytes = match file.read_loaded(Position::new(position), header.total_len()) {
@@ -184,25 +196,26 @@ fn read_valid_batch(
         .map(|batch| *batch.header()))
 }
 
-/// Returns the first valid batch after a corrupt position.
-fn next_valid_batch(
+/// Returns the first valid batch from a position on that starts at `min_offset` or later.
+pub(crate) fn next_valid_batch(
     file: &dyn DiskFile,
-    segment: &SegmentState,
-    position: u64,
-    expected_offset: Offset,
+    extent: Extent,
+    mut from: u64,
+    min_offset: Offset,
 ) -> io::Result<Option<(u64, BatchHeader)>> {
     let mut window = vec![0; SEARCH_BYTES];
-    let mut from = position + 1;
-    while from + (BatchHeader::LEN as u64) <= segment.bytes {
-        let len = SEARCH_BYTES.min((segment.bytes - from) as usize);
+    while from + (BatchHeader::LEN as u64) <= extent.bytes {
+        let len = SEARCH_BYTES.min((extent.bytes - from) as usize);
         read_or_zeros(file, from, &mut window[..len])?;
         let starts = len + 1 - BatchHeader::LEN;
-        for at in 0..starts {
+        // Zeros follow the last batch of a file.
+        let used = window[..len].iter().rposition(|byte| *byte != 0);
+        for at in 0..starts.min(used.unwrap_or(0)) {
             let header = BatchHeader::parse(&window[at..len]);
             let likely = header.is_ok_and(|header| {
-                header.base_offset > expected_offset && header.next_offset() <= segment.next_offset
+                header.base_offset >= min_offset && header.next_offset() <= extent.next_offset
             });
-            if likely && let Some(header) = read_valid_batch(file, segment, from + at as u64)? {
+            if likely && let Some(header) = read_valid_batch(file, extent, from + at as u64)? {
                 return Ok(Some((from + at as u64, header)));
             }
         }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{
     Lsn, ReplayedRecord, WalFile,
-    format::{FILE_HEADER_LEN, FileHeader},
+    format::{ALIGNMENT, FILE_HEADER_LEN, FileHeader},
     reader::{inspect_tail, open_file},
     scan::FrameScanner,
 };
@@ -62,4 +62,39 @@ pub(crate) fn dump_file(
         expected_lsn = expected_lsn.next();
     }
     inspect_tail(&file, position, expected_lsn).map(drop)
+}
+
+/// Visits each record from `position` on that matches its checksum, whatever precedes it.
+///
+/// # Errors
+/// Returns an error if the file cannot be read.
+pub(crate) fn dump_intact(
+    disk: &dyn Disk,
+    path: &Path,
+    mut position: u64,
+    visit: &mut dyn FnMut(FileItem),
+) -> Result<(), OpenError> {
+    let (file, len, header) = open_file(disk, path, OpenMode::Read)?;
+    // The checksums cover the sequence number.
+    let FileHeader::Known { sequence, .. } = header else {
+        return Ok(());
+    };
+    let file = WalFile {
+        sequence,
+        path: path.to_owned(),
+        file,
+        len,
+    };
+    let mut scan = FrameScanner::new(&file);
+    while let Some(candidate) = scan.next_candidate(position)? {
+        position = candidate + ALIGNMENT as u64;
+        if let Some((header, payload)) = scan.frame(candidate)? {
+            position = candidate + header.frame_len();
+            visit(FileItem::Record(
+                candidate,
+                ReplayedRecord::new(&header, payload),
+            ));
+        }
+    }
+    Ok(())
 }

@@ -27,7 +27,7 @@ use super::{Lsn, RecordKind, WalRecord};
 
 pub(super) const FORMAT_VERSION: u32 = 1;
 pub(super) const FILE_HEADER_LEN: usize = 64;
-pub(super) const FRAME_HEADER_LEN: usize = 72;
+pub(crate) const FRAME_HEADER_LEN: usize = 72;
 pub(super) const ALIGNMENT: usize = 8;
 const FILE_MAGIC: &[u8; 8] = b"QUIPUWAL";
 const FRAME_MAGIC: u8 = 0xA5;

@@ -127,7 +127,7 @@ impl<'a> FrameScanner<'a> {
 
     /// Returns the next position from `position` on at which a frame can start. `position` must be
     /// a multiple of 8.
-    fn next_candidate(&mut self, mut position: u64) -> Result<Option<u64>, OpenError> {
+    pub(super) fn next_candidate(&mut self, mut position: u64) -> Result<Option<u64>, OpenError> {
         const WORD: u64 = ALIGNMENT as u64;
         loop {
             let chunk_end = self.chunk_start + self.chunk.len() as u64;

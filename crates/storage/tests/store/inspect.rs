@@ -67,11 +67,15 @@ fn dump_supports_every_file_type() {
 }
 
 #[test]
-fn dump_stops_at_corruption_and_reports_position() {
+fn dump_continues_after_corruption_and_reports_position() {
     let disk = filled();
     disk.flip_bit(file("log"), 1500, 1);
     let (items, outcome) = dump_items(&disk, &file("log"));
-    assert_eq!(items.len(), 1);
+    let bases = items.iter().map(|item| match item {
+        DumpItem::Batch { header, .. } => Some(header.base_offset.get()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(bases), [Some(0), None, Some(2), Some(3)]);
     let error = outcome.unwrap_err();
     assert!(
         matches!(

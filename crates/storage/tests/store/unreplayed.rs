@@ -117,6 +117,11 @@ fn neighbours_go_on_and_a_restored_file_brings_all_records_back() {
     };
     dump(disk, set_aside(1).as_ref(), &mut note).unwrap();
     assert_eq!(kinds, ["truncate", "batch", "batch"]);
+    let (torn, mut batches) = (disk.fork(1), 0);
+    torn.flip_bit(set_aside(1), 100, 1);
+    let mut count = |item| batches += usize::from(matches!(item, DumpItem::Batch { .. }));
+    dump(&torn, set_aside(1).as_ref(), &mut count).unwrap_err();
+    assert_eq!(batches, 2, "the batches follow a damaged record");
 
     restore(disk, &damaged.segment);
     let problems = verify(&(Arc::new(disk.clone()) as _)).unwrap().problems;
