@@ -113,6 +113,9 @@ pub enum RepairError {
         /// The last entry of this log.
         last: LogId,
     },
+    /// A salvage would lose other batches than its plan has named.
+    #[error("the damage differs from the plan, and nothing was changed: make a new plan")]
+    PlanChanged,
     /// The log of the other replica could not be copied.
     #[error(transparent)]
     LogTransfer(#[from] LogTransferError),

@@ -66,6 +66,7 @@ impl PartitionLog {
         inner.recent_entries.clear();
         inner.unopened_segments.clear();
         inner.unreplayed = None;
+        self.plan_erasure(&inner.core);
         inner.applied = (Some(manifest.last), membership);
         let record = self.record(
             RecordKind::Install,
@@ -199,7 +200,7 @@ fn installed_state(segment: ManifestSegment, generation: u32) -> SegmentState {
     }
 }
 
-fn encode_state(inner: &Inner, key: quipu_model::PartitionKey) -> Bytes {
+pub(super) fn encode_state(inner: &Inner, key: quipu_model::PartitionKey) -> Bytes {
     let mut payload = Vec::new();
     payload.put_u32_le(STATE_FORMAT);
     inner.partition_state(key).encode(&mut payload);

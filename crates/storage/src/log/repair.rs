@@ -8,6 +8,7 @@ use quipu_model::{LogId, Offset, Vote};
 use super::{
     LogTransfer, Manifest, PartitionLog, ReadBatches, ReadError, RepairError, SegmentRepair,
     damage::DAMAGE_MARKER_FILE,
+    raft_metadata::RaftMetadata,
     read::read_batches_with,
     recover::RecoveringLog,
     segment::Segment,
@@ -25,7 +26,7 @@ use crate::PartitionDamage;
 /// 3. Reopen the log.
 #[derive(Debug)]
 pub struct DamagedLog {
-    log: Arc<PartitionLog>,
+    pub(super) log: Arc<PartitionLog>,
     damage: Arc<PartitionDamage>,
 }
 
@@ -83,11 +84,30 @@ impl DamagedLog {
     /// segments. Another log must then [replace](Self::start_transfer) this one. Also returns an
     /// error if the disk fails or is full.
     pub fn examine(&self) -> Result<Vec<SegmentRepair>, RepairError> {
+        let (segments, raft) = self.suspect_segments()?;
+        let (disk, dir) = (
+            &self.log.context.disk,
+            self.log.inner.lock().core.dir.clone(),
+        );
+        let examined = segments
+            .into_iter()
+            .map(|segment| SegmentRepair::examine(disk, &dir, segment, &raft));
+        examined.filter_map(Result::transpose).collect()
+    }
+
+    pub(super) fn not_repairable(&self) -> RepairError {
+        RepairError::NotRepairable {
+            damage: Arc::clone(&self.damage),
+        }
+    }
+
+    /// Returns the segment that the damage names or else all, and the terms of their entries.
+    pub(super) fn suspect_segments(
+        &self,
+    ) -> Result<(Vec<SegmentState>, Arc<RaftMetadata>), RepairError> {
         let log = &self.log;
         if log.inner.lock().unreplayed.is_some() {
-            return Err(RepairError::NotRepairable {
-                damage: Arc::clone(&self.damage),
-            });
+            return Err(self.not_repairable());
         }
         let (dir, state, raft) = {
             let inner = log.inner.lock();
@@ -104,10 +124,7 @@ impl DamagedLog {
         if segments.is_empty() {
             segments = state.segments;
         }
-        let examined = segments
-            .into_iter()
-            .map(|segment| SegmentRepair::examine(&log.context.disk, &dir, segment, &raft));
-        examined.filter_map(Result::transpose).collect()
+        Ok((segments, raft))
     }
 
     /// Starts to copy the log of another replica, which then replaces this one. This is needed if

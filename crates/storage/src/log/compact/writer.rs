@@ -1,13 +1,17 @@
 //! The writer of a compacted segment.
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use quipu_model::RecordBatch;
 
 use crate::{
-    io::{Disk, OpenMode},
+    io::{Disk, OpenMode, read_file},
     log::{
-        PartitionLog,
+        PartitionLog, ProducerTable,
         active::{ActiveSegment, grow},
         index::UNKNOWN_RAFT_INDEX,
         segment::{EXTENSIONS, Segment},
@@ -17,7 +21,7 @@ use crate::{
 };
 
 /// A segment that is being written. Its file exists, but no log refers to it yet.
-pub(super) struct SegmentWriter {
+pub(in crate::log) struct SegmentWriter {
     active: ActiveSegment,
     path: PathBuf,
 }
@@ -26,12 +30,21 @@ impl SegmentWriter {
     /// Creates the file of a segment that starts at the same offset as `first`. Its name has a new
     /// generation, because a crash may have left files of earlier passes, which the next checkpoint
     /// removes.
-    pub(super) fn create(log: &PartitionLog, first: &Segment) -> io::Result<Self> {
+    pub(in crate::log) fn create(log: &PartitionLog, first: &Segment) -> io::Result<Self> {
         let dir = first.path.parent().unwrap_or(&first.path);
+        Self::create_in(log, dir, first.state())
+    }
+
+    /// Like [`Self::create`], for a segment that need not be open.
+    pub(in crate::log) fn create_in(
+        log: &PartitionLog,
+        dir: &Path,
+        first: SegmentState,
+    ) -> io::Result<Self> {
         let disk = &*log.context.disk;
         let state = SegmentState {
             generation: log.next_generation(&disk.list(dir)?),
-            ..first.state()
+            ..first
         };
         let path = state.path(dir, EXTENSIONS[0]);
         let file = disk.open(&path, OpenMode::CreateNew)?;
@@ -47,7 +60,11 @@ impl SegmentWriter {
     }
 
     /// Adds a batch. The next [`Self::write`] writes it.
-    pub(super) fn push(&mut self, batch: &RecordBatch, index_interval: u32) -> io::Result<()> {
+    pub(in crate::log) fn push(
+        &mut self,
+        batch: &RecordBatch,
+        index_interval: u32,
+    ) -> io::Result<()> {
         let active = &mut self.active;
         let needed = active.len() + batch.bytes().len() as u64;
         if needed > active.allocated {
@@ -59,7 +76,7 @@ impl SegmentWriter {
 
     /// Writes the added batches, and returns their size. Also starts their writeback, so that the
     /// final sync has little to do.
-    pub(super) fn write(&mut self) -> io::Result<u64> {
+    pub(in crate::log) fn write(&mut self) -> io::Result<u64> {
         let written = self.active.segment.write_and_release()?;
         if let Some((position, len)) = completed_units(&written, WRITEBACK_BYTES) {
             self.active.segment.file.start_writeback(position, len);
@@ -67,19 +84,23 @@ impl SegmentWriter {
         Ok(written.end - written.start)
     }
 
-    /// Makes the segment durable and seals it.
-    pub(super) fn finish(
-        self,
+    /// Makes the segment durable and seals it. It gets the producers of the segment at `last`,
+    /// which has the same end.
+    pub(in crate::log) fn finish(
+        mut self,
         disk: &dyn Disk,
-        producers: Option<&[u8]>,
+        last: &Path,
     ) -> io::Result<Arc<Segment>> {
+        self.write()?;
+        let producers = read_file(disk, &last.with_extension("producers")).ok();
+        let producers = producers.filter(|bytes| ProducerTable::decode(bytes).is_some());
         let segment = self.active.segment;
-        segment.seal(disk, producers)?;
+        segment.seal(disk, producers.as_deref())?;
         Ok(segment)
     }
 
     /// Returns the paths of all files that may exist for the segment.
-    pub(super) fn files(&self) -> Vec<PathBuf> {
+    pub(in crate::log) fn files(&self) -> Vec<PathBuf> {
         EXTENSIONS
             .map(|extension| self.path.with_extension(extension))
             .into()
