@@ -257,6 +257,9 @@ fn broker_config(
     if let Some(rate) = catch_up_rate {
         config.catch_up_rate = rate;
     }
+    if let Some(time) = settings.erasure_time()? {
+        config.store.erase_within = time;
+    }
     if let Some(rate) = compaction_rate {
         config.store.compaction_bytes_per_second = rate as u64;
     }

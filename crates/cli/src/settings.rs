@@ -136,6 +136,10 @@ pub(crate) struct NodeSettings {
     /// compaction [default: 32MiB]
     #[arg(long, env = "QUIPU_COMPACTION_RATE", value_name = "BYTES")]
     pub(crate) compaction_rate: Option<String>,
+    /// The time after the deletion of a record within which its bytes leave the files of this node
+    /// [default: 1h]
+    #[arg(long, env = "QUIPU_ERASE_WITHIN", value_name = "DURATION")]
+    pub(crate) erase_within: Option<String>,
     /// The bucket for backups and tiered storage, if the cluster has none yet: s3://BUCKET/PREFIX,
     /// gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or a directory
     #[arg(long, env = "QUIPU_BUCKET", value_name = "URL")]
@@ -182,6 +186,7 @@ impl NodeSettings {
             schema_listen: self.schema_listen.or(other.schema_listen),
             memory: self.memory.or(other.memory),
             catch_up_rate: self.catch_up_rate.or(other.catch_up_rate),
+            erase_within: self.erase_within.or(other.erase_within),
             compaction_rate: self.compaction_rate.or(other.compaction_rate),
             bucket: self.bucket.or(other.bucket),
             bucket_key_file: self.bucket_key_file.or(other.bucket_key_file),
@@ -333,6 +338,20 @@ impl NodeSettings {
         parsed
             .map_err(anyhow::Error::msg)
             .context("compaction_rate")
+    }
+
+    pub(crate) fn erasure_time(&self) -> Result<Option<std::time::Duration>> {
+        let parsed = self
+            .erase_within
+            .as_deref()
+            .map(quipu_model::units::parse_duration)
+            .transpose();
+        let time = parsed.map_err(anyhow::Error::msg).context("erase_within")?;
+        anyhow::ensure!(
+            time.is_none_or(|it| (10..=365 * 86_400).contains(&it.as_secs())),
+            "erase_within: use a time between 10s and 365d"
+        );
+        Ok(time)
     }
 
     pub(crate) fn catch_up_bytes(&self) -> Result<Option<NonZeroU64>> {

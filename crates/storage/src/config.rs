@@ -48,6 +48,8 @@ pub struct StoreConfig {
     /// partition has more new keys, several passes compact it. The passes of smaller partitions
     /// beside it take up to a third more.
     pub compaction_memory_bytes: usize,
+    /// The time after the deletion of a record within which its bytes leave all files.
+    pub erase_within: Duration,
 }
 
 impl StoreConfig {
@@ -77,6 +79,7 @@ impl Default for StoreConfig {
             scrub_bytes_per_second: 8 << 20,
             compaction_bytes_per_second: 32 << 20,
             compaction_memory_bytes: 56_000_000,
+            erase_within: Duration::from_secs(60 * 60),
         }
     }
 }

@@ -60,7 +60,9 @@ impl TrimRequests {
         }
         while self.sealed.has_changed(alarm) {
             let log = &replica.log;
-            if log.transfer_purge_point(keep_bytes).is_some() || log.upload_purge_point().is_some()
+            if log.transfer_purge_point(keep_bytes).is_some()
+                || log.upload_purge_point().is_some()
+                || log.erasure_purge_point().is_some()
             {
                 self.sealed.mark_changed();
                 return true;
@@ -182,10 +184,13 @@ async fn trim(inner: &Inner, raft: &Raft, before: Offset) -> Result<(), String> 
     }
 }
 
-/// Purges the entries that so many bytes or uploads follow that followers can copy segments.
+/// Purges the entries that so many bytes or uploads follow that followers can copy segments, and
+/// those of a segment whose deleted records are to be erased.
 async fn purge_old(inner: Opaque<Inner>, raft: Arc<Raft>, keep_bytes: u64) {
     let log = Arc::clone(&inner.replica.log);
-    let mut point = log.transfer_purge_point(keep_bytes);
+    let mut point = log
+        .transfer_purge_point(keep_bytes)
+        .max(log.erasure_purge_point());
     if let Some(last) = log.upload_purge_point() {
         // After a failed read, the next checkpoint tries again.
         let finding = blocking(&inner.replica.store, move || {

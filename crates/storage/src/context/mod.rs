@@ -1,5 +1,6 @@
 //! The state that all partitions of a store share.
 
+mod deletions;
 mod metrics;
 mod removed;
 mod workers;
@@ -27,6 +28,7 @@ use crate::{
 };
 
 pub(crate) use self::{
+    deletions::{DeletedHead, Deletions},
     metrics::StoreMetrics,
     removed::RemovedDir,
     workers::{CompactorHandle, Task},
@@ -41,6 +43,7 @@ pub(crate) struct Context {
     pub(crate) compacted: Mutex<BTreeSet<PartitionKey>>,
     /// The partitions whose passes fail: since when, by the monotonic clock, and the last cause.
     pub(crate) failing_compactions: Mutex<BTreeMap<PartitionKey, (Duration, String)>>,
+    pub(crate) deletions: Mutex<Deletions>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) wal: Wal,

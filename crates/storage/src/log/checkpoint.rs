@@ -109,9 +109,14 @@ impl PartitionLog {
             self.remove_obsolete(path, start);
         }
         let has_uploads = applied != captured.applied && self.upload_purge_point().is_some();
-        if (sealed_to != captured.sealed_to || has_uploads)
-            && let Some(SealedHook(callback)) = self.on_sealed.get()
-        {
+        if sealed_to != captured.sealed_to || has_uploads {
+            self.announce_purge_point();
+        }
+    }
+
+    /// Tells Raft that it may be able to purge more entries.
+    pub(super) fn announce_purge_point(&self) {
+        if let Some(SealedHook(callback)) = self.on_sealed.get() {
             callback();
         }
     }
@@ -158,8 +163,8 @@ impl PartitionLog {
     }
 
     /// Sets a function that is called after a checkpoint if more segments are sealed than
-    /// before, or if the entries of uploads can be purged. It runs on the thread of the checkpoint
-    /// and must not block.
+    /// before, or if the entries of uploads or of deleted records can be purged. It runs on a
+    /// thread of the store and must not block.
     pub fn on_sealed(&self, f: Box<dyn Fn() + Send + Sync>) {
         // Only the first function is kept.
         drop(self.on_sealed.set(SealedHook(f)));

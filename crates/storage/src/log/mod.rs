@@ -44,6 +44,7 @@ mod replace_segments;
 mod replay_reference;
 mod reservation;
 mod retention;
+mod salvage;
 mod scan;
 mod scrub;
 mod seal;
@@ -107,6 +108,7 @@ pub use self::{
     remote::Tiers,
     repair::DamagedLog,
     reservation::Reservation,
+    salvage::{LostRange, SalvagePlan},
     segment_repair::SegmentRepair,
     time_spans::TimeEnd,
     transfer::{LogTransfer, LogTransferError},
@@ -118,7 +120,8 @@ pub use self::{
 };
 pub(crate) use self::{
     checkpoint::CapturedPartition,
-    compact::{CompactionError, CompactionPass, CompactionPlan},
+    compact::{CompactionError, CompactionPass, CompactionPlan, HeadErasure, HeadStatus},
+    corrupt_ranges::{Extent, next_valid_batch},
     damage::read_damage_marker,
     index::{ENTRY_LEN, SparseIndex, decode as decode_index_entry},
     marker_index::MarkerFile,
@@ -153,6 +156,8 @@ pub struct PartitionLog {
     compaction_held_until: AtomicU64,
     /// Whether a [`RewriteTurn`] exists.
     is_turn_taken: AtomicBool,
+    /// Whether the erasure of deleted records waits for a purge.
+    is_erasure_due: AtomicBool,
 }
 
 /// The last entry that Raft has applied, and the current membership with the entry that set it.

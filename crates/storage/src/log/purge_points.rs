@@ -8,6 +8,13 @@ use super::{ControlKind, PartitionLog, core::LogCore, raft_metadata::MAX_SEGMENT
 const KEPT_UPLOADS: usize = 16;
 
 impl LogCore {
+    /// Returns the entry of the last batch before `end`, unless it is purged.
+    pub(super) fn last_unpurged_batch(&self, end: RaftIndex) -> Option<RaftIndex> {
+        let first = self.last_purged.map_or(0, |id| id.index.next().get());
+        let mut unpurged = (first..end.get()).rev().map(RaftIndex::new);
+        unpurged.find(|index| self.raft.control(*index).is_none())
+    }
+
     /// Returns the entry up to which a log with many uploads up to `applied` can be purged.
     pub(super) fn upload_purge_point(&self, applied: RaftIndex) -> Option<LogId> {
         let purged = self.last_purged.map_or(RaftIndex::default(), |id| id.index);
@@ -72,12 +79,8 @@ impl PartitionLog {
             Some(first) => (first.first_index, first.base),
             None => (core.next_index(), core.end_offset),
         };
-        let purged = core
-            .last_purged
-            .map_or(0, |purged| purged.index.next().get());
         // Control entries after that batch may not be committed yet.
-        let mut unpurged = (purged..next_index.get()).rev().map(RaftIndex::new);
-        let index = unpurged.find(|index| core.raft.control(*index).is_none())?;
+        let index = core.last_unpurged_batch(next_index)?;
         let term = core.raft.term_of(index)?;
         Some((LogId { term, index }, next_offset))
     }

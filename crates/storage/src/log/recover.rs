@@ -499,6 +499,7 @@ impl RecoveringLog {
             compacting: Mutex::default(),
             compaction_held_until: 0.into(),
             is_turn_taken: false.into(),
+            is_erasure_due: false.into(),
             files: Mutex::default(),
             first_unstable: inner.first_unstable().into(),
             inner: Mutex::new(inner),

@@ -134,6 +134,7 @@ impl PartitionLog {
         let membership = membership.filter(|(id, _)| emptied && id.index <= up_to.index);
         let removed = inner.core.purge(up_to, next_offset, membership.as_ref());
         if emptied {
+            self.plan_erasure(&inner.core);
             inner.removed_entries = RemovedEntries::MayBeReplayed;
         }
         inner
@@ -184,6 +185,7 @@ impl PartitionLog {
         let mut inner = self.inner.lock();
         inner.check_writable()?;
         let removed = inner.core.trim(before, (base, &known));
+        self.plan_erasure(&inner.core);
         let is_active_kept = inner.core.active_begins_below(inner.core.start_offset);
         let payload: &[u8] = if is_active_kept {
             &[TRIM_KEPT_ACTIVE]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use super::{
-    Partitions, Stored, cached_ranges::CachedRanges, checkpoint, scrub::Scrubber,
+    Partitions, Stored, cached_ranges::CachedRanges, checkpoint, eraser::Eraser, scrub::Scrubber,
     shared_checkpoints::SharedCheckpoints,
 };
 use crate::{
@@ -26,6 +26,7 @@ struct Housekeeper {
     stored: Stored,
     tasks: mpsc::Receiver<Task>,
     scrubber: Scrubber,
+    eraser: Eraser,
     cached: CachedRanges,
     /// The time of the next step of the scrub.
     next_scrub_at: Option<Duration>,
@@ -83,12 +84,14 @@ impl Worker for Housekeeper {
 }
 
 impl Housekeeper {
-    /// Runs a shared checkpoint or a step of the scrub, if its time has come.
+    /// Runs a shared checkpoint or a step of the eraser or the scrub, if its time has come.
     fn run_due(&mut self) -> Schedule {
         let now = self.context.clock.monotonic();
         let checkpoint = self.shared.delay(now);
         let scrub = self.next_scrub_at.map(|at| at.saturating_sub(now));
-        let Some(delay) = checkpoint.into_iter().chain(scrub).min() else {
+        let erasure = self.eraser.next_step_at(&self.context);
+        let erasure = erasure.map(|at| at.saturating_sub(now));
+        let Some(delay) = [checkpoint, erasure, scrub].into_iter().flatten().min() else {
             return Schedule::WhenWoken;
         };
         let is_checkpoint = checkpoint == Some(delay);
@@ -98,6 +101,8 @@ impl Housekeeper {
         }
         if is_checkpoint {
             self.checkpoint();
+        } else if erasure == Some(delay) {
+            self.eraser.step(&self.context, &self.partitions);
         } else {
             let delay = self.scrubber.step(&self.context, &self.partitions);
             self.next_scrub_at = self.context.clock.monotonic().checked_add(delay);
@@ -133,6 +138,7 @@ pub(super) fn start(
         stored: Arc::clone(stored),
         tasks,
         scrubber: Scrubber::default(),
+        eraser: Eraser::default(),
         cached: CachedRanges::default(),
         next_scrub_at: Some(context.clock.monotonic()),
         shared: SharedCheckpoints::default(),

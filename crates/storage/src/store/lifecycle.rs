@@ -121,6 +121,7 @@ impl Store {
         };
         log.remove(Box::new(done))?;
         self.context.wait_flushed(&flushed)?;
+        self.context.note_deletion(self.context.config.erase_within);
         // A later write of its tails would not find the files.
         self.context.wal.write_segments()?;
         // A checkpoint that captured the partition before its removal still uses the directory.

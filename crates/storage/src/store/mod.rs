@@ -6,6 +6,7 @@ mod cached_ranges;
 mod checkpoint;
 mod compactor;
 mod directories;
+mod eraser;
 mod file_jobs;
 mod format;
 mod housekeeper;

@@ -205,6 +205,7 @@ impl UnrecoveredStore {
             metrics: self.metrics.1,
             tasks: OnceLock::new(),
             compactor: OnceLock::new(),
+            deletions: Mutex::default(),
             compacted: Mutex::default(),
             failing_compactions: Mutex::default(),
             checkpoint_requested: AtomicBool::new(false),
@@ -217,6 +218,11 @@ impl UnrecoveredStore {
         });
         context.forget_removed(after);
         let logs = finish(recovering, &context, &self.progress)?;
+        // The last process can have stopped before it erased its deletions.
+        if after > Lsn::default() || replayed.records > 0 {
+            context.note_deletion(context.config.erase_within);
+        }
+        logs.values().for_each(|log| log.resume_erasure());
         let is_empty = |dir: &&PathBuf| context.disk.list(dir).is_ok_and(|names| names.is_empty());
         let unused = found.unused_topics.iter().filter(is_empty);
         unused.for_each(|dir| context.remove_dir_now(dir));

@@ -7,6 +7,7 @@
 
 mod active_file;
 mod bandwidth;
+mod clearing;
 mod dump;
 mod format;
 mod long_catch_up;
@@ -20,11 +21,14 @@ mod segment_writer;
 mod set_aside;
 mod shared;
 mod slow_syncs;
+mod stale_files;
 mod tails;
 mod writeback;
 mod writer;
 
-pub(crate) use dump::{FileItem, dump_file};
+pub(crate) use clearing::Clearing;
+pub(crate) use dump::{FileItem, dump_file, dump_intact};
+pub(crate) use format::FRAME_HEADER_LEN;
 pub(crate) use metrics::WalMetrics;
 pub(crate) use reader::{ReplayedRecord, ReplayedWal, UnrecoveredWal};
 pub(crate) use reference::{Reference, ReferencedFile};
@@ -145,6 +149,18 @@ pub(crate) struct WalRecord {
 }
 
 impl WalRecord {
+    fn mark() -> Self {
+        Self {
+            key: PartitionKey::default(),
+            kind: RecordKind::Mark,
+            log_id: LogId::default(),
+            base_offset: Offset::ZERO,
+            payload: [Bytes::new(), Bytes::new()],
+            reference: None,
+            tail: None,
+        }
+    }
+
     fn chosen_reference(&self) -> Option<&Reference> {
         self.reference.as_ref().filter(|it| it.is_chosen)
     }

@@ -6,7 +6,9 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 use quipu_model::Position;
 
 use super::{
-    DIRECTORY, WalConfig, WalFile, file_path,
+    DIRECTORY, WalConfig, WalFile,
+    clearing::Piece,
+    file_path,
     format::encode_file_header,
     shared::{Shared, State},
 };
@@ -24,6 +26,7 @@ enum Step {
     Create(u64),
     /// Write every block of a new file that is only allocated.
     Fill(WalFile),
+    Clear(Piece),
     Schedule(Schedule),
 }
 
@@ -49,6 +52,10 @@ impl Worker for Preallocator {
             Step::Fill(file) => {
                 let result = fill_with_zeros(shared, &file).map(|()| None);
                 (file.path, result)
+            }
+            Step::Clear(piece) => {
+                let result = piece.clear(shared).map(|()| None);
+                (piece.file.path, result)
             }
         };
         match result {
@@ -78,12 +85,15 @@ fn next_step(shared: &Shared, timed_out: bool) -> Step {
             return Step::Remove(file);
         }
         let sequence = state.allocate_sequence();
+        state.stale.note_recycled(file.sequence, sequence);
         return Step::Recycle(file, sequence);
     }
     if let Some(file) = state.unfilled.take() {
         return Step::Fill(file);
     }
-    if !state.preallocated.is_empty() {
+    if let Some(piece) = state.next_stale_piece() {
+        Step::Clear(piece)
+    } else if !state.preallocated.is_empty() {
         Step::Schedule(Schedule::WhenWoken)
     } else if state.disk_full.is_none() || timed_out {
         Step::Create(state.allocate_sequence())

@@ -17,6 +17,7 @@ use super::{
     Completion, DIRECTORY, Lsn, Reference, Submitted, WalConfig, WalFile, WalRecord,
     format::{FILE_HEADER_LEN, FRAME_HEADER_LEN, frame_len, payload_len},
     metrics::WalMetrics,
+    stale_files::StaleFiles,
     tails::{FileError, Tails},
 };
 use crate::{
@@ -127,6 +128,7 @@ pub(super) struct State {
     pub(super) filling: Option<u64>,
     /// Files whose records are no longer needed.
     pub(super) retired: Vec<WalFile>,
+    pub(super) stale: StaleFiles,
     pub(super) next_sequence: u64,
     /// The error of the last attempt to preallocate a file. Cleared when an attempt succeeds.
     pub(super) disk_full: Option<String>,

@@ -8,11 +8,8 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use quipu_model::{LogId, Offset, PartitionKey};
-
 use super::{
-    DIRECTORY, Lsn, RecordKind, WalRecord,
+    DIRECTORY, Lsn, WalRecord,
     active_file::ActiveFile,
     bandwidth::Bandwidth,
     format::FRAME_HEADER_LEN,
@@ -138,9 +135,11 @@ impl Writer {
             .active
             .as_ref()
             .is_some_and(|active| active.position == 0);
+        let leaves = state.stale.must_leave_active && !state.preallocated.is_empty();
+        let usable = if leaves { 0 } else { room };
         for item in state.queue.range(..most) {
             let more = item.frame_len();
-            let fits = bytes + more <= room || (fresh && bytes == 0);
+            let fits = bytes + more <= usable || (fresh && bytes == 0);
             if !fits {
                 break;
             }
@@ -240,17 +239,8 @@ impl Writer {
     }
 
     fn mark(&mut self, lsn: Lsn) {
-        let mark = WalRecord {
-            key: PartitionKey::default(),
-            kind: RecordKind::Mark,
-            log_id: LogId::default(),
-            base_offset: Offset::ZERO,
-            payload: [Bytes::new(), Bytes::new()],
-            reference: None,
-            tail: None,
-        };
         // A failure stops the log, and no caller waits for a mark.
-        if self.write(&[(lsn, &mark)]).is_ok() {
+        if self.write(&[(lsn, &WalRecord::mark())]).is_ok() {
             self.marked = true;
             let mut state = self.shared.state.lock();
             state.backlog.add(lsn, FRAME_HEADER_LEN as u64);
@@ -284,6 +274,7 @@ impl Writer {
             return Schedule::WhenWoken;
         };
         state.writer_needs_file = false;
+        state.stale.must_leave_active = false;
         let previous = self.active.take();
         let active = self.active.insert(ActiveFile::new(file.clone(), previous));
         state.active_room = active.room();

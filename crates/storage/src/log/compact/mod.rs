@@ -19,6 +19,7 @@
 //! Raft entries.
 
 mod filter;
+mod head;
 mod markers;
 mod offset_map;
 mod pass;
@@ -28,9 +29,10 @@ mod reader;
 mod turn;
 mod writer;
 
-pub(super) use self::progress::PROGRESS_FILE;
 pub use self::turn::RewriteTurn;
 pub(crate) use self::{
+    head::{HeadErasure, HeadStatus},
     pass::{CompactionError, CompactionPass},
     plan::CompactionPlan,
 };
+pub(super) use self::{progress::PROGRESS_FILE, writer::SegmentWriter};

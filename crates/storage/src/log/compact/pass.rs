@@ -1,6 +1,6 @@
 //! The compaction of a partition, in steps.
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
 use quipu_model::{Decision, Offset, RecordBatch};
 
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     PartitionDamage, ReadError, StorageFailure,
-    io::{is_disk_full, read_file},
+    io::is_disk_full,
     log::{
         PartitionLog, ProducerTable, marker_index::MAX_INDEXED_MARKERS,
         producer_snapshots::load_producer_snapshot, producers::needs_marker,
@@ -24,6 +24,10 @@ use crate::{
         transactions::MarkerLookup,
     },
 };
+
+/// A short `max.compaction.lag.ms` also hurries the removed records out of the write-ahead log.
+/// That rewrites the files of all partitions, so it has a limit.
+const MIN_ERASURE_TIME: Duration = Duration::from_secs(60);
 
 /// The reason why a pass ended early. Segments that it has replaced stay replaced, and the next
 /// pass continues after them.
@@ -434,10 +438,8 @@ impl CompactionPass {
             return self.note_finished(first, is_last);
         };
         let (disk, files) = (&*self.log.context.disk, writer.files());
-        let producers = read_file(disk, &last.path.with_extension("producers")).ok();
-        let producers = producers.filter(|bytes| ProducerTable::decode(bytes).is_some());
         let finished = writer
-            .finish(disk, producers.as_deref())
+            .finish(disk, &last.path)
             .map_err(|error| write_failed(&self.log, error))
             .and_then(|segment| {
                 assert_eq!(
@@ -452,6 +454,8 @@ impl CompactionPass {
                     .map(|()| segment)
             });
         let segment = finished.inspect_err(|_| self.log.context.remove_files_now(&files))?;
+        let limit = Duration::from_millis(self.plan.config.max_compaction_lag_ms);
+        self.log.context.note_deletion(limit.max(MIN_ERASURE_TIME));
         // The replaced files stay until a checkpoint.
         self.log.context.share_checkpoint(Box::new(drop));
         self.note_finished(&segment, is_last)
@@ -554,7 +558,7 @@ fn aborted_batches(
     Ok(aborted)
 }
 
-fn write_failed(log: &PartitionLog, error: io::Error) -> CompactionError {
+pub(super) fn write_failed(log: &PartitionLog, error: io::Error) -> CompactionError {
     if is_disk_full(&error) {
         return CompactionError::DiskFull(error);
     }

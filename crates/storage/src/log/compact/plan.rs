@@ -152,7 +152,7 @@ impl PartitionLog {
 
 impl LogCore {
     /// Returns a closed segment, and the last Raft index before the next segment.
-    fn closed_with_last_index(&self, at: usize) -> Option<(&ClosedSegment, RaftIndex)> {
+    pub(super) fn closed_with_last_index(&self, at: usize) -> Option<(&ClosedSegment, RaftIndex)> {
         let closed = self.closed.get(at)?;
         let next = match self.closed.get(at + 1) {
             Some(next) => Some(&next.segment),
