@@ -20,7 +20,7 @@ use quipu_model::TimestampMs;
 pub(crate) use self::restore::{
     RestoreClusterArgs, RestoreTopicArgs, restore_cluster, restore_topic,
 };
-use crate::{connect::ConnectArgs, files, progress};
+use crate::{connect::ConnectArgs, files, progress, table};
 
 /// Exceeds the longest wait of a node for a slow owner.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(300);
@@ -75,8 +75,11 @@ async fn save(connect: &ConnectArgs) -> Result<()> {
     progress::show("")?;
     let point = point?;
     writeln!(stdout(), "took the restore point of {}", time_of(&point))?;
-    for note in operations.bucket().await.unwrap_or_default().notes {
-        eprintln!("note: {note}");
+    let status = operations.bucket().await.unwrap_or_default();
+    for (kind, lines) in [("note", status.notes), ("warning", status.problems)] {
+        for line in lines {
+            eprintln!("{kind}: {}", table::escape(&line));
+        }
     }
     let behind = point.partitions_behind;
     ensure!(

@@ -64,8 +64,8 @@ pub(crate) struct RestoreTopicArgs {
 
 #[derive(Debug, Args)]
 struct Shared {
-    /// Use the newest restore point up to this time, such as 2026-12-01T10:00:00Z or -2h [default:
-    /// the newest one]
+    /// Use the newest restore point up to this time, such as 2026-12-01T10:00:00Z or -2h. For a
+    /// cluster, only its exact time selects an incomplete point [default: now]
     #[arg(long, value_name = "TIME", value_parser = parse_at, allow_hyphen_values = true)]
     at: Option<TimestampMs>,
     #[command(flatten)]

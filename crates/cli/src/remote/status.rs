@@ -100,13 +100,6 @@ fn print(status: &BucketStatus, lists_points: bool) -> Result<()> {
             status.restoring_partitions
         )?;
     }
-    if let Some(newest) = status.points.last().filter(|it| it.partitions_behind > 0) {
-        writeln!(
-            out,
-            "note: the newest restore point has only older records of {} partition(s)",
-            newest.partitions_behind
-        )?;
-    }
     for (kind, lines) in [("note", &status.notes), ("problem", &status.problems)] {
         lines
             .iter()

@@ -17,7 +17,8 @@ Examples:
 pub(super) struct VerifyArgs {
     /// Check only this topic, and no restore points
     topic: Option<String>,
-    /// Download the objects completely and check all records, instead of only the footers
+    /// Download the objects completely and check all records, instead of only the footers. That
+    /// includes the objects that only restore points need
     #[arg(long)]
     all_bytes: bool,
     #[command(flatten)]
@@ -81,7 +82,8 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
             next = verified.next_offset;
         }
     }
-    let are_points_whole = args.topic.is_some() || verify_points(&operations).await?;
+    let are_points_whole =
+        args.topic.is_some() || verify_points(&operations, args.all_bytes).await?;
     ensure!(
         problems == 0,
         "{problems} of {objects} object(s) are missing or corrupt"
@@ -90,30 +92,30 @@ pub(super) async fn run(args: VerifyArgs) -> Result<()> {
         are_points_whole,
         "the partitions have their objects, but restore points need objects that are missing or corrupt: put them back, or run `quipu remote save` and let these points expire"
     );
-    if args.all_bytes && args.topic.is_none() {
-        eprintln!(
-            "note: the objects that only restore points need exist, but were not read: restore a test cluster to check them"
-        );
-    }
     let checked = if args.all_bytes {
         "are intact"
     } else {
         "are in the bucket"
     };
+    let of_points = match args.all_bytes && args.topic.is_none() {
+        true => ", and so are those of the restore points",
+        false => "",
+    };
     Ok(writeln!(
         stdout(),
-        "all {objects} object(s) with {} {checked}",
+        "all {objects} object(s) with {} {checked}{of_points}",
         format_bytes(bytes as f64)
     )?)
 }
 
 /// Prints the problems of the restore points. Returns whether there are none.
-async fn verify_points(operations: &Operations) -> Result<bool> {
+async fn verify_points(operations: &Operations, all_bytes: bool) -> Result<bool> {
     let (mut next, mut are_whole) = (Some(0), true);
     while let Some(from_offset) = next {
         progress::show("checking the restore points")?;
         let request = VerifyBucketRequest {
             from_offset,
+            all_bytes,
             ..VerifyBucketRequest::default()
         };
         let verified = operations.verify_bucket(&request).await;

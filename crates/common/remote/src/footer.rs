@@ -51,6 +51,18 @@ fields!(Block: next, position, bytes, crc, max_timestamp, aborted);
 fields!(Footer: base, blocks);
 
 impl Footer {
+    /// Reads an object completely, and checks each block.
+    pub async fn verify(
+        bucket: &dyn Bucket,
+        path: &str,
+        object: &Object,
+    ) -> Result<(), BucketError> {
+        for block in &Self::read(bucket, path, object).await?.blocks {
+            block.read(bucket, path).await?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         let body = encode(self);
         [&body[..], &crc32fast::hash(&body).to_le_bytes()]

@@ -235,6 +235,14 @@ impl RemoteLog {
         }
     }
 
+    /// Returns this list with objects whose retention counts from `time` at the earliest.
+    pub fn aged_from(mut self, time: TimestampMs) -> Self {
+        for object in &mut self.objects {
+            object.aged_from = object.aged_from.max(time);
+        }
+        self
+    }
+
     /// Applies the committed entry at `index`, unless the list includes it.
     pub fn apply(&mut self, index: RaftIndex, change: Change) {
         if index <= self.index || change == Change::BARRIER {

@@ -245,9 +245,8 @@ pub(super) async fn check(
     object: &Object,
     reads_all: bool,
 ) -> Result<(), BucketError> {
-    let footer = Footer::read(&*place.bucket, path, object).await?;
-    for block in footer.blocks.iter().filter(|_| reads_all) {
-        block.read(&*place.bucket, path).await?;
+    match reads_all {
+        true => Footer::verify(&*place.bucket, path, object).await,
+        false => Footer::read(&*place.bucket, path, object).await.map(drop),
     }
-    Ok(())
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::read_whole;
 
 /// The time after which a check of all points reports its progress.
-const STEP: Duration = Duration::from_secs(2);
+pub(super) const STEP: Duration = Duration::from_secs(2);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_LINES: usize = 10;
 
@@ -42,6 +42,18 @@ pub(super) async fn verify_points(
         };
         found.extend(shortened(lines).into_iter().map(|line| (*name, line)));
     }
+    Ok(VerifyBucketResponse {
+        problems: describe_remaining(bucket, found).await?,
+        next_offset,
+        ..VerifyBucketResponse::default()
+    })
+}
+
+/// Returns a line for each finding, unless its point has expired.
+pub(super) async fn describe_remaining(
+    bucket: &dyn Bucket,
+    mut found: Vec<(PointName, String)>,
+) -> Result<Vec<String>, BucketError> {
     // A point goes before its objects, so one that has just expired is not in this listing.
     if !found.is_empty() {
         let remaining = list_points(bucket).await?;
@@ -51,11 +63,7 @@ pub(super) async fn verify_points(
         let time = name.time.to_rfc3339().unwrap_or_default();
         format!("the restore point of {time}: {line}")
     });
-    Ok(VerifyBucketResponse {
-        problems: problems.collect(),
-        next_offset,
-        ..VerifyBucketResponse::default()
-    })
+    Ok(problems.collect())
 }
 
 /// Returns the notes for the plan of a restore of these topics.

@@ -69,7 +69,9 @@ impl Tiering {
                 tracing::warn!(%error, "a recovery leaves out records");
                 RemoteLog::starting_at(Offset::new(refill.end))
             }
-            (list, _) => list?,
+            (list, Some(_)) => list?,
+            // Records are also restored because retention has deleted them.
+            (list, None) => list?.aged_from(source.time),
         };
         let offsets = |batch: RecordBatch| {
             rewrite_offsets(&batch, source.mask, source.time).map_err(|it| it.to_string())

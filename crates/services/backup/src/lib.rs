@@ -6,7 +6,9 @@
 //! recovery fills partitions too (`refill`).
 #![forbid(unsafe_code)]
 
+mod all_bytes;
 mod audit;
+mod choice;
 mod claim;
 mod connection;
 mod cut;
@@ -77,6 +79,8 @@ pub struct Tiering {
     failures: Mutex<BTreeMap<Work, (Instant, String)>>,
     /// The partitions whose upload took too long for a restore point. It goes on without the point.
     overdue: Mutex<BTreeSet<PartitionKey>>,
+    /// The time since which this node has owed a restore point as the controller.
+    point_due_since: Mutex<Option<Instant>>,
     /// The restore point from which partitions are filled. They share one download.
     source: tokio::sync::Mutex<Option<(PointName, Arc<RestorePoint>)>>,
 }
@@ -115,6 +119,7 @@ impl Tiering {
             connection: Mutex::default(),
             failures: Mutex::default(),
             overdue: Mutex::default(),
+            point_due_since: Mutex::default(),
             source: tokio::sync::Mutex::default(),
         }
     }

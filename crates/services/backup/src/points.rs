@@ -15,7 +15,7 @@ use quipu_proto::{
 };
 use quipu_remote::{Bucket, BucketError};
 use quipu_storage::io::Clock as _;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 use super::{
@@ -47,6 +47,7 @@ impl Tiering {
             let image = self.node.metadata.image();
             if !self.is_controller() || !self.may_write() || is_restoring_cluster(&image) {
                 self.note_result(Work::Point, Ok(()));
+                *self.point_due_since.lock() = None;
                 continue;
             }
             let interval = image.cluster_config.bucket.point_interval;
@@ -61,8 +62,10 @@ impl Tiering {
             if newest.is_some_and(|it| {
                 self.node.now().get().abs_diff(it.time.get()) < interval.as_millis() as u64
             }) {
+                *self.point_due_since.lock() = None;
                 continue;
             }
+            self.point_due_since.lock().get_or_insert_with(Instant::now);
             let taken = self.take_point_and_clean_up().await;
             let has_failed = taken.is_err();
             self.note_result(Work::Point, taken.map_err(|it| it.message));
@@ -197,6 +200,7 @@ impl Tiering {
         }
         name.write(&*bucket, &point).await.map_err(broker_error)?;
         self.connection.lock().points.push(name);
+        *self.point_due_since.lock() = None;
         Ok((name, point))
     }
 

@@ -25,7 +25,10 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Tiering, Work, audit::verify_points, broker_error, claim::Proof, refused, topic_id};
+use super::{
+    Tiering, Work, all_bytes::read_points, audit::verify_points, broker_error, claim::Proof,
+    refused, topic_id,
+};
 
 /// After this time, a restore point takes the records that are uploaded so far.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -101,7 +104,7 @@ impl Tiering {
         let fingerprint = self.key.as_ref().map(SecretsKey::fingerprint);
         NodeTiers {
             partitions,
-            problems: self.problems(),
+            problems: self.own_problems(),
             key_fingerprint: Some(fingerprint.unwrap_or_default().into()),
         }
     }
@@ -315,9 +318,11 @@ impl Tiering {
     ) -> Result<VerifyBucketResponse, BrokerError> {
         let bucket = self.bucket()?;
         if request.topic.is_empty() {
-            return verify_points(&*bucket, request.from_offset)
-                .await
-                .map_err(broker_error);
+            let verified = match request.all_bytes {
+                true => read_points(&*bucket, request.from_offset).await,
+                false => verify_points(&*bucket, request.from_offset).await,
+            };
+            return verified.map_err(broker_error);
         }
         let key = self.node.partition_key(&request.topic, request.partition)?;
         self.node.try_on_leader(key, Verify(self, request)).await

@@ -25,6 +25,7 @@ use super::{
     LiveOwner, Tiering,
     audit::lacking_notes,
     broker_error,
+    choice::{Choice, choose_point},
     claim::Proof,
     losses::recoverable_topics,
     read_whole, refused,
@@ -236,10 +237,10 @@ impl Tiering {
             )));
         }
         let points = points_until(bucket, at).await?;
-        let name = points[points.len() - 1];
+        let Choice { name, note } = choose_point(&points, at)?;
         let point = read_point(bucket, &name).await?;
         let mut plan = Plan::new(name, self.node.now());
-        plan.response.notes.extend(skipping_note(&points));
+        plan.response.notes.extend(note);
         let mut has_deliveries = false;
         for topic in &point.topics {
             let name = TopicName::new(&topic.name)?;
@@ -428,19 +429,6 @@ fn ledger_of<'a>(topic: &TopicPoint, point: &'a RestorePoint) -> Option<&'a Topi
     });
     let mut topics = point.topics.iter();
     topics.find(|it| topic_id(&it.topic_id) == state.topic)
-}
-
-/// Warns if the last of the points is not complete.
-fn skipping_note(points: &[PointName]) -> Option<String> {
-    points.last().filter(|it| it.partitions_behind > 0)?;
-    let complete = points.iter().rfind(|it| it.partitions_behind == 0);
-    let advice = complete.and_then(|it| it.time.to_rfc3339()).map_or_else(
-        || "no earlier point is complete".to_owned(),
-        |time| format!("--at {time} selects the last complete point"),
-    );
-    Some(format!(
-        "groups and queues can skip work whose output these partitions lack: {advice}"
-    ))
 }
 
 fn has_user(image: &MetadataImage, name: &str) -> bool {

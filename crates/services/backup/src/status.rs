@@ -13,6 +13,8 @@ use super::{Tiering, Work, losses::recoverable_topics, summary};
 
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
+/// A point waits a minute for its uploads.
+const MAX_POINT_DELAY: Duration = Duration::from_secs(120);
 const MAX_PROBLEMS: usize = 10;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -27,8 +29,43 @@ pub fn delivery_note(image: &MetadataImage) -> Option<String> {
 }
 
 impl Tiering {
-    /// Returns one line for each problem of this node. A bucket that is down counts once.
+    /// Returns the problems for the health of this node. The controller speaks for the points.
     pub fn problems(&self) -> Vec<String> {
+        let mut problems = self.own_problems();
+        problems.extend(self.incomplete_point().filter(|_| self.is_controller()));
+        problems
+    }
+
+    fn incomplete_point(&self) -> Option<String> {
+        let image = self.node.metadata.image();
+        let points = &self.connection.lock().points;
+        let newest = points
+            .iter()
+            .rfind(|it| Some(it.cluster) == image.cluster_id)?;
+        let behind = newest.partitions_behind;
+        (behind > 0 && image.cluster_config.bucket.is_written()).then(|| {
+            format!("the newest restore point has only older records of {behind} partition(s): once they have leaders and their uploads work, run `quipu remote save`")
+        })
+    }
+
+    /// This does not affect the health, because a key needs a rolling restart, whose steps wait for
+    /// a healthy cluster.
+    fn unsaved_secrets(&self, image: &MetadataImage) -> Option<String> {
+        let config = &image.cluster_config.bucket;
+        let is_unsaved = self.key.is_none()
+            && config.is_written()
+            && !config.skips_secrets
+            && self.settings_point(image).lacks_secrets;
+        is_unsaved.then(|| {
+            format!(
+                "restore points have no users and no push subscriptions: give all nodes a --bucket-key-file to store them encrypted, or do without them with `quipu cluster config --set {}=true`",
+                BucketConfig::SKIP_SECRETS
+            )
+        })
+    }
+
+    /// Returns one line for each problem of this node. A bucket that is down counts once.
+    pub(super) fn own_problems(&self) -> Vec<String> {
         let mut failures = self.failures.lock().clone();
         let outage = self.connection.lock().problem.clone();
         // Only the failure of a recovery has another remedy than the end of the outage.
@@ -59,6 +96,13 @@ impl Tiering {
             problems.insert(0, outage);
             return problems;
         }
+        let delay = self.point_due_since.lock().map(|it| it.elapsed());
+        problems.extend(delay.filter(|it| *it >= MAX_POINT_DELAY).map(|it| {
+            format!(
+                "the restore point is overdue by {} s: check the speed of the bucket and the load of the nodes",
+                it.as_secs()
+            )
+        }));
         let topics = self.node.table.snapshot();
         let replicas = topics
             .values()
@@ -120,12 +164,7 @@ impl Tiering {
             ));
         }
         notes.extend(ineffective_settings(&image, &topics));
-        if self.key.is_none()
-            && image.cluster_config.bucket.is_written()
-            && self.settings_point(&image).lacks_secrets
-        {
-            notes.push("restore points have no users and no push subscriptions: give all nodes a --bucket-key-file to store them encrypted".to_owned());
-        }
+        let of_points = [self.incomplete_point(), self.unsaved_secrets(&image)];
         if self.connection.lock().is_conditional == Some(false) {
             notes.push("the store lacks conditional writes, so two copies of the cluster that start in the same moment can both write to it".to_owned());
         }
@@ -140,7 +179,11 @@ impl Tiering {
             // The restore ends when the metadata says so.
             restoring_partitions: (reports.restoring(&image).count() as u32)
                 .max(image.topics().any(|it| it.restore.is_some()).into()),
-            problems: reports.problems,
+            problems: reports
+                .problems
+                .into_iter()
+                .chain(of_points.into_iter().flatten())
+                .collect(),
             notes,
         }
     }

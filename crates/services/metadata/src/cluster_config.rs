@@ -89,6 +89,8 @@ pub struct BucketConfig {
     pub restore_window: Duration,
     /// Whether a restore goes on without the missing or corrupt objects that it has to download.
     pub skips_missing: bool,
+    /// Whether the operator accepts restore points without users and push subscriptions.
+    pub skips_secrets: bool,
     /// Whether schedules and push subscriptions wait. A restored cluster would repeat their work.
     pub is_delivery_paused: bool,
 }
@@ -98,6 +100,7 @@ impl BucketConfig {
     pub const READ_ONLY: &'static str = "quipu.bucket.read.only";
     pub const POINT_INTERVAL: &'static str = "quipu.restore.interval.ms";
     pub const SKIP_MISSING: &'static str = "quipu.restore.skip.missing.enable";
+    pub const SKIP_SECRETS: &'static str = "quipu.restore.skip.secrets.enable";
     pub const DELIVERY_PAUSED: &'static str = "quipu.delivery.paused";
 
     /// Returns whether the cluster uploads records and takes restore points.

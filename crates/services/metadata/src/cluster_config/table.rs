@@ -37,6 +37,7 @@ impl Setting {
 pub(super) fn level_of(name: &str) -> u32 {
     match name {
         "offsets.retention.minutes" | "quipu.kafka.leader.acks.enable" => SAFE_DEFAULTS_LEVEL,
+        BucketConfig::SKIP_SECRETS => SAFE_DEFAULTS_LEVEL,
         _ => 0,
     }
 }
@@ -157,6 +158,11 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: BucketConfig::SKIP_MISSING,
         default: "false",
         set: |it, text| switch(text).map(|value| it.bucket.skips_missing = value),
+    },
+    Setting {
+        name: BucketConfig::SKIP_SECRETS,
+        default: "false",
+        set: |it, text| switch(text).map(|value| it.bucket.skips_secrets = value),
     },
     Setting {
         name: BucketConfig::DELIVERY_PAUSED,
