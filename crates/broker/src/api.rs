@@ -23,6 +23,7 @@ mod queues;
 mod records;
 pub mod redis;
 mod redis_metrics;
+mod repairs;
 mod request_meter;
 mod schemas;
 mod services;

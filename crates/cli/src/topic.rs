@@ -102,6 +102,8 @@ Examples:
     Delete(delete::TopicsArgs),
     /// Bring a topic back from a restore point, also a deleted one
     Restore(crate::remote::RestoreTopicArgs),
+    /// Give up the damaged batches of a partition that has no other replica, so that it goes on
+    Salvage(crate::log::salvage::SalvageArgs),
 }
 
 #[derive(Debug, Args)]
@@ -135,6 +137,7 @@ impl Shared {
 pub(crate) async fn run(args: TopicArgs) -> Result<()> {
     match args.command {
         TopicCommand::Restore(args) => crate::remote::restore_topic(args).await,
+        TopicCommand::Salvage(args) => crate::log::salvage::run(args).await,
         TopicCommand::Create {
             name,
             partitions,

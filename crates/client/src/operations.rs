@@ -5,6 +5,7 @@ mod catch_ups;
 pub mod mirrors;
 mod owners;
 mod resilience;
+mod salvage;
 mod topics;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ pub use self::{
     catch_ups::CatchUp,
     owners::TopicOwner,
     resilience::{NodeVerdict, Resilience, Survives},
+    salvage::{LostBatches, SalvagePlan},
 };
 use crate::{
     cluster::Cluster,

@@ -38,7 +38,7 @@ pub use node::copies::CopyLimit;
 pub use node::leadership_changes::LeadershipChanges;
 pub use node::timing::{Delays, PeerReport, Timing};
 pub use opaque::Opaque;
-pub use partition::Partition;
+pub use partition::{Partition, salvage::SalvageError};
 pub use protocol::members::{
     FollowerProgress, ForcedVoters, Leadership, Members, StableMembership, stored_voter_sets,
     stored_voters,

@@ -8,6 +8,7 @@ mod read;
 mod read_committed;
 mod receive;
 mod retention;
+pub(crate) mod salvage;
 mod times;
 mod usage;
 pub(crate) mod wasted_votes;

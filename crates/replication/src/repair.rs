@@ -42,11 +42,11 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reason why a repair failed.
 #[derive(Debug, thiserror::Error)]
-enum RepairFailure {
+pub(crate) enum RepairFailure {
     #[error(transparent)]
     Storage(#[from] RepairError),
     #[error(
-        "no other replica sent intact records from offset {from} on ({}); if none has them, restore the file from a backup, or move the partition to other nodes without the lost records", tried.join("; ")
+        "no other replica sent intact records from offset {from} on ({}); if none has them, restore the file from a backup, or give up the damaged batches with `quipu topic salvage`", tried.join("; ")
     )]
     NotFound { from: Offset, tried: Vec<String> },
     #[error("{failure}; no other replica's log could replace this one ({})", tried.join("; "))]
@@ -135,6 +135,25 @@ impl Repairer {
         }
     }
 
+    /// Runs `f`, which changes files, unless the replica was shut down. After a shutdown, the
+    /// directory may already belong to a new replica.
+    pub(crate) async fn run_unless_shut_down<T: Send + 'static>(
+        &self,
+        f: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RepairFailure> {
+        let _repair_guard = self.repair_lock.lock().await;
+        if self.lifecycle.is_shut_down() {
+            return Err(RepairFailure::ShutDown);
+        }
+        let done = blocking(&self.lifecycle.replica().store, f).await;
+        done.map_err(|error| RepairFailure::Broken(error.to_string()))
+    }
+
+    /// Ends the wait for the next attempt.
+    pub(crate) fn retry_now(&self) {
+        self.damage_notify.notify();
+    }
+
     /// Ends the repair of a replica that was shut down. Waits for its current step on files.
     pub(crate) async fn stop(&self) {
         self.damage_notify.notify();
@@ -192,7 +211,10 @@ impl Repair<'_> {
             repaired => repaired?,
         }
         let replica = Arc::clone(self.repairer.lifecycle.replica());
-        let reloaded = self.run_unless_shut_down(move || replica.reload()).await?;
+        let reloaded = self
+            .repairer
+            .run_unless_shut_down(move || replica.reload())
+            .await?;
         reloaded.map_err(|error| RepairFailure::Broken(error.to_string()))?;
         Ok(self.fetched)
     }
@@ -200,6 +222,7 @@ impl Repair<'_> {
     async fn repair_segments(&mut self, mut damaged: DamagedLog) -> Result<(), RepairFailure> {
         loop {
             let (examined, found) = self
+                .repairer
                 .run_unless_shut_down(move || {
                     let found = damaged.examine();
                     (damaged, found)
@@ -212,6 +235,7 @@ impl Repair<'_> {
             }
             let position = (examined.damage().path.clone(), examined.damage().position);
             match self
+                .repairer
                 .run_unless_shut_down(move || examined.reopen())
                 .await??
             {
@@ -274,6 +298,7 @@ impl Repair<'_> {
         let mut copied = replica.log_transfer.lock().await;
         *copied = None;
         let (damaged, opened) = self
+            .repairer
             .run_unless_shut_down(move || {
                 let opened = damaged.start_transfer(offered.manifest);
                 (damaged, opened)
@@ -294,6 +319,7 @@ impl Repair<'_> {
                     (leader, members) = (newer.leader, newer.members);
                     let retarget = move || incoming.retarget(newer.manifest).map(|()| incoming);
                     incoming = self
+                        .repairer
                         .run_unless_shut_down(retarget)
                         .await?
                         .map_err(RepairError::from)?;
@@ -302,6 +328,7 @@ impl Repair<'_> {
             };
             let bytes = batches.len() as u64;
             let (filled, taken) = self
+                .repairer
                 .run_unless_shut_down(move || {
                     let taken = incoming.append(&batches);
                     (incoming, taken)
@@ -313,6 +340,7 @@ impl Repair<'_> {
         }
         let members = encode_stored_membership(&members);
         let replaced = self
+            .repairer
             .run_unless_shut_down(move || damaged.replace(&incoming, members, leader))
             .await?;
         match replaced? {
@@ -335,6 +363,7 @@ impl Repair<'_> {
                 segment_repair = self.fill(segment_repair, from, up_to).await?;
             }
             let (repaired, done) = self
+                .repairer
                 .run_unless_shut_down(move || {
                     let done = segment_repair.finish();
                     (segment_repair, done)
@@ -371,6 +400,7 @@ impl Repair<'_> {
                     }
                 };
                 let (filled, put) = self
+                    .repairer
                     .run_unless_shut_down(move || {
                         let put = segment_repair.append(batches);
                         (segment_repair, put)
@@ -433,19 +463,5 @@ impl Repair<'_> {
         others.dedup();
         others.retain(|node| *node != own);
         others
-    }
-
-    /// Runs `f`, which changes files, unless the replica was shut down. After a shutdown, the
-    /// directory may already belong to a new replica.
-    async fn run_unless_shut_down<T: Send + 'static>(
-        &self,
-        f: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, RepairFailure> {
-        let _repair_guard = self.repairer.repair_lock.lock().await;
-        if self.repairer.lifecycle.is_shut_down() {
-            return Err(RepairFailure::ShutDown);
-        }
-        let done = blocking(&self.repairer.lifecycle.replica().store, f).await;
-        done.map_err(|error| RepairFailure::Broken(error.to_string()))
     }
 }

@@ -1,6 +1,7 @@
 //! `quipu log`: inspects the files of a broker. The broker does not have to run.
 
 mod dump;
+pub(crate) mod salvage;
 mod verify;
 
 use std::path::PathBuf;
@@ -26,7 +27,7 @@ Examples:
     Dump {
         /// The file to print
         file: PathBuf,
-        /// Include the records of a segment's batches, except for the credentials of users
+        /// Include the records of all intact batches, except for the credentials of users
         #[arg(long)]
         records: bool,
     },

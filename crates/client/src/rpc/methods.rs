@@ -142,6 +142,10 @@ services! {
         PREPARE = "Prepare"(Change) -> Plan;
         APPLY = "Apply"(Plan) -> Applied;
     }
+    repairs = "Repairs" {
+        PLAN_SALVAGE = "PlanSalvage"(PlanSalvageRequest) -> SalvagePlan;
+        SALVAGE = "Salvage"(SalvagePlan) -> SalvageResponse;
+    }
     schemas = "Schemas" {
         LIST_SCHEMAS = "ListSchemas"(ListSchemasRequest) -> ListSchemasResponse;
         GET_SCHEMA = "GetSchema"(GetSchemaRequest) -> GetSchemaResponse;

@@ -28,6 +28,7 @@ mod produce_stream;
 mod queue_service;
 mod receive_stream;
 mod records_service;
+mod repairs_service;
 mod schemas_service;
 mod server;
 mod session;

@@ -17,6 +17,7 @@ use quipu_proto::v1::{
     plans_server::{self, PlansServer},
     queue_server::{self, QueueServer},
     records_server::{self, RecordsServer},
+    repairs_server::{self, RepairsServer},
     schemas_server::{self, SchemasServer},
     transactions_server::{self, TransactionsServer},
 };
@@ -30,8 +31,8 @@ use crate::{
     groups_service::GroupsService, log_service::LogService, mirrors_service::MirrorsService,
     monitor_service::MonitorService, operations_service::OperationsService,
     plans_service::PlansService, queue_service::QueueService, records_service::RecordsService,
-    schemas_service::SchemasService, session::Authenticated, throttle::ThrottledService,
-    transactions_service::TransactionsService,
+    repairs_service::RepairsService, schemas_service::SchemasService, session::Authenticated,
+    throttle::ThrottledService, transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -79,6 +80,8 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
         let amqp = AmqpServer::new(AmqpService).max_decoding_message_size(MAX_MESSAGE_BYTES);
         let schemas =
             SchemasServer::new(SchemasService).max_decoding_message_size(MAX_SCHEMA_MESSAGE_BYTES);
+        let repairs =
+            RepairsServer::new(RepairsService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
         let (reporter, health) = tonic_health::server::health_reporter();
         let server = server
             .add_client_service(checked(&api, log))
@@ -95,6 +98,7 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             .add_client_service(checked(&api, operations))
             .add_client_service(checked(&api, amqp))
             .add_client_service(checked(&api, schemas))
+            .add_client_service(checked(&api, repairs))
             .add_client_service(health.max_decoding_message_size(MAX_HEALTH_MESSAGE_BYTES));
         let server = match (reflection().build_v1(), reflection().build_v1alpha()) {
             (Ok(v1), Ok(v1alpha)) => server
@@ -150,6 +154,7 @@ async fn report_health(reporter: &HealthReporter, status: ServingStatus) {
         queue_server::SERVICE_NAME,
         dead_letters_server::SERVICE_NAME,
         plans_server::SERVICE_NAME,
+        repairs_server::SERVICE_NAME,
         access_server::SERVICE_NAME,
         transactions_server::SERVICE_NAME,
         mirrors_server::SERVICE_NAME,

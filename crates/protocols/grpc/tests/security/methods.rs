@@ -402,6 +402,8 @@ fn queue_methods() -> Vec<Method> {
                 ..Default::default()
             },
         ),
+        method("Repairs/PlanSalvage", &[cluster(Alter)], ()),
+        method("Repairs/Salvage", &[cluster(Alter)], ()),
         method("Queue/CreateSchedule", &[topic(Write)], named(TOPIC)),
         method("Queue/ListSchedules", &[topic(Describe)], named(TOPIC)),
         method(
