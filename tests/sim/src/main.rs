@@ -16,6 +16,7 @@ mod copies;
 mod corruption;
 mod disk;
 mod entropy;
+mod erasure;
 mod faults;
 mod groups;
 mod invariants;

@@ -24,7 +24,7 @@ use crate::{
     brokers::{self, fronts::Front},
     capture::{capture_logs, panicked},
     cluster::{Cluster, ClusterConfig},
-    compaction, copies, corruption, entropy, faults,
+    compaction, copies, corruption, entropy, erasure, faults,
     groups::GroupMembers,
     invariants::{
         Check, Violation,
@@ -347,6 +347,7 @@ impl Simulation {
         self.stop_producers(producers).await;
         self.wait_for_convergence().await;
         self.compare().await;
+        erasure::check(cluster).await;
     }
 
     /// Injects faults, moves and leadership transfers for the planned time.

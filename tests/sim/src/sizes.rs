@@ -55,6 +55,8 @@ impl Sizes {
             scrub_interval: Duration::from_secs(20),
             // This is too little for all keys, so most partitions need several passes.
             compaction_memory_bytes: 1000,
+            // Crashes often meet the erasure of deleted records.
+            erase_within: Duration::from_secs(10),
             ..StoreConfig::default()
         }
     }

@@ -1,6 +1,7 @@
 //! Tiered storage and restores, with a directory as the bucket.
 
 mod disasters;
+mod emergencies;
 mod owner;
 mod points;
 mod transfers;

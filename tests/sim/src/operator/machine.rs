@@ -286,6 +286,7 @@ impl Machine {
             checkpoint_bytes: site.checkpoint_bytes,
             min_split_state_bytes: 0,
             min_summarized_bytes: 512,
+            erase_within: Duration::from_secs(60),
             ..StoreConfig::default()
         };
         let (disk, clock) = (Arc::new(disk), Arc::clone(&site.clock));

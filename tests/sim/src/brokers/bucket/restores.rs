@@ -118,6 +118,7 @@ impl Workload {
         while let Some(scan) = restored.scans.last_mut() {
             let Err(error) = self.scan(client, scan).await else {
                 note!(client.cluster.trace, "RESTORED {scan:?}");
+                check_age(client, &scan.topic, restored.point);
                 restored.scans.pop();
                 continue;
             };
@@ -149,6 +150,27 @@ impl Workload {
             }
         }
         Ok(())
+    }
+}
+
+/// Retention must not count the time before the restore, which follows its point.
+fn check_age(client: &Client, topic: &str, point: RestorePointSummary) {
+    let cluster = &client.cluster;
+    for node in &cluster.nodes {
+        let session = client.session(*node);
+        let described = session.and_then(|it| it.topics().describe_topic(topic));
+        let (Ok((topic, _)), Some(up)) = (described, cluster.up(*node)) else {
+            continue;
+        };
+        let keys = up.store.partitions().into_iter();
+        let logs = keys.filter(|it| it.topic == topic.id);
+        for list in logs.filter_map(|key| Some(up.store.partition(key)?.remote())) {
+            let mut objects = list.objects().iter();
+            if let Some(old) = objects.find(|it| it.aged_from.get() < point.time_ms) {
+                let detail = format!("{old:?} of {} ages from before {point:?}", topic.name);
+                cluster.invariants.note(violated("restored", detail));
+            }
+        }
     }
 }
 
