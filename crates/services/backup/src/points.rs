@@ -7,7 +7,7 @@ use quipu_bucket::{PointName, list_topic_directories};
 use quipu_metadata::{
     BrokerError, FLOOR_LEVEL, METADATA_KEY, MetadataImage, contains_credentials, level_of,
 };
-use quipu_model::TimestampMs;
+use quipu_model::{Backoff, TimestampMs};
 use quipu_proto::{
     internal::v1::{Records, RestorePoint, TopicRestoreChanged, metadata_record::Record},
     peer::v1::UploadScope,
@@ -28,6 +28,7 @@ use super::{
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_BACKOFF: Duration = Duration::from_secs(5);
+const INCOMPLETE_BACKOFF: Duration = Duration::from_secs(10);
 /// The time that a round may spend on deletions. The next round continues them.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -51,17 +52,9 @@ impl Tiering {
                 continue;
             }
             let interval = image.cluster_config.bucket.point_interval;
-            let newest = self
-                .connection
-                .lock()
-                .points
-                .iter()
-                .rfind(|it| Some(it.cluster) == image.cluster_id)
-                .copied();
-            // A clock that was set back must not postpone the next points.
-            if newest.is_some_and(|it| {
-                self.node.now().get().abs_diff(it.time.get()) < interval.as_millis() as u64
-            }) {
+            let mut own = self.connection.lock().points.clone();
+            own.retain(|it| Some(it.cluster) == image.cluster_id);
+            if !is_point_due(&own, interval, self.node.now()) {
                 *self.point_due_since.lock() = None;
                 continue;
             }
@@ -283,6 +276,21 @@ impl Tiering {
     }
 }
 
+/// An incomplete point is a problem until the next one, which therefore follows sooner.
+fn is_point_due(points: &[PointName], interval: Duration, now: TimestampMs) -> bool {
+    let newest_first = points.iter().rev();
+    let wait = match newest_first
+        .take_while(|it| it.partitions_behind > 0)
+        .count()
+    {
+        0 => interval,
+        incomplete => Backoff::new(INCOMPLETE_BACKOFF, interval).after(incomplete as u32),
+    };
+    // A clock that was set back must not postpone the next points.
+    let age_ms = |it: &PointName| now.get().abs_diff(it.time.get());
+    (points.last()).is_none_or(|it| age_ms(it) >= wait.as_millis() as u64)
+}
+
 /// Returns the newest point of a cluster that can be read.
 pub(super) async fn newest_intact(
     bucket: &dyn Bucket,
@@ -304,4 +312,32 @@ fn is_restoring_cluster(image: &MetadataImage) -> bool {
         .topics()
         .filter_map(|it| it.restore.as_ref())
         .any(|it| !it.copies)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_after_incomplete_points_doubles_up_to_the_interval() {
+        let point = |&partitions_behind| PointName {
+            time: TimestampMs::new(0),
+            partitions_behind,
+            cluster: Uuid::nil(),
+            needs_since: TimestampMs::new(0),
+        };
+        for (behind, seconds) in [
+            (&[1, 0][..], 30),
+            (&[0, 1], 10),
+            (&[2, 1], 20),
+            (&[1; 3], 30),
+        ] {
+            let points = Vec::from_iter(behind.iter().map(point));
+            let is_due = |ms| is_point_due(&points, Duration::from_secs(30), TimestampMs::new(ms));
+            assert!(
+                !is_due(seconds * 1000 - 1) && is_due(seconds * 1000),
+                "{behind:?}"
+            );
+        }
+    }
 }
