@@ -55,7 +55,8 @@ impl<'a> SubscriptionCalls<'a> {
     }
 
     /// Returns the URL of each subscription, and whether it is disabled. The client needs
-    /// `DescribeConfigs` on the group and `Describe` on the topic to see it.
+    /// `DescribeConfigs` on the group and `Describe` on the topic to see it. The path can be a
+    /// token, so it also needs the right that sets a URL, `Alter` on the cluster.
     ///
     /// # Errors
     /// Returns an error if the node is starting.
@@ -70,12 +71,14 @@ impl<'a> SubscriptionCalls<'a> {
                     .session
                     .may(Operation::DescribeConfigs, Resource::Group(group))
         });
+        let sees_paths = self.session.may(Operation::Alter, Resource::Cluster);
         let urls = visible.map(|(topic, group, target)| {
             let (topic, group) = (topic.name.clone(), group.clone());
-            (
-                QueueName { topic, group },
-                (target.url.to_string(), target.is_disabled),
-            )
+            let url = match sees_paths {
+                true => target.url.to_string(),
+                false => target.url.redacted(),
+            };
+            (QueueName { topic, group }, (url, target.is_disabled))
         });
         Ok(urls.collect())
     }

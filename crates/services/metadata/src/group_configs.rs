@@ -32,8 +32,8 @@ pub use self::config::{
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{SQS_QUEUE_LABEL, TOPIC_PREFIX, invalid};
 pub use self::deletion::{Deletion, DeletionScope};
-pub(crate) use self::push::is_secret_setting;
 pub use self::push::{PushTarget, is_push_setting};
+pub(crate) use self::push::{is_secret_setting, shown_setting};
 pub(crate) use self::readers::read_topic;
 pub use self::version::SettingsVersion;
 use crate::{

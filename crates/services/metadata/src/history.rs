@@ -12,7 +12,7 @@ use quipu_proto::{
 use crate::{
     MetadataImage,
     access::decode_acl,
-    group_configs::is_secret_setting,
+    group_configs::shown_setting,
     role::{Ownership, Phase},
 };
 
@@ -183,10 +183,7 @@ fn acls(verb: &str, acls: &[v1::Acl]) -> impl Iterator<Item = String> {
 fn settings(settings: &HashMap<String, String>) -> String {
     let shown = settings
         .iter()
-        .map(|(name, value)| match is_secret_setting(name) {
-            true => (name, "(hidden)"),
-            false => (name, value.as_str()),
-        });
+        .map(|(name, value)| (name, shown_setting(name, value)));
     match settings.is_empty() {
         true => "default settings".to_owned(),
         false => format!("the settings {:?}", BTreeMap::from_iter(shown)),

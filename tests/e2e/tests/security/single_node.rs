@@ -148,7 +148,7 @@ fn no_output_contains_the_secret_of_a_push_subscription() -> Result<()> {
         let (output, log) = site.run_logged(ADMIN, line)?;
         text += &(output + &log);
     }
-    has_line(&text, &["User:admin", "127.0.0.1:1/hook", "(hidden)"])?;
+    has_line(&text, &["User:admin", "127.0.0.1:1/(hidden)"])?;
     eventually(|| has_line(&site.run(ADMIN, "dlq list orders --json")?, &["refused"]))?;
     broker.terminate()?;
     text += &site.read("data.log")?;

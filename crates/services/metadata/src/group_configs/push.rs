@@ -74,6 +74,17 @@ pub(crate) fn is_secret_setting(name: &str) -> bool {
     name.starts_with(SECRET_PREFIX)
 }
 
+/// Returns the form of a setting's value for logs and for the history.
+pub(crate) fn shown_setting(name: &str, value: &str) -> String {
+    let is_url = name.starts_with(URL_PREFIX) || name.starts_with(GONE_PREFIX);
+    let url = is_url.then(|| value.parse::<HttpUrl>().ok()).flatten();
+    match url {
+        Some(url) => url.redacted(),
+        None if is_push_setting(name) => "(hidden)".to_owned(),
+        None => value.to_owned(),
+    }
+}
+
 /// Removes the subscriptions whose queues are gone, and returns the number of the others.
 ///
 /// # Errors

@@ -53,6 +53,18 @@ impl FromStr for HttpUrl {
     }
 }
 
+impl HttpUrl {
+    /// Returns the URL without its path and query, which are often the token of a webhook.
+    pub fn redacted(&self) -> String {
+        let target = if self.target == "/" { "/" } else { "/(hidden)" };
+        let shown = Self {
+            target: target.to_owned(),
+            ..self.clone()
+        };
+        shown.to_string()
+    }
+}
+
 impl fmt::Display for HttpUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.uses_tls { "https" } else { "http" };
