@@ -205,6 +205,7 @@ impl Cut {
             name: topic.name.to_string(),
             topic_id: topic.id.as_bytes().to_vec().into(),
             settings: HashMap::clone(&topic.settings),
+            replica_choice: topic.replica_choice.into(),
             replication_factor: topic
                 .assignments
                 .first()

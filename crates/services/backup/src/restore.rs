@@ -406,6 +406,7 @@ impl Plan {
                 .into(),
             settings: topic.settings.clone(),
             replication_factor: topic.replication_factor,
+            replica_choice: topic.replica_choice,
             role: None,
             restore: Some(TopicRestore {
                 point: self.point.path(),

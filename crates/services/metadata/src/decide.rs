@@ -18,8 +18,8 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_model::{NodeId, RemoteConfig, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, TopicConfigChanged,
-        TopicCreated, TopicDeleted, metadata_record::Record,
+        PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReplicaChoice,
+        TopicConfigChanged, TopicCreated, TopicDeleted, metadata_record::Record,
     },
     peer::v1::{
         AddPartitions, AlterTopic, CreateTopic, PartitionPlacement, ReserveProducerIds,
@@ -41,14 +41,13 @@ use crate::{
     assignment::node_ids,
     cluster_config::{MAX_PARTITIONS, MAX_REPLICATION_FACTOR},
     error::{BrokerError, Reason},
+    image::replicas::SAFE_REPLICAS,
     placement::Placement,
     registration::{check_feature_level, register_node},
     settings::{StoredSettings, check_min_insync_replicas},
     state_topics::{SELF_TRIMMED, StateKind, create_state, with_state_topics},
 };
 
-/// The default replication factor of a topic, if there are enough nodes.
-const DEFAULT_REPLICATION_FACTOR: usize = 3;
 /// The number of partitions of a coordinator's topic. It must never change, because the hash of a
 /// name selects its partition.
 const COORDINATOR_PARTITIONS: u32 = 16;
@@ -255,6 +254,10 @@ fn placed_topic(
     let replicas = partitions.first().map_or(0, |first| first.replicas.len());
     check_min_insync_replicas(&new.config, replicas)?;
     check_tiered(image, &name, &new.config)?;
+    let choice = match new.replication_factor == 0 && new.placement.is_empty() {
+        true => ReplicaChoice::Cluster,
+        false => ReplicaChoice::Owner,
+    };
     let settings = StoredSettings::new(new.config)?;
     Ok(TopicCreated {
         name: new.name,
@@ -263,6 +266,7 @@ fn placed_topic(
         config: settings.config,
         as_given: settings.as_given,
         is_automatic: new.is_automatic,
+        replica_choice: image.storable_choice(choice),
     })
 }
 
@@ -302,7 +306,7 @@ fn assign_replicas(
         given => given,
     } as usize;
     if wanted == 0 || wanted > placement.node_count() {
-        // Wait for all initial voters, because the replication factor does not increase later.
+        // Wait for all initial voters, so that the first records have all their replicas.
         check_formed(image, name.as_str(), Reason::NotLeader)?;
     }
     let factor = match wanted {
@@ -321,16 +325,16 @@ fn assign_replicas(
 }
 
 /// Returns whether a new topic would get one replica only because nodes are leaving, as during a
-/// drain and a replacement. Users expect three replicas, and a topic does not gain any by itself.
+/// drain and a replacement. Users expect three replicas from the first record on.
 pub fn is_short_of_nodes(image: &MetadataImage) -> bool {
     image.cluster_config.replication_factor.is_none()
-        && image.nodes.len() >= DEFAULT_REPLICATION_FACTOR
+        && image.nodes.len() >= SAFE_REPLICAS
         && default_replication_factor(image) == 1
 }
 
 fn has_replicated_topics(image: &MetadataImage) -> bool {
     let mut topics = image.topics().filter(|it| !it.is_cluster_metadata());
-    topics.any(|it| it.replication_factor() >= DEFAULT_REPLICATION_FACTOR)
+    topics.any(|it| it.replication_factor() >= SAFE_REPLICAS)
 }
 
 /// Returns the default replication factor of a new topic.
@@ -344,7 +348,7 @@ pub fn default_replication_factor(image: &MetadataImage) -> usize {
 
 fn default_factor(placement: &Placement<'_>) -> usize {
     match placement.node_count() {
-        DEFAULT_REPLICATION_FACTOR.. => DEFAULT_REPLICATION_FACTOR,
+        SAFE_REPLICAS.. => SAFE_REPLICAS,
         _ => 1,
     }
 }
@@ -391,7 +395,7 @@ fn create_coordinator_topic(
     check_formed(image, name, Reason::CoordinatorLoading)?;
     missed::check_recovered(image)?;
     let mut placement = Placement::new(image, down);
-    let factor = placement.node_count().clamp(1, DEFAULT_REPLICATION_FACTOR);
+    let factor = placement.node_count().clamp(1, SAFE_REPLICAS);
     let config = match id == MetadataImage::KEYS_TOPIC_ID {
         true => SELF_TRIMMED,
         // Only the newest record of each key is needed. A new coordinator replays the segments that
@@ -413,7 +417,7 @@ fn check_formed(image: &MetadataImage, name: &str, reason: Reason) -> Result<(),
     let metadata = image.topic_by_id(MetadataImage::TOPIC_ID);
     let initial_voters = metadata.map_or(0, |topic| topic.replication_factor());
     let seen = image.nodes.len() + image.removed_nodes.len();
-    if seen < initial_voters.min(DEFAULT_REPLICATION_FACTOR) {
+    if seen < initial_voters.min(SAFE_REPLICAS) {
         return Err(refused(
             reason,
             format!(

@@ -17,6 +17,8 @@ pub const FEATURE_LEVEL: u32 = 13;
 pub const REDRIVE_LEVEL: u32 = 13;
 /// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
+/// The level at which a topic stores who decides its number of replicas.
+pub(crate) const REPLICA_CHOICE_LEVEL: u32 = 13;
 
 /// Returns whether a topic has a random id. The ids of internal topics are fixed or derived.
 pub(crate) fn is_client_topic(id: &[u8]) -> bool {

@@ -74,6 +74,9 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             topic(&it.topic_id),
             topic_settings(&it.config, &it.as_given)
         ),
+        Record::ReplicasChosen(it) => {
+            format!("chose the number of replicas of {}", topic(&it.topic_id))
+        }
         Record::TopicRoleChanged(it) => {
             let name = topic(&it.topic_id);
             match it.role.clone().map(Ownership::from) {

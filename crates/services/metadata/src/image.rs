@@ -4,6 +4,7 @@ mod aliases;
 mod error;
 mod nodes;
 mod renamed;
+pub(crate) mod replicas;
 mod restore;
 mod roles;
 mod snapshot;
@@ -21,8 +22,8 @@ use quipu_model::{
 };
 use quipu_proto::internal::v1::{
     BucketClaimed, ClusterConfigChanged, ClusterFormed, MetadataRecord, Mirror, PartitionRecovered,
-    PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, TopicConfigChanged,
-    TopicCreated, TopicDeleted, TopicRestore, metadata_record::Record,
+    PartitionsAdded, ProducerIdsReserved, ReassignmentBegun, ReassignmentDone, ReplicaChoice,
+    TopicConfigChanged, TopicCreated, TopicDeleted, TopicRestore, metadata_record::Record,
 };
 use uuid::Uuid;
 
@@ -56,6 +57,7 @@ pub struct Topic {
     pub restore: Option<Arc<TopicRestore>>,
     /// Whether a request for its metadata has created the topic, and no request has changed it.
     pub is_automatic: bool,
+    pub replica_choice: ReplicaChoice,
     /// [`MetadataImage::owner_of`] also knows the roles that no record has stored.
     owner: Option<Arc<Ownership>>,
 }
@@ -76,6 +78,7 @@ impl Topic {
             config,
             restore: None,
             is_automatic: false,
+            replica_choice: ReplicaChoice::Unknown,
             owner: None,
         }
     }
@@ -289,6 +292,7 @@ impl MetadataImage {
             Record::TopicCreated(topic) => self.create_topic(topic),
             Record::TopicConfigChanged(change) => self.change_config(change),
             Record::TopicRoleChanged(changed) => self.change_role(changed),
+            Record::ReplicasChosen(chosen) => self.choose_replicas(&chosen),
             Record::FeatureLevelUsed(_) => Ok(()),
             Record::TopicDeleted(topic) => self.delete_topic(&topic),
             Record::ProducerIdsReserved(block) => self.reserve_producer_ids(&block),
@@ -468,6 +472,7 @@ impl MetadataImage {
         if self.topic(&name).is_some() || self.topic_by_id(id).is_some() {
             return Err(ImageError::DuplicateTopic { name });
         }
+        let replica_choice = created.replica_choice();
         let settings = original_settings(created.config, created.as_given)?;
         let topic = Topic {
             config: self.cluster_config.topic_config(&name, None, &settings)?,
@@ -476,6 +481,7 @@ impl MetadataImage {
             id,
             restore: None,
             is_automatic: created.is_automatic,
+            replica_choice,
             owner: None,
             assignments: created.partitions.iter().map(Assignment::from).collect(),
         };

@@ -65,6 +65,7 @@ pub use group_configs::{
     queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
+pub use image::replicas::Shortage;
 pub use image::{METADATA_KEY, MetadataImage, RegisteredNode, Topic, redis_stream, renaming_note};
 pub use migration::{ambiguity_note, lacks_role, plan_roles};
 pub use mirrors::{detach_from_source, is_followed_setting, reconfigured};

@@ -1,8 +1,10 @@
 //! The feature level that each record of the metadata needs.
 
-use quipu_proto::internal::v1::metadata_record::Record;
+use quipu_proto::internal::v1::{ReplicaChoice, metadata_record::Record};
 
-use crate::{assignment::gaps::GAPS_LEVEL, cluster_config::ClusterConfig};
+use crate::{
+    assignment::gaps::GAPS_LEVEL, cluster_config::ClusterConfig, features::REPLICA_CHOICE_LEVEL,
+};
 
 /// Returns the lowest level that knows a record, or 0 if the previous release knows it.
 pub fn level_of(record: &Record) -> u32 {
@@ -17,6 +19,10 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicRestoreChanged(it) if it.restore.iter().any(|it| !it.gaps.is_empty()) => {
             GAPS_LEVEL
         }
+        Record::TopicCreated(it) if it.replica_choice() != ReplicaChoice::Unknown => {
+            REPLICA_CHOICE_LEVEL
+        }
+        Record::ReplicasChosen(_) => REPLICA_CHOICE_LEVEL,
         Record::AclsChanged(_)
         | Record::BucketClaimed(_)
         | Record::ClientQuotaChanged(_)

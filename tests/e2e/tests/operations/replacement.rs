@@ -165,3 +165,21 @@ fn offsets_grow_with_the_cluster_while_the_balance_is_off() {
     (2..=3).for_each(|node| spawn(&mut cluster, node));
     ok(&cluster, "cluster status --can-stop 1 --wait 1m");
 }
+
+#[test]
+fn a_topic_without_a_chosen_number_of_replicas_grows_with_the_cluster() {
+    let dir = scratch().unwrap();
+    let mut cluster = Cluster::prepare(dir.path().to_owned()).unwrap();
+    spawn(&mut cluster, 1);
+    ok(&cluster, "topic create orders --partitions 2");
+    ok(&cluster, "topic create single --replication-factor 1");
+    ok(&cluster, "queue create jobs");
+    (2..=3).for_each(|node| spawn(&mut cluster, node));
+    ok(&cluster, "cluster status --wait 2m");
+    for (topic, replicas) in [("orders", 3), ("jobs", 3), ("single", 1)] {
+        let text = ok(&cluster, &format!("topic describe {topic}"));
+        assert!(text.contains(&format!("replicas {replicas}")), "{text}");
+    }
+    ok(&cluster, "topic delete single --yes");
+    ok(&cluster, "cluster status --can-stop 1 --wait 1m");
+}

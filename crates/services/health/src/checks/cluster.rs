@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, NodeState, QuorumLost};
+use quipu_metadata::{BrokerError, MetadataImage, NodeAddress, NodeState, QuorumLost, Shortage};
 use quipu_model::{NodeId, PartitionId, PartitionKey};
 use quipu_node::plan;
 use quipu_proto::peer::v1::{
@@ -229,7 +229,24 @@ fn find_problems(
         }
         problems.add_reported(problem);
     }
+    add_shortages(image, &mut problems);
     problems.into()
+}
+
+fn add_shortages(image: &MetadataImage, problems: &mut Problems) {
+    for (topic, key, assignment) in image.partitions() {
+        let (name, count) = (topic.name.as_str(), assignment.replicas.len());
+        let remedy = match image.shortage(topic, key) {
+            None => continue,
+            Some(Shortage::Growing) => "the cluster adds more as soon as it can".to_owned(),
+            Some(Shortage::Unconfirmed) => format!(
+                "run `quipu topic alter {name} --replication-factor 3`, or confirm the number with --replication-factor {count}"
+            ),
+        };
+        let message = format!("{count} replica(s) survive no failure: {remedy}");
+        let place = (name, key.partition);
+        problems.add_partition(ProblemKind::TooFewReplicas, None, place, message);
+    }
 }
 
 #[cfg(test)]

@@ -53,6 +53,7 @@ pub enum ProblemKind {
     NodeClockDiffers,
     NodeRejected,
     NodeCertificate,
+    TooFewReplicas,
 }
 
 impl From<v1::HealthProblem> for HealthProblem {
@@ -73,6 +74,7 @@ impl From<v1::HealthProblem> for HealthProblem {
             v1::ProblemKind::NodeClockDiffers => ProblemKind::NodeClockDiffers,
             v1::ProblemKind::NodeRejected => ProblemKind::NodeRejected,
             v1::ProblemKind::NodeCertificate => ProblemKind::NodeCertificate,
+            v1::ProblemKind::TooFewReplicas => ProblemKind::TooFewReplicas,
         };
         Self {
             kind,
@@ -106,6 +108,7 @@ impl From<HealthProblem> for v1::HealthProblem {
             ProblemKind::NodeClockDiffers => v1::ProblemKind::NodeClockDiffers,
             ProblemKind::NodeRejected => v1::ProblemKind::NodeRejected,
             ProblemKind::NodeCertificate => v1::ProblemKind::NodeCertificate,
+            ProblemKind::TooFewReplicas => v1::ProblemKind::TooFewReplicas,
         };
         Self {
             kind: kind.into(),

@@ -129,6 +129,7 @@ fn add_problem(progress: &mut Progress, image: &MetadataImage, problem: &HealthP
         | ProblemKind::NodeOutOfMemory
         | ProblemKind::NoLeader
         | ProblemKind::PartitionMoving
+        | ProblemKind::TooFewReplicas
         | ProblemKind::NodeClockDiffers
         | ProblemKind::NodeCertificate => {}
     }

@@ -179,6 +179,7 @@ fn of_topic(image: &MetadataImage, saved: &TopicPoint) -> Decided {
         config,
         as_given,
         is_automatic: false,
+        replica_choice: image.storable_choice(saved.replica_choice()),
     });
     Ok(deleted.into_iter().chain([created]).collect())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quipu_model::{NodeId, TopicName};
 use quipu_proto::{
-    internal::v1::{ReassignmentBegun, metadata_record::Record},
+    internal::v1::{ReassignmentBegun, ReplicaChoice, ReplicasChosen, metadata_record::Record},
     v1::SetReplicationFactorRequest as Request,
 };
 
@@ -12,6 +12,7 @@ use super::{Decided, check_factor, find_mutable_topic, id_of, numbers, refused};
 use crate::{
     Assignment, MetadataImage, Topic,
     error::{BrokerError, Reason},
+    features::REPLICA_CHOICE_LEVEL,
     placement::Placement,
     settings::check_min_insync_replicas,
 };
@@ -80,7 +81,7 @@ pub(super) fn set_replication_factor(
     let ready = all
         .iter()
         .filter(|it| !it.2.is_moving() && it.0.restore.is_none());
-    let mut records = Vec::new();
+    let mut records = choices(image, request)?;
     for &(topic, partition, assignment) in ready.take(room) {
         let mut replicas = placement.complete(assignment.replicas.to_vec(), factor);
         while replicas.len() > factor {
@@ -104,6 +105,27 @@ pub(super) fn set_replication_factor(
         }));
     }
     Ok(records)
+}
+
+/// Stores that the number is an owner's. A request for all topics sets only a minimum, so it
+/// leaves those alone that follow the cluster or have more replicas.
+fn choices(image: &MetadataImage, request: &Request) -> Decided {
+    let is_covered = |it: &&Arc<Topic>| {
+        it.replica_choice == ReplicaChoice::Unknown
+            && !it.name.is_internal()
+            && it.replication_factor() <= request.replication_factor as usize
+    };
+    let mut topics: Vec<_> = match &request.topic {
+        Some(name) => vec![find_mutable_topic(image, name)?],
+        None => image.topics().filter(is_covered).cloned().collect(),
+    };
+    topics.retain(|it| {
+        it.replica_choice != ReplicaChoice::Owner && image.supports(REPLICA_CHOICE_LEVEL)
+    });
+    topics.sort_unstable_by_key(|it| it.id);
+    let ids = topics.iter().map(|it| id_of(it));
+    let records = ids.map(|topic_id| Record::ReplicasChosen(ReplicasChosen { topic_id }));
+    Ok(records.collect())
 }
 
 /// Returns the index of the replica to give up. Among equal ones, the preferred leader stays.

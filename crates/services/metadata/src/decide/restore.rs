@@ -56,6 +56,7 @@ pub(super) fn restore_topics(
         let of_data = data.and_then(|it| placed.get(&it.topic)).cloned();
         let partitions = of_data.unwrap_or_else(|| place(&mut placement, count, factor));
         placed.insert(id, partitions.clone());
+        let replica_choice = image.storable_choice(topic.replica_choice());
         let StoredSettings { config, as_given } = StoredSettings::new(topic.settings)?;
         let topic_id = topic.topic_id;
         if topic.role.is_some() {
@@ -71,6 +72,7 @@ pub(super) fn restore_topics(
             config,
             as_given,
             is_automatic: false,
+            replica_choice,
         }));
         records.push(Record::TopicRestoreChanged(TopicRestoreChanged {
             topic_id,

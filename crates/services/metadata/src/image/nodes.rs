@@ -2,13 +2,12 @@
 
 use std::{collections::HashMap, iter::successors};
 
-use quipu_model::{NodeId, PartitionKey};
+use quipu_model::NodeId;
 use quipu_proto::internal::v1::{NodeRegistered, NodeStateChanged};
 
 use super::{ImageError, MetadataImage, id_bytes};
-use crate::{Assignment, FLOOR_LEVEL, node_state::NodeState};
+use crate::{FLOOR_LEVEL, node_state::NodeState};
 
-const INTERNAL_REPLICAS: usize = 3;
 /// A stored registration with a lower level is from before the balance, and starts no moves.
 const FIRST_FILLED: u32 = 4;
 
@@ -104,22 +103,6 @@ impl MetadataImage {
     pub(crate) fn heir(&self, id: NodeId) -> NodeId {
         let line = successors(Some(id), |it| self.successor(*it));
         line.take(self.nodes.len() + 1).last().unwrap_or(id)
-    }
-
-    /// Returns the number of replicas that a partition should have. Internal topics grow with the
-    /// cluster, because no user has chosen their number.
-    pub(crate) fn wanted_replicas(&self, key: PartitionKey, assignment: &Assignment) -> usize {
-        let grows = assignment.replication_factor < INTERNAL_REPLICAS
-            && !assignment.is_pinned
-            && self
-                .topic_by_id(key.topic)
-                .is_some_and(|it| it.name.is_internal() && !it.is_hidden())
-            && self.nodes.keys().filter(|it| self.takes_work(**it)).count() >= INTERNAL_REPLICAS;
-        if grows {
-            INTERNAL_REPLICAS
-        } else {
-            assignment.replication_factor
-        }
     }
 
     /// Returns the rack of a node, if it has one.

@@ -177,6 +177,7 @@ fn topic_record(topic: &Topic) -> Record {
         config: HashMap::new(),
         as_given: HashMap::clone(&topic.settings),
         is_automatic: topic.is_automatic,
+        replica_choice: topic.replica_choice.into(),
     })
 }
 

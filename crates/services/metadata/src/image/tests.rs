@@ -34,6 +34,7 @@ fn created(name: &str, id: u8, settings: &[(&str, &str)]) -> MetadataRecord {
         config: owned(settings),
         as_given: owned(&[("compression.type", "lz4")]),
         is_automatic: false,
+        replica_choice: 0,
     }))
 }
 

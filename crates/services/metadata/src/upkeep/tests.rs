@@ -1,5 +1,6 @@
 mod lifecycle;
 mod placement;
+mod replicas;
 mod resilience;
 
 use std::{collections::BTreeSet, time::Duration};

@@ -210,3 +210,30 @@ fn rejoin_ends_the_advice_to_rejoin() {
     let kinds: Vec<_> = problems.iter().map(HealthProblem::kind).collect();
     assert_eq!(kinds, [ProblemKind::NodeUnreachable, ProblemKind::NoLeader]);
 }
+
+#[test]
+fn an_unconfirmed_single_replica_is_a_problem() {
+    let mut image = image();
+    let nodes = (1..=3).map(|node_id| {
+        Record::Node(NodeRegistered {
+            node_id,
+            feature_level: quipu_metadata::FEATURE_LEVEL,
+            directory_id: vec![1; 16].into(),
+            ..NodeRegistered::default()
+        })
+    });
+    let shrunk = Record::ReassignmentBegun(quipu_proto::internal::v1::ReassignmentBegun {
+        topic_id: ORDERS.to_vec().into(),
+        partition: 1,
+        replicas: vec![2],
+        pinned: None,
+    });
+    for record in nodes.chain([shrunk]) {
+        let record = Some(record);
+        image.apply(MetadataRecord { record }).unwrap();
+    }
+    let problems = find_problems(&image, reports());
+    let expected = (ProblemKind::TooFewReplicas, 0, &[1][..]);
+    assert_eq!(kinds(&problems), [expected]);
+    assert!(problems[0].message.contains("topic alter orders"));
+}

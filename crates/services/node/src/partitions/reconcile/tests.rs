@@ -41,6 +41,7 @@ fn image() -> MetadataImage {
         config: HashMap::new(),
         as_given: HashMap::new(),
         is_automatic: false,
+        replica_choice: 0,
     };
     let record = Some(Record::TopicCreated(created));
     image.apply(MetadataRecord { record }).unwrap();
