@@ -1,19 +1,21 @@
 //! `quipu topic list --unused`.
 
 use std::{
-    collections::{HashMap, HashSet},
-    io::{Write, stdout},
+    collections::{BTreeSet, HashMap, HashSet},
+    io::Write,
     time::{Duration, UNIX_EPOCH},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{Admin, Client, OffsetSpec, Queue, TimestampMs, Topic};
+use quipu_client::{
+    Admin, Client, OffsetSpec, Queue, TimestampMs, Topic, monitor::StatisticsQuery,
+};
 use quipu_model::TopicNotes;
 use quipu_notation::Owners;
 use serde_json::{Value, json};
 
-use crate::table;
+use crate::{table, terminal::stdout};
 
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
 /// The search for the last record ends this close to it.
@@ -40,9 +42,11 @@ pub(super) async fn list(
     // A queue or a stream can have readers that commit no offsets.
     let queues = Queue::list(client).await?.into_iter();
     let queued: HashSet<_> = queues.filter_map(|it| Some(it.queue?.topic)).collect();
+    let hidden = topics_with_hidden_readers(client).await?;
     let candidates = topics.into_iter().filter(|it| {
         owners.get(&it.name).is_none()
             && !queued.contains(&it.name)
+            && !hidden.contains(&it.name)
             && commits.get(&it.name).is_none_or(|it| it.0 < since)
     });
     let checks = stream::iter(candidates).map(|topic| async move {
@@ -58,9 +62,9 @@ pub(super) async fn list(
         .flatten()
         .map(|it| (it, commits.get(&it.topic.name)));
     eprintln!(
-        "note: this omits queues and streams. It does not see deleted records, readers without a group, and groups that the user may not describe"
+        "note: this omits queues, streams, and topics with groups that the user may not describe. It does not see readers without a group"
     );
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         let objects = quiet.map(|(it, commit)| {
             json!({
@@ -90,6 +94,14 @@ pub(super) async fn list(
     Ok(table::write(&mut out, headings, &rows.collect::<Vec<_>>())?)
 }
 
+async fn topics_with_hidden_readers(client: &Client) -> Result<BTreeSet<String>> {
+    let report = client.monitor().report(&StatisticsQuery::default()).await?;
+    if let Some(node) = report.statistics.missing_nodes.first() {
+        bail!("cannot tell which topics are read, because node {node} does not respond");
+    }
+    Ok(report.partial_topics)
+}
+
 /// Returns the time and the group of the newest commit in each topic.
 async fn last_commits(admin: &Admin) -> Result<HashMap<String, (TimestampMs, String)>> {
     let groups = stream::iter(admin.list_groups().await?).map(|it| async move {
@@ -117,11 +129,11 @@ async fn check(admin: &Admin, topic: Topic, since: TimestampMs) -> Result<Option
     };
     let (mut last, mut was_written) = (None, false);
     for partition in 0..topic.partitions {
-        let recent = first_from(partition, since.get()).await?;
-        if recent.timestamp.is_some() {
+        let name = &topic.name;
+        if admin.may_be_written_since(name, partition, since).await? {
             return Ok(None);
         }
-        was_written |= recent.offset.get() > 0;
+        was_written |= admin.partition_end(name, partition).await?.offset.get() > 0;
         // No record is as new as `end`.
         let (mut from, mut end) = (last.map_or(0, |it| it + 1), since.get());
         while from < end {

@@ -71,6 +71,29 @@ impl Admin {
         lookup.latest().await
     }
 
+    /// Returns whether a partition can have taken a record since `time`. That includes records with
+    /// older timestamps, and deleted ones.
+    ///
+    /// # Errors
+    /// Returns an error if the partition does not exist or its leader does not respond.
+    pub async fn may_be_written_since(
+        &self,
+        topic: &str,
+        partition: u32,
+        time: crate::TimestampMs,
+    ) -> Result<bool> {
+        let lookup = Lookup::new(self.cluster(), topic, partition, Isolation::ReadUncommitted);
+        let request = ListOffsetsRequest {
+            refuse_deleted: true,
+            ..lookup.request(OffsetSpec::Timestamp(time))
+        };
+        match lookup.ask(request).await {
+            Ok(found) => Ok(found.timestamp_ms.max(found.last_append_ms) >= Some(time.get())),
+            Err(error) if error.is(ErrorReason::OffsetOutOfRange) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the offset at which a consumer of committed records starts to read. An offset
     /// outside the partition becomes the nearest one inside it.
     ///

@@ -120,6 +120,7 @@ pub(crate) fn list_offsets_response(bound: RangeBound) -> v1::ListOffsetsRespons
         baseline: Some(encode_baseline(bound.baseline)),
         gaps: encode_gaps(&bound.gaps, Offset::ZERO),
         unfinished: bound.is_unfinished,
+        last_append_ms: bound.last_append.map(TimestampMs::get),
     }
 }
 

@@ -22,6 +22,11 @@ impl Partition {
         self.log().tombstones()
     }
 
+    /// Returns when this replica has last stored a batch, or an estimate after a start.
+    pub fn last_append(&self) -> Option<TimestampMs> {
+        self.log().last_append()
+    }
+
     /// Returns the first committed record whose timestamp is not before `timestamp`.
     pub fn offset_for_timestamp(
         &self,

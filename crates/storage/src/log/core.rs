@@ -100,6 +100,8 @@ pub(super) struct LogCore {
     /// The base offset of the last segment that was closed without starting a next one, and the
     /// time of the close.
     pub(super) last_closed_at: Option<(Offset, TimestampMs)>,
+    /// The time of the last batch since the start. It is not stored.
+    pub(super) last_append: Option<TimestampMs>,
 }
 
 /// The error of a change to the log.
@@ -154,6 +156,7 @@ impl LogCore {
             newest_generation: 0,
             is_replaying: false,
             last_closed_at: None,
+            last_append: None,
         }
     }
 
@@ -262,6 +265,7 @@ impl LogCore {
         let marker = batch.marker();
         self.producers
             .record_batch(header, marker, header.base_offset, now);
+        self.last_append = Some(now);
         self.end_offset = header.next_offset();
         if let Some(times) = batch.known_timestamps() {
             let offsets = header.base_offset..self.end_offset;

@@ -2,7 +2,10 @@
 
 use quipu_model::TimestampMs;
 
-use super::core::{ClosedSegment, LogCore};
+use super::{
+    PartitionLog,
+    core::{ClosedSegment, LogCore},
+};
 
 /// The maximum time between the creation of a record and the first append to its segment, in
 /// milliseconds. Older timestamps are not trusted.
@@ -71,5 +74,24 @@ impl LogCore {
         let deleted = config.retention_ms.filter(|_| config.cleanup.delete);
         let limits = [compacted, deleted].into_iter().flatten();
         limits.fold(config.segment_ms, u64::min)
+    }
+}
+
+impl PartitionLog {
+    /// Returns when this replica has last stored a batch, by the node's clock. After a start, it
+    /// takes the newest segment's greatest timestamp if that is plausible, and else the end of that
+    /// segment's lifetime.
+    pub fn last_append(&self) -> Option<TimestampMs> {
+        let core = &self.inner.lock().core;
+        core.last_append.or_else(|| {
+            let newest = core.segments().rfind(|it| it.len() > 0)?;
+            let (created_ms, stamped_ms) = (newest.created.get(), newest.max_timestamp().get());
+            let closed_ms = created_ms.saturating_add_unsigned(core.segment_lifetime_ms());
+            let trusted = created_ms.saturating_sub(MAX_TIMESTAMP_LAG_MS)..=closed_ms;
+            Some(TimestampMs::new(match trusted.contains(&stamped_ms) {
+                true => stamped_ms.max(created_ms),
+                false => closed_ms,
+            }))
+        })
     }
 }

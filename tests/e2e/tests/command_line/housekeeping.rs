@@ -70,9 +70,9 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
     for (topic, days) in [
         ("test-old", &[90, 40, 60][..]),
         ("test-empty", &[]),
-        ("read", &[40]),
-        ("queued", &[40]),
-        ("written", &[40, 1]),
+        ("read", &[]),
+        ("queued", &[]),
+        ("emptied", &[1]),
     ] {
         fill(&broker, topic, now, days)?;
     }
@@ -84,18 +84,26 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
     run(&broker, "topic alter test-old --config quipu.team=payments")?;
     assert!(run(&broker, "topic list")?.contains("payments"));
 
-    let unused: Vec<Value> =
-        serde_json::from_str(&run(&broker, "topic list --unused 30d --json")?)?;
-    let unused = unused
-        .iter()
-        .map(|it| (it["name"].as_str(), it["last_record_ms"].as_u64()));
-    assert_eq!(
-        Vec::from_iter(unused),
-        [
-            (Some("test-empty"), None),
-            (Some("test-old"), Some(now - 40 * DAY_MS))
-        ]
-    );
+    run(
+        &broker,
+        "topic delete-records emptied --before latest --yes",
+    )?;
+
+    let unused = |broker: &Broker, time: &str| {
+        let listed = run(broker, &format!("topic list --unused {time} --json"))?;
+        let listed: Vec<Value> = serde_json::from_str(&listed)?;
+        let each = listed.iter().map(|it| {
+            let name = it["name"].as_str().unwrap_or_default();
+            (name.to_owned(), it["last_record_ms"].as_u64())
+        });
+        anyhow::Ok(Vec::from_iter(each))
+    };
+    // The old timestamps have just been written.
+    assert_eq!(unused(&broker, "30d")?, [("test-empty".to_owned(), None)]);
+    let old = ("test-old".to_owned(), Some(now - 40 * DAY_MS));
+    let since_then = unused(&broker, "1ms")?;
+    assert!(since_then.contains(&old), "{since_then:?}");
+    assert!(since_then.iter().all(|it| it.0 != "queued"));
 
     assert_eq!(
         run(&broker, "topic delete --match test-* --dry-run")?

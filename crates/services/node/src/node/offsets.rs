@@ -47,6 +47,7 @@ pub struct RangeBound {
     /// The baseline of a reader that starts there.
     pub baseline: Baseline,
     pub gaps: OffsetGaps,
+    pub last_append: Option<TimestampMs>,
     /// Whether another lookup can find an earlier offset for `before`.
     pub is_unfinished: bool,
 }
@@ -191,6 +192,7 @@ impl Node {
             listed: listing.await?,
             baseline: earlier_losses::present_baseline(replica),
             gaps: replica.gaps(),
+            last_append: replica.last_append(),
             is_unfinished: false,
         };
         if let OffsetQuery::At(time) | OffsetQuery::ReadEnd(Some(time)) = range.query
