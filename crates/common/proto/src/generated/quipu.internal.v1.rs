@@ -362,7 +362,7 @@ pub mod mirror_failure {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42, 44"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -427,6 +427,8 @@ pub mod metadata_record {
         /// A partition is about to get records that need this feature level.
         #[prost(uint32, tag = "42")]
         FeatureLevelUsed(u32),
+        #[prost(message, tag = "44")]
+        ReplicasChosen(super::ReplicasChosen),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -490,6 +492,15 @@ pub struct TopicCreated {
     /// Whether a request for the topic's metadata has created it.
     #[prost(bool, tag = "6")]
     pub is_automatic: bool,
+    /// From feature level 13.
+    #[prost(enumeration = "ReplicaChoice", tag = "7")]
+    pub replica_choice: i32,
+}
+/// The owner of a topic has chosen its number of replicas. From feature level 13.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicasChosen {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TopicRoleChanged {
@@ -1027,12 +1038,46 @@ pub struct TopicPoint {
     /// By partition. From feature level 13.
     #[prost(map = "uint32, message", tag = "8")]
     pub gaps: ::std::collections::HashMap<u32, OffsetGaps>,
+    #[prost(enumeration = "ReplicaChoice", tag = "20")]
+    pub replica_choice: i32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EpochStarts {
     /// The first offset of each leader epoch in a list and in its unstable objects.
     #[prost(map = "uint64, uint64", tag = "1")]
     pub offsets: ::std::collections::HashMap<u64, u64>,
+}
+/// Who decides the number of replicas of a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum ReplicaChoice {
+    /// The topic is internal, or from before feature level 13.
+    Unknown = 0,
+    /// The topic gains replicas up to the cluster's default.
+    Cluster = 1,
+    Owner = 2,
+}
+impl ReplicaChoice {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unknown => "REPLICA_CHOICE_UNKNOWN",
+            Self::Cluster => "REPLICA_CHOICE_CLUSTER",
+            Self::Owner => "REPLICA_CHOICE_OWNER",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "REPLICA_CHOICE_UNKNOWN" => Some(Self::Unknown),
+            "REPLICA_CHOICE_CLUSTER" => Some(Self::Cluster),
+            "REPLICA_CHOICE_OWNER" => Some(Self::Owner),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SchemaEntry {

@@ -1788,6 +1788,8 @@ pub struct RestoredTopic {
     /// Only for the restore of one topic. The settings of a cluster have the roles of its topics.
     #[prost(message, optional, tag = "6")]
     pub role: ::core::option::Option<super::super::internal::v1::TopicRole>,
+    #[prost(enumeration = "super::super::internal::v1::ReplicaChoice", tag = "7")]
+    pub replica_choice: i32,
 }
 /// What the deletion of a queue removes beside its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -81,6 +81,9 @@ pub enum ProblemKind {
     NodeRejected = 13,
     /// A certificate of the node expires soon, or the node could not load its new certificates.
     NodeCertificate = 14,
+    /// A partition survives no failure although the cluster has the nodes for it, and nobody has
+    /// chosen its number of replicas.
+    TooFewReplicas = 15,
 }
 impl ProblemKind {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -104,6 +107,7 @@ impl ProblemKind {
             Self::NodeClockDiffers => "NODE_CLOCK_DIFFERS",
             Self::NodeRejected => "NODE_REJECTED",
             Self::NodeCertificate => "NODE_CERTIFICATE",
+            Self::TooFewReplicas => "TOO_FEW_REPLICAS",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -124,6 +128,7 @@ impl ProblemKind {
             "NODE_CLOCK_DIFFERS" => Some(Self::NodeClockDiffers),
             "NODE_REJECTED" => Some(Self::NodeRejected),
             "NODE_CERTIFICATE" => Some(Self::NodeCertificate),
+            "TOO_FEW_REPLICAS" => Some(Self::TooFewReplicas),
             _ => None,
         }
     }
@@ -475,6 +480,10 @@ pub struct ListOffsetsResponse {
     /// The gaps of the partition.
     #[prost(message, repeated, tag = "5")]
     pub gaps: ::prost::alloc::vec::Vec<OffsetGap>,
+    /// When the partition has last stored a record, by the broker's clock. After a restart, this is an
+    /// estimate from the newest segment. Unset if the broker does not know of a record.
+    #[prost(int64, optional, tag = "6")]
+    pub last_append_ms: ::core::option::Option<i64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerIdRequest {}
