@@ -82,12 +82,13 @@ class Node:
         self.bootstrap, self.grpc = f"127.0.0.1:{kafka}", f"127.0.0.1:{grpc}"
         self.data.mkdir(parents=True, exist_ok=True)
         self.process, self.tls = None, tls
+        self.variables = {}
 
     def spawn(self):
         listens = ["--kafka-listen", self.bootstrap, "--grpc-listen", self.grpc, "--http-listen", f"127.0.0.1:{self.http}"]
         command = [self.binary, *self.arguments, "--data-dir", self.data / "data", *listens]
         with open(self.data / "log", "a") as log:
-            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+            self.process = subprocess.Popen(command, stdout=log, stderr=log, env={**os.environ, **self.variables})
         # A cluster that fails to start is never closed.
         atexit.register(self.process.kill)
 
@@ -136,7 +137,7 @@ class Cluster:
     tls = None
     client_flags = ()
 
-    def __init__(self, binary, flags=lambda number: (), size=3):
+    def __init__(self, binary, flags=lambda number: (), size=3, variables=None):
         self.binary = binary
         self.directory = tempfile.mkdtemp(prefix="quipu-interop-")
         grpc = {number: free_port() for number in range(1, size + 1)}
@@ -154,6 +155,7 @@ class Cluster:
         self.bootstrap = ",".join(node.bootstrap for node in self.nodes.values())
         self.grpc = ",".join(node.grpc for node in self.nodes.values())
         for node in self.nodes.values():
+            node.variables = variables or {}
             node.spawn()
         for node in self.nodes.values():
             node.wait()

@@ -12,6 +12,7 @@ sys.path.append(str(pathlib.Path(__file__).resolve().parent.parent / "interop"))
 from nodes import Cluster, Node, eventually, free_port
 
 KEY_ID, SECRET = "tester", "a/secret+key"
+ACCESS_KEY = {"QUIPU_SQS_ACCESS_KEY": f"{KEY_ID}:{SECRET}"}
 TIMEOUT = 120
 
 
@@ -30,9 +31,8 @@ def environment(port):
     }
 
 
-def flags(port, checks_signatures=True):
-    key = ("--sqs-access-key", f"{KEY_ID}:{SECRET}") if checks_signatures else ()
-    return ("--sqs-listen", f"127.0.0.1:{port}", *key)
+def flags(port):
+    return ("--sqs-listen", f"127.0.0.1:{port}")
 
 
 @contextlib.contextmanager
@@ -40,7 +40,8 @@ def single_node(*options, checks_signatures=True):
     """Runs a node, and yields the environment of its clients."""
     port = free_port()
     with tempfile.TemporaryDirectory(prefix="quipu-sqs-") as data:
-        node = Node(os.environ["QUIPU"], data, arguments=("dev", *flags(port, checks_signatures), *options))
+        node = Node(os.environ["QUIPU"], data, arguments=("dev", *flags(port), *options))
+        node.variables = ACCESS_KEY if checks_signatures else {}
         node.spawn()
         with contextlib.closing(node):
             node.wait()
@@ -51,7 +52,8 @@ def single_node(*options, checks_signatures=True):
 def three_nodes():
     """Runs a cluster, and yields it with the environment of each node's clients."""
     ports = {number: free_port() for number in (1, 2, 3)}
-    with contextlib.closing(Cluster(os.environ["QUIPU"], flags=lambda number: flags(ports[number]))) as cluster:
+    cluster = Cluster(os.environ["QUIPU"], flags=lambda number: flags(ports[number]), variables=ACCESS_KEY)
+    with contextlib.closing(cluster):
         yield cluster, {number: environment(port) for number, port in ports.items()}
 
 

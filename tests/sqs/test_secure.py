@@ -53,7 +53,7 @@ def test_users_have_only_their_rights(tmp_path):
     server = [os.environ["QUIPU"], "server", "--node-id", "1"]
     server += ["--data-dir", tmp_path / "data", "--certs-dir", certs / "nodes/localhost"]
     listeners = ["--grpc-listen", grpc, "--kafka-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0"]
-    with running([*server, *listeners, *flags(port, checks_signatures=False)]):
+    with running([*server, *listeners, *flags(port)]):
         wait_for(is_ready, "the node is ready")
         url = admin.create_queue(QueueName="jobs")["QueueUrl"]
         assert url.startswith("https://")

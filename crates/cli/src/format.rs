@@ -1,12 +1,15 @@
 //! Records as text.
 
-use std::io::{self, Write};
+use std::{
+    borrow::Cow,
+    io::{self, Write},
+};
 
 use clap::ValueEnum;
 use quipu_model::{TimestampMs, batch::Record};
 use quipu_notation::record_csv;
 
-use crate::json;
+use crate::{json, terminal};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -59,7 +62,14 @@ impl Printer {
                 }
                 text(out, partition, record)
             }
-            Format::Json => json::write(out, topic, partition, record),
+            Format::Json => {
+                let start = out.len();
+                json::write(out, topic, partition, record)?;
+                if let Cow::Owned(escaped) = terminal::for_stdout(&out[start..]) {
+                    out.splice(start.., escaped);
+                }
+                Ok(())
+            }
             Format::Csv => record_csv::write(out, topic, partition, record),
             Format::Raw => {
                 out.extend_from_slice(record.value.as_deref().unwrap_or_default());

@@ -52,7 +52,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 use quipu_model::units;
 use quipu_notation::record_json as json;
-use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files};
+use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files, terminal};
 
 /// Reuses the memory of large buffers. The system's allocator returns freed buffers to the kernel,
 /// which must then zero new pages for every received message. Zeroing takes a fifth of a broker's
@@ -192,8 +192,8 @@ impl Command {
             Self::Push(args) => push::run(args).await,
             Self::Dlq(args) => dlq::run(args).await,
             Self::Cluster(args) => cluster::run(args).await,
-            Self::Mirror(args) => mirror::run(args).await,
-            Self::Remote(args) => remote::run(args).await,
+            Self::Mirror(args) => exit::require_end(mirror::run(args).await),
+            Self::Remote(args) => exit::require_end(remote::run(args).await),
             Self::Top(args) => top::run(args).await,
             Self::Quota(args) => quota::run(args).await,
             Self::Cert(args) => cert::run(args),

@@ -85,8 +85,8 @@ pub(crate) struct NodeSettings {
     /// The listen address for SQS clients [default: none, for dev 127.0.0.1:9324]
     #[arg(long, env = "QUIPU_SQS_LISTEN", value_name = "ADDRESS:PORT")]
     pub(crate) sqs_listen: Option<SocketAddr>,
-    /// The key with which SQS clients must sign their requests to a node without certificates
-    /// [default: accept all requests]
+    /// The key with which SQS clients must sign their requests to a node without certificates. It
+    /// is a secret, so give it in the variable or the file [default: accept all requests]
     #[arg(
         long,
         env = "QUIPU_SQS_ACCESS_KEY",
@@ -230,7 +230,7 @@ impl NodeSettings {
         if config.is_some() {
             ensure!(
                 self.sqs_access_key.is_none(),
-                "--sqs-access-key does not apply to a node with certificates: remove it, and create keys with `quipu user access-key`"
+                "sqs_access_key does not apply to a node with certificates: remove it, and create keys with `quipu user access-key`"
             );
         } else if !self.security.is_insecure() {
             for (name, address) in self.listeners() {
@@ -288,9 +288,7 @@ impl NodeSettings {
         let key = self.sqs_access_key.as_deref().map(str::parse).transpose();
         Ok(SqsConfig {
             max_connections,
-            access_key: key
-                .map_err(anyhow::Error::msg)
-                .context("--sqs-access-key")?,
+            access_key: key.map_err(anyhow::Error::msg).context("sqs_access_key")?,
             ..SqsConfig::default()
         })
     }

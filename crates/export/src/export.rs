@@ -1,11 +1,6 @@
 //! `quipu export`.
 
-use std::{
-    collections::BTreeMap,
-    io::{Write as _, stdout},
-    mem::take,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, io::Write as _, mem::take, sync::Arc};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
@@ -122,7 +117,7 @@ async fn print_schema(args: &ExportArgs, mut values: Values) -> Result<()> {
         )
     })?;
     Ok(writeln!(
-        stdout(),
+        quipu_options::terminal::stdout(),
         "{}",
         serde_json::to_string_pretty(&schema)?
     )?)

@@ -44,6 +44,6 @@ Examples:
 pub(crate) fn run(args: LogCommands) -> Result<()> {
     match args.command {
         LogCommand::Dump { file, records } => dump::run(&file, records),
-        LogCommand::Verify { dir } => verify::run(&dir),
+        LogCommand::Verify { dir } => crate::exit::require_end(verify::run(&dir)),
     }
 }

@@ -1,12 +1,12 @@
 //! `quipu schema import`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::{ErrorKind, ErrorReason, SchemaRegistry};
 use quipu_registry::RestClient;
 
-use crate::{progress, table::escape};
+use crate::{progress, table::escape, terminal::stdout};
 
 pub(super) async fn run(registry: &SchemaRegistry, url: &str, is_dry_run: bool) -> Result<()> {
     let source = RestClient::new(url, "--from")?;

@@ -4,7 +4,7 @@ pub(crate) mod file;
 mod import;
 mod print;
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -17,6 +17,7 @@ use crate::{
     confirm::{ApproveArgs, name_cluster},
     connect::ConnectArgs,
     table::escape,
+    terminal::stdout,
 };
 
 #[derive(Debug, Args)]
@@ -78,7 +79,8 @@ Examples:
     /// Copy another registry with its ids, deleted versions and compatibility levels
     #[command(after_help = "Examples:\n  quipu schema import --from http://registry:8081")]
     Import {
-        /// A registry with Confluent's REST API. The URL can contain a user and a password
+        /// A registry with Confluent's REST API. The URL can contain a user, and in the variable
+        /// also a password
         #[arg(
             long,
             env = "QUIPU_REGISTRY",
@@ -86,6 +88,9 @@ Examples:
             hide_env_values = true
         )]
         from: String,
+        /// A file with the password of the user in --from
+        #[arg(long, value_name = "FILE")]
+        from_password_file: Option<std::path::PathBuf>,
         /// Read the other registry and count its versions, but change nothing
         #[arg(long)]
         dry_run: bool,
@@ -185,9 +190,13 @@ pub(crate) async fn run(args: SchemaArgs) -> Result<()> {
         SchemaCommand::Delete(args) => delete(args).await,
         SchemaCommand::Import {
             from,
+            from_password_file,
             dry_run,
             connect,
-        } => import::run(&open(&connect).await?, &from, dry_run).await,
+        } => {
+            let url = quipu_options::with_password(&from, from_password_file.as_deref(), "--from")?;
+            import::run(&open(&connect).await?, &url, dry_run).await
+        }
     }
 }
 

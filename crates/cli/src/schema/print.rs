@@ -1,11 +1,14 @@
 //! Prints versions of schemas.
 
-use std::io::{self, IsTerminal, Write, stdout};
+use std::io::{self, Write};
 
 use quipu_client::SchemaVersion;
 use serde_json::{Value, json};
 
-use crate::table::{self, escape};
+use crate::{
+    table::{self, escape},
+    terminal::stdout,
+};
 
 fn summary(it: &SchemaVersion) -> Value {
     json!({

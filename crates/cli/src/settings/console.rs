@@ -25,7 +25,7 @@ pub(crate) struct ConsoleSettings {
     #[arg(long, env = "QUIPU_TRACE_URL", value_name = "URL")]
     trace_url: Option<String>,
     /// Another schema registry than the cluster's, with which the console decodes records. The URL
-    /// can contain a user and a password
+    /// can contain a user, and in the variable or the file also a password
     #[arg(
         long,
         env = "QUIPU_REGISTRY",

@@ -173,15 +173,24 @@ fn a_registry_needs_no_encoded_password_and_for_http_no_certificates() {
     }));
     let consume = |password: &str| {
         let url = url.replace("://", &format!("://localhost:{password}@"));
-        format!("consume t --format raw --registry {url}")
+        let mut command = fixture.command("consume t --format raw --decode");
+        command.env("QUIPU_REGISTRY", url);
+        command
     };
-    for password in ["a/b+c#d", "a%2Fb+c%23d"] {
-        let mut command = fixture.command(&consume(password));
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::io::Write::write_all(&mut &file, b"a/b+c#d\n").unwrap();
+    let from_file = fixture.command(&format!(
+        "consume t --format raw --registry {} --registry-password-file {}",
+        url.replace("://", "://localhost@"),
+        file.path().display()
+    ));
+    for mut command in [consume("a/b+c#d"), consume("a%2Fb+c%23d"), from_file] {
         command.env("SSL_CERT_FILE", "/dev/null");
         let output = command.env_remove("SSL_CERT_DIR").output().unwrap();
         assert_eq!(output.stdout, b"\"tea\"\n", "{}", stderr(&output));
     }
-    let ambiguous = fixture.fails(&consume("0/secret"), "%2F");
+    let ambiguous = consume("0/secret").output().unwrap();
+    assert!(!ambiguous.status.success() && stderr(&ambiguous).contains("%2F"));
     assert!(!stderr(&ambiguous).contains("secret"));
 }
 
@@ -202,8 +211,11 @@ fn a_missing_or_unavailable_registry_never_leaves_undecoded_rows() {
     fixture.fails("export t --out out", "--registry");
     fixture.fails(&format!("{export}/wrong"), "check the URL");
     is_up.store(false, Ordering::SeqCst);
-    let with_password = export.replace("://", "://ada:secret@");
-    assert!(!stderr(&fixture.fails(&with_password, "503")).contains("secret"));
+    let mut with_password = fixture.command("export t --out out");
+    with_password.env("QUIPU_REGISTRY", url.replace("://", "://ada:secret@"));
+    let failed = with_password.output().unwrap();
+    assert!(!failed.status.success() && stderr(&failed).contains("503"));
+    assert!(!stderr(&failed).contains("secret"));
     let exporter = fixture.spawn(&format!("{export} --follow --interval 20ms"));
     exporter.await_line("503");
     is_up.store(true, Ordering::SeqCst);

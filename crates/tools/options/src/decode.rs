@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
 use quipu_decode::{AvroSchema, Decoder, ProtobufMessage};
 use quipu_resolver::{Registry, ValueDecoder};
 
-use crate::files;
+use crate::{files, with_password};
 
 const HEADING: &str = "Decoding options";
 
@@ -34,9 +34,13 @@ pub struct DecodeArgs {
     /// A text that stands for null, such as NA. Can be repeated. Needs --infer-types or --schema
     #[arg(long, value_name = "TEXT", requires = "types", allow_negative_numbers = true, help_heading = HEADING)]
     pub null: Vec<String>,
-    /// Another schema registry than the cluster's. The URL can contain a user and a password
+    /// Another schema registry than the cluster's. The URL can contain a user, and in the variable
+    /// also a password
     #[arg(long, env = "QUIPU_REGISTRY", value_name = "URL", hide_env_values = true, help_heading = HEADING)]
     pub registry: Option<String>,
+    /// A file with the password of the user in --registry
+    #[arg(long, value_name = "FILE", requires = "registry", help_heading = HEADING)]
+    pub registry_password_file: Option<PathBuf>,
     /// The Avro schema of values that have no header
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     pub avro_schema: Option<PathBuf>,
@@ -85,7 +89,9 @@ impl DecodeArgs {
         let has_no_schema = matches!(self.decode, Decode::Raw | Decode::Json);
         match &self.registry {
             Some(url) if uses_registry && !has_no_schema => {
-                Ok(Some(Arc::new(Registry::new(url)?).into()))
+                let file = self.registry_password_file.as_deref();
+                let url = with_password(url, file, "--registry")?;
+                Ok(Some(Arc::new(Registry::new(&url)?).into()))
             }
             _ => Ok(None),
         }

@@ -2,7 +2,7 @@
 
 use std::{io, process::ExitCode};
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use clap::{Parser, error::ErrorKind};
 
 /// Parses the command line, runs the program, and reports an error of either step.
@@ -20,6 +20,14 @@ pub fn run<Args: Parser>(program: impl FnOnce(Args) -> Result<()>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// Makes a closed output a failure. It is for checks and changes, whose status 0 is a promise.
+pub fn require_end(result: Result<()>) -> Result<()> {
+    result.map_err(|error| match is_broken_pipe(&error) {
+        true => anyhow!("the output was closed before the command had ended: read all of it"),
+        false => error,
+    })
 }
 
 /// Prints an error as the last line of the process.

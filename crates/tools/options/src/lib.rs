@@ -16,6 +16,8 @@ mod login;
 mod option_order;
 pub mod profile;
 mod read;
+mod secrets;
+pub mod terminal;
 
 pub use catalog::CatalogArgs;
 pub use cluster_registry::cluster_registry;
@@ -28,3 +30,4 @@ pub use read::{
     CompletenessArgs, ReadArgs, Selector, TimeRange, explain_read_error, select_partitions,
     warn_of_open_transactions,
 };
+pub use secrets::with_password;

@@ -83,6 +83,9 @@ fn has_topic_before_decode<P: CommandFactory>(arguments: &[OsString]) -> bool {
 impl<P: Parser> Parser for AnyOrder<P> {
     fn try_parse() -> Result<Self, clap::Error> {
         let arguments = Self::arguments();
+        if let Some(refusal) = crate::secrets::refusal(&arguments) {
+            return Err(clap::Error::raw(ErrorKind::ValueValidation, refusal));
+        }
         match P::try_parse_from(&arguments) {
             // In `quipu consume --decode orders`, the option has no value, and the topic follows.
             Err(error)
