@@ -2,17 +2,18 @@
 
 mod alter;
 mod delete;
+mod differences;
 mod figures;
 mod selection;
 mod unused;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    io::{Write, stdout},
+    io::Write,
     time::Duration,
 };
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use quipu_client::{
     Client, ErrorReason, NewTopic, PartitionDescription, PartitionExtent, Topic, TopicDescription,
@@ -26,6 +27,7 @@ use crate::{
     existing::{self, IfNotExists},
     owner_column::OwnerColumn,
     table,
+    terminal::stdout,
     values::{parse_setting, to_map},
 };
 
@@ -50,8 +52,8 @@ Examples:
         /// The number of partitions [default: the cluster's num.partitions]
         #[arg(long, value_name = "N")]
         partitions: Option<u32>,
-        /// The number of replicas of each partition [default: 3, or 1 if the cluster has fewer than
-        /// three nodes]
+        /// The number of replicas of each partition [default: the cluster's, also when it grows: 3,
+        /// or 1 with fewer than three nodes]
         #[arg(long, value_name = "N")]
         replication_factor: Option<u32>,
         /// A setting of the topic. Durations and sizes can have a unit. Can be repeated
@@ -120,7 +122,7 @@ impl Shared {
         for name in IgnoredSetting::among(&topic.config) {
             eprintln!("warning: {name} is stored for Kafka's tools, but has no effect in Quipu");
         }
-        let mut out = stdout().lock();
+        let mut out = stdout();
         if self.json {
             writeln!(out, "{}", topic_json(topic, owners))?;
         } else {
@@ -201,15 +203,17 @@ async fn create(new: NewTopic, existing: IfNotExists, shared: &Shared) -> Result
             return shared.print(&created, &Owners::default(), "created");
         }
     }
+    let has_wishes =
+        new.partitions.is_some() || new.replication_factor.is_some() || !new.config.is_empty();
     let topic = match client.admin().describe_topic(&new.name).await {
         // The right to create a topic does not include the right to describe it.
-        Err(error) if error.is_forbidden() && !shared.json => Topic::default(),
-        described => described?.topic.unwrap_or_default(),
+        Err(error) if error.is_forbidden() && !shared.json && !has_wishes => Topic::default(),
+        described => {
+            let failure = || format!("topic {} exists, and cannot be compared", new.name);
+            described.with_context(failure)?.topic.unwrap_or_default()
+        }
     };
-    if topic.partitions > 0 && new.partitions.is_some_and(|it| it != topic.partitions) {
-        let (name, partitions) = (&new.name, topic.partitions);
-        eprintln!("warning: topic {name} has {partitions} partition(s), unlike --partitions");
-    }
+    differences::check(&new, &topic)?;
     match shared.json {
         true => shared.print(&topic, &Owners::read(&client).await?, "found"),
         false => existing::report(&format_args!("topic {}", new.name)),
@@ -225,7 +229,7 @@ pub(crate) async fn print_warnings(client: &Client, topic: &str, set: HashMap<St
 }
 
 fn list(topics: &[Topic], owners: &Owners, json: bool) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         let topics: Vec<Value> = topics.iter().map(|it| topic_json(it, owners)).collect();
         writeln!(out, "{}", Value::from(topics))?;
@@ -276,7 +280,7 @@ fn list(topics: &[Topic], owners: &Owners, json: bool) -> Result<()> {
 }
 
 fn describe(description: &TopicDescription, owners: &Owners, json: bool) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     let topic = description.topic.clone().unwrap_or_default();
     if json {
         let mut object = topic_json(&topic, owners);

@@ -16,7 +16,7 @@ fn a_repeated_creation_succeeds_and_changes_nothing() -> Result<()> {
     let profile = format!("profile create p --broker {} --user ", broker.grpc());
     // Each command has a place for a number, which differs in the second run.
     let commands = [
-        "topic create t --partitions #",
+        "topic create t --partitions 1 --config retention.ms=30d --config quipu.team=a",
         "queue create q --max-attempts #",
         &format!("{push}#"),
         "schedule create t v --name n --cron 0~#~1~1~*",
@@ -57,10 +57,15 @@ fn a_repeated_creation_succeeds_and_changes_nothing() -> Result<()> {
 
     shell.refuses("topic create t", "already exists")?;
     shell.refuses("user create ada", "already")?;
-    shell.prints(
-        "topic create t --if-not-exists --partitions 2",
-        "has 1 partition",
-    )?;
+    for (option, difference) in [
+        ("--partitions 2", "1 partition(s) instead of 2"),
+        ("--replication-factor 3", "1 replica(s) instead of 3"),
+        ("--config retention.ms=-1", "=2592000000 instead of -1"),
+        ("--config quipu.purpose=b", "quipu.purpose"),
+    ] {
+        let line = format!("topic create t --if-not-exists {option}");
+        shell.refuses(&line, difference)?;
+    }
     shell.prints("topic create t --if-not-exists --json", r#""partitions":1"#)?;
     shell.refuses("schedule create t v --delay 1d --if-not-exists", "--cron")
 }
