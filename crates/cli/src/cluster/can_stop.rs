@@ -1,16 +1,13 @@
 //! `quipu cluster status --can-stop`.
 
-use std::{
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Context, Result, bail};
 use quipu_client::{Client, operations::NodeVerdict};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::{connect::ConnectArgs, progress};
+use crate::{connect::ConnectArgs, progress, terminal::stdout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

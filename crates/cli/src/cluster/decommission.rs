@@ -1,7 +1,7 @@
 //! `quipu cluster decommission`.
 
 use std::{
-    io::{Write, stderr, stdout},
+    io::{Write, stderr},
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use super::{POLL_INTERVAL, PROPAGATION_TIMEOUT, can_stop};
 use crate::{
     connect::ConnectArgs,
     progress::{self, CatchUpBar},
+    terminal::stdout,
 };
 
 /// The time without a finished move after which the command looks for the cause.

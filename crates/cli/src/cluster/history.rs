@@ -1,13 +1,13 @@
 //! `quipu cluster history`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::Result;
 use clap::Args;
 use quipu_model::Offset;
 use serde_json::json;
 
-use crate::connect::ConnectArgs;
+use crate::{connect::ConnectArgs, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

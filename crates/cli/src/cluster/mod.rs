@@ -9,10 +9,7 @@ mod rebalance;
 mod recover;
 mod status;
 
-use std::{
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
@@ -24,6 +21,7 @@ use crate::{
     connect::ConnectArgs,
     progress::{self, CatchUpBar},
     table,
+    terminal::stdout,
     units::parse_timeout,
 };
 
@@ -144,7 +142,15 @@ Examples:
 }
 
 pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
+    use ClusterCommand::{Config, History, Nodes};
     match args.command {
+        list @ (Config(_) | History(_) | Nodes { .. }) => perform(list).await,
+        command => crate::exit::require_end(perform(command).await),
+    }
+}
+
+async fn perform(command: ClusterCommand) -> Result<()> {
+    match command {
         ClusterCommand::Status {
             can_stop,
             wait,
@@ -227,7 +233,7 @@ pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
 }
 
 fn print_nodes(cluster: &ClusterDescription, maintenance: &[u64], json: bool) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     let address = |node: &NodeState| {
         let named = cluster.nodes.iter().find(|named| named.id == node.id);
         named.map_or_else(String::new, |named| named.address.clone())

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io::{Write, stdout},
+    io::Write,
 };
 
 use anyhow::Result;
@@ -10,7 +10,7 @@ use clap::Args;
 use quipu_client::{Admin, Client, PlannedMove, RebalancePlan};
 
 use super::POLL_INTERVAL;
-use crate::{connect::ConnectArgs, progress, table};
+use crate::{connect::ConnectArgs, progress, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -36,7 +36,7 @@ pub(super) struct RebalanceArgs {
 pub(super) async fn run(args: RebalanceArgs) -> Result<()> {
     let client = args.connect.connect().await?;
     let plan = client.admin().plan_rebalance(args.leaders_only).await?;
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if plan.moves.is_empty() && plan.in_progress.is_empty() {
         writeln!(out, "replicas and leaders are spread evenly: nothing to do")?;
         return Ok(());

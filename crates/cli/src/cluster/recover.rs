@@ -1,11 +1,6 @@
 //! `quipu cluster recover`.
 
-use std::{
-    collections::HashSet,
-    io::{Write, stdout},
-    path::PathBuf,
-    time::Duration,
-};
+use std::{collections::HashSet, io::Write, path::PathBuf, time::Duration};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -15,7 +10,7 @@ use quipu_model::NodeId;
 use tokio::time::{Instant, sleep};
 
 use super::POLL_INTERVAL;
-use crate::{confirm::ApproveArgs, connect::ConnectArgs, settings::voter, table};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, settings::voter, table, terminal::stdout};
 
 /// The time in which a further partition must get a leader.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -168,7 +163,7 @@ fn print_plan(partitions: &[LostPartition], only_known: Option<u64>) -> Result<(
     let mut partitions: Vec<_> = partitions.iter().collect();
     partitions.sort_by_key(|it| it.topic.starts_with("__"));
     let (mut out, rows) = (
-        stdout().lock(),
+        stdout(),
         partitions.into_iter().map(row).collect::<Vec<_>>(),
     );
     writeln!(

@@ -1,7 +1,7 @@
 //! `quipu cluster status`.
 
 use std::{
-    io::{Write, stderr, stdout},
+    io::{Write, stderr},
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use super::can_stop;
 use crate::{
     connect::ConnectArgs,
     progress::{self, CatchUpBar},
+    terminal::stdout,
     units::format_bytes,
 };
 
@@ -79,7 +80,7 @@ pub(super) async fn run(
     for problem in ignored.iter().take(MAX_PROBLEMS) {
         writeln!(stderr(), "warning: {}", line(problem))?;
     }
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         let mut object = to_json(&health);
         object["activity"] = activity_to_json(&activity);

@@ -1,9 +1,6 @@
 //! `quipu group list`.
 
-use std::{
-    collections::BTreeMap,
-    io::{Write, stdout},
-};
+use std::{collections::BTreeMap, io::Write};
 
 use anyhow::Result;
 use quipu_client::{
@@ -14,7 +11,7 @@ use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use super::{kind, listing_json};
-use crate::{owner_column::OwnerColumn, table, units::format_seconds};
+use crate::{owner_column::OwnerColumn, table, terminal::stdout, units::format_seconds};
 
 /// Groups of different kinds can have one name, and each gets a row.
 #[derive(Default)]
@@ -167,6 +164,7 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
             row.figures.push((it.figures.clone(), it.details));
         }
     }
+    let mut is_incomplete = false;
     if let Some(topic) = topic {
         let topic = client.operations().resolve_topic(&topic).await?;
         // A misspelled name must not look like a topic without readers.
@@ -174,6 +172,8 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
         if report.partial_topics.contains(&topic) {
             eprintln!("warning: groups that the user may not describe read topic {topic} too");
         }
+        is_incomplete =
+            report.partial_topics.contains(&topic) || !report.statistics.missing_nodes.is_empty();
         rows.retain(|_, row| {
             row.figures.retain(|it| it.0.topic == topic);
             !row.figures.is_empty()
@@ -193,7 +193,7 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
         );
     }
     let owners = Owners::read_with_groups(client).await?;
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         let groups: Value = rows
             .iter()
@@ -222,5 +222,7 @@ pub(super) async fn run(client: &Client, topic: Option<String>, json: bool) -> R
         ];
         table::write(&mut out, columns, &rows)?;
     }
+    // An operator deletes a topic that seems to have no reader.
+    anyhow::ensure!(!is_incomplete, "the list can lack readers of the topic");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `quipu mirror pause`, `resume` and `delete`, and the selection of topics.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -11,7 +11,7 @@ use quipu_client::operations::mirrors::{
 use quipu_notation::mirrors;
 
 use super::source::{SourceArgs, parse_rate};
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, terminal::stdout};
 
 // A mirror, or some of its topics.
 #[derive(Debug, Args)]

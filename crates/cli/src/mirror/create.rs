@@ -1,10 +1,6 @@
 //! `quipu mirror create`: the plan, and the progress of the first copy.
 
-use std::{
-    collections::HashMap,
-    io::{Write, stdout},
-    ops::Range,
-};
+use std::{collections::HashMap, io::Write, ops::Range};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -22,7 +18,9 @@ use super::{
 use crate::{
     connect::ConnectArgs,
     existing::{self, IfNotExists},
-    table, units, values,
+    table,
+    terminal::stdout,
+    units, values,
 };
 
 #[derive(Debug, Args)]
@@ -170,7 +168,7 @@ fn print_plan(plan: &MirrorPlan) -> Result<()> {
             },
         ]
     });
-    let mut out = stdout().lock();
+    let mut out = stdout();
     let headings = ["TOPIC", "PARTITIONS", "RECORDS", "SIZE", "NOT COPIED"];
     table::write(&mut out, headings, &rows.collect::<Vec<_>>())?;
     let total = plan

@@ -1,9 +1,6 @@
 //! `quipu mirror fetch-late`.
 
-use std::{
-    cell::Cell,
-    io::{Write, stdout},
-};
+use std::{cell::Cell, io::Write};
 
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, stream};
@@ -14,7 +11,7 @@ use quipu_client::operations::{
 use serde_json::json;
 
 use super::change::Selection;
-use crate::{progress, table};
+use crate::{progress, table, terminal::stdout};
 
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
 /// The first range can be that of an interrupted command. A live producer never lets them end.
@@ -52,10 +49,7 @@ pub(super) async fn run(args: &Selection) -> Result<()> {
         result.err().map(|it| format!("{it:#}"))
     });
     let problems: Vec<_> = fetching.buffered(MAX_CONCURRENT_PARTITIONS).collect().await;
-    let (problems, mut out) = (
-        Vec::from_iter(problems.into_iter().flatten()),
-        stdout().lock(),
-    );
+    let (problems, mut out) = (Vec::from_iter(problems.into_iter().flatten()), stdout());
     progress::show("")?;
     match args.json {
         true => writeln!(

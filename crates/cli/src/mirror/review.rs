@@ -1,6 +1,6 @@
 //! The report of what a promotion will break.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, ensure};
 use quipu_client::operations::{
@@ -10,7 +10,7 @@ use quipu_client::operations::{
 use quipu_notation::mirrors;
 
 use super::change::Selection;
-use crate::table;
+use crate::{table, terminal::stdout};
 
 async fn ask(
     operations: &Operations,
@@ -34,6 +34,11 @@ pub(super) async fn dry_run(operations: &Operations, selection: &Selection) -> R
     ensure!(
         !review.concerns.iter().any(|it| it.blocks),
         "the promotion of {} is blocked",
+        selection.subject()
+    );
+    ensure!(
+        !review.concerns.iter().any(|it| it.kind == "unchecked"),
+        "the check of {} is incomplete: see what was not checked",
         selection.subject()
     );
     Ok(())

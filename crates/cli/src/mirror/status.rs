@@ -1,6 +1,6 @@
 //! `quipu mirror status`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
@@ -8,7 +8,7 @@ use quipu_client::operations::mirrors::{MirrorState, MirrorStatus};
 use quipu_notation::mirrors::{self, Lag};
 use serde_json::Value;
 
-use crate::{connect::ConnectArgs, table, units, values};
+use crate::{connect::ConnectArgs, table, terminal::stdout, units, values};
 
 #[derive(Debug, Args)]
 pub(super) struct StatusArgs {
@@ -30,7 +30,7 @@ pub(super) async fn run(args: &StatusArgs) -> Result<()> {
         Some(name) => vec![operations.mirror(name).await?],
         None => operations.mirrors().await?,
     };
-    let mut out = stdout().lock();
+    let mut out = stdout();
     match (args.json, &all[..]) {
         (true, [one]) if args.name.is_some() => writeln!(out, "{}", mirrors::to_json(one))?,
         (true, _) => writeln!(
@@ -59,6 +59,14 @@ pub(super) async fn run(args: &StatusArgs) -> Result<()> {
         ensure!(
             topic.partitions.iter().all(|it| it.late_records == 0),
             "a producer has written to topic {} at the source after its promotion",
+            topic.name
+        );
+    }
+    let copied = all.iter().flat_map(|it| &it.topics);
+    for topic in copied.filter(|it| it.state() == MirrorState::Mirroring) {
+        ensure!(
+            topic.partitions.iter().all(|it| it.leader > 0),
+            "cannot check topic {}, because a leader has not reported its copy: try again, or see `quipu cluster status`",
             topic.name
         );
     }

@@ -2,7 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    io::{IsTerminal, Write, stderr, stdout},
+    io::{IsTerminal, Write, stderr},
     path::PathBuf,
     time::Duration,
 };
@@ -19,7 +19,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{change::Selection, verified::Verified, watch};
-use crate::{progress, table};
+use crate::{progress, table, terminal::stdout};
 
 /// Each comparison holds some megabytes on a node.
 const MAX_CONCURRENT_PARTITIONS: usize = 4;
@@ -198,7 +198,7 @@ impl Comparison<'_> {
         let verified = self.verified.borrow();
         let (equal, compacted) = (verified.equal_records, verified.compacted_records);
         let lag = Lag::of(self.partitions.iter().map(|it| it.1)).known_records();
-        let mut out = stdout().lock();
+        let mut out = stdout();
         if self.args.selection.json {
             let report = json!({
                 "equal_records": equal,

@@ -81,24 +81,29 @@ pub(crate) async fn review(
         topics,
         is_whole: names.is_empty(),
     };
-    let checks: [(_, BoxFuture<'_, _>); _] = [
-        ("the topics", Box::pin(topics::blocked(&review))),
-        ("late records", Box::pin(topics::late(&review))),
-        ("the schemas", Box::pin(schemas(&review))),
-        ("the groups", Box::pin(groups::concerns(&review))),
-        ("the producers", Box::pin(topics::producers(&review))),
-        ("the ACLs", Box::pin(access::rights(&review))),
-        ("the users", Box::pin(access::users(&review))),
-        ("the quotas", Box::pin(access::quotas(&review))),
+    let (blocking, other) = (true, false);
+    let checks: [(_, _, BoxFuture<'_, _>); _] = [
+        ("the topics", blocking, Box::pin(topics::blocked(&review))),
+        ("late records", other, Box::pin(topics::late(&review))),
+        ("the schemas", blocking, Box::pin(schemas(&review))),
+        ("the groups", other, Box::pin(groups::concerns(&review))),
+        ("the producers", other, Box::pin(topics::producers(&review))),
+        ("the ACLs", other, Box::pin(access::rights(&review))),
+        ("the users", other, Box::pin(access::users(&review))),
+        ("the quotas", other, Box::pin(access::quotas(&review))),
     ];
-    let checks = checks.map(|(subject, check)| async move {
+    let checks = checks.map(|(subject, blocks, check)| async move {
         let slow = |_| {
             Err(invalid(format!(
                 "the source has not answered within {CHECK_TIMEOUT:?}"
             )))
         };
         let found = timeout(CHECK_TIMEOUT, check).await.unwrap_or_else(slow);
-        found.map_or_else(|it| vec![unchecked(subject, &it)], shortened)
+        let failed = |error| {
+            let failure = unchecked(subject, &error);
+            vec![PromotionConcern { blocks, ..failure }]
+        };
+        found.map_or_else(failed, shortened)
     });
     let mut concerns = join_all(checks).await.concat();
     concerns.extend(shortened(topics::omitted(&review)));

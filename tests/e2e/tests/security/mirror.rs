@@ -62,6 +62,8 @@ fn a_mirror_logs_in_names_each_refusal_and_keeps_its_secrets() -> Result<()> {
     }
     let (_, mut text) = site.run_logged(&format!("{login} --log trace"), &create)?;
     assert_eq!(site.run(&there, "consume orders --format raw")?, "paid\n");
+    // The mirror's user may not read the ACLs of the source.
+    site.refused(&there, "mirror promote old --dry-run", "is incomplete")?;
     let resume = format!(
         "mirror resume old --source {} {CA} {CERTIFICATE}",
         source.kafka()
