@@ -303,9 +303,9 @@ async fn serve(
     let mut hangups = None;
     if config.security.is_some() {
         hangups = Some(signal(SignalKind::hangup())?);
-        // The data files contain credentials, so other users of the machine must not read them.
-        umask(Mode::RWXG | Mode::RWXO);
     }
+    // The files contain records and secrets, so other users of the machine must not read them.
+    umask(Mode::RWXG | Mode::RWXO);
     let registry = console.registry()?;
     config.has_console = console.is_on();
     let ca = config.security.as_ref().map(|it| it.tls.ca.clone());
