@@ -62,6 +62,14 @@ pub(crate) struct Authenticated {
     pub(crate) memory: Vec<MemoryPermit>,
 }
 
+/// Browsers add these headers, and a page cannot remove them. The port serves no page, so even one
+/// that seems to have the same origin is foreign: it has bound its own name to this address.
+fn is_from_web_page(headers: &http::HeaderMap) -> bool {
+    // The value `none` stands for an address that the user has typed.
+    let site = headers.get("sec-fetch-site");
+    headers.contains_key(http::header::ORIGIN) || site.is_some_and(|it| it != "none")
+}
+
 impl Client {
     /// Reads and authenticates a request. Earlier requests prove nothing, because a proxy can send
     /// the requests of several users on one connection.
@@ -69,6 +77,12 @@ impl Client {
         let Shared { api, config, .. } = &*self.shared;
         if api.is_secure() && head.headers.contains_key(AUTHORIZATION) {
             return self.authenticate_user(head, body).await;
+        }
+        let access_key = config.access_key.as_ref().filter(|_| !api.is_secure());
+        if access_key.is_none() && is_from_web_page(&head.headers) {
+            return Err(Code::AccessDeniedException.error(
+                "the request comes from a web page, and this node checks no signature for it: send it from a program, or give the node an access key",
+            ));
         }
         let caller =
             self.authenticator
@@ -82,7 +96,7 @@ impl Client {
         let session = api.session(caller, key_id.filter(|it| is_identifier(it)).unwrap_or(""));
         let reserve = |bytes| body::reserve_copies(&session, bytes);
         let (body, memory) = read_body(body, config.client_timeout, reserve).await?;
-        if let Some(key) = config.access_key.as_ref().filter(|_| !api.is_secure()) {
+        if let Some(key) = access_key {
             signature::verify(key, head, &body, api.now())?;
         }
         Ok(Authenticated {

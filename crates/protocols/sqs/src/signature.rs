@@ -143,7 +143,7 @@ impl<'a> Signature<'a> {
 pub(crate) fn verify(key: &AccessKey, head: &Parts, body: &[u8], now: TimestampMs) -> Result<()> {
     let signature = Signature::require(&head.headers)?;
     if signature.key_id != key.id {
-        let message = "the access key id is unknown: use the id in --sqs-access-key";
+        let message = "the access key id is unknown: use the id in QUIPU_SQS_ACCESS_KEY";
         return Err(Code::InvalidClientTokenId.error(message));
     }
     let is_signed_with = signature.verifier(head, body, now)?;
