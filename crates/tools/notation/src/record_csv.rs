@@ -32,18 +32,32 @@ pub fn write(out: &mut impl Write, topic: &str, partition: u32, record: &Record)
     )
 }
 
-/// An apostrophe keeps a spreadsheet from running the text as a formula. Bytes that are not UTF-8
-/// or could control a terminal become `\xNN`.
+/// An apostrophe keeps a spreadsheet from running the text as a formula. In many regions, it splits
+/// rows at semicolons, and then ignores the quotes. So any semicolon can begin a cell, and a line
+/// break or a tab would too.
 fn cell(bytes: Option<&[u8]>) -> String {
-    let Some(bytes) = bytes else {
+    let Some(text) = bytes.map(escape) else {
         return String::new();
     };
+    let is_digits = |it: &str| it.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let is_number = text.strip_prefix('-').is_some_and(is_digits);
+    let parts = text.split(';').map(|part| {
+        let start = part.trim_start_matches(|it: char| it.is_whitespace() || it == '"');
+        let is_formula = start.starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠']);
+        format!("{}{part}", if is_formula && !is_number { "'" } else { "" })
+    });
+    format!("\"{}\"", Vec::from_iter(parts).join(";"))
+}
+
+/// Doubles quotes, and escapes control characters and bytes that are not UTF-8.
+fn escape(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
                 '"' => text.push_str("\"\""),
-                _ if character.is_control() && !"\t\r\n".contains(character) => {
+                '\t' | '\r' | '\n' => text.extend(character.escape_default()),
+                _ if character.is_control() => {
                     text.push_str(&format!("\\x{:02x}", u32::from(character)));
                 }
                 _ => text.push(character),
@@ -51,12 +65,7 @@ fn cell(bytes: Option<&[u8]>) -> String {
         }
         text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
     }
-    let is_digits = |it: &str| it.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let is_formula = text
-        .trim_start()
-        .starts_with(['=', '+', '-', '@', '＝', '＋', '－', '＠'])
-        && !text.strip_prefix('-').is_some_and(is_digits);
-    format!("\"{}{text}\"", if is_formula { "'" } else { "" })
+    text
 }
 
 #[cfg(test)]
@@ -70,7 +79,10 @@ mod tests {
             (b" @SUM(A1)", r#""' @SUM(A1)""#),
             (b"-2+3", r#""'-2+3""#),
             (b"-2.5", r#""-2.5""#),
-            (b"a\",=b\n", "\"a\"\",=b\n\""),
+            (b"a\",=b", r#""a"",=b""#),
+            (b"a\n=2+2\r=3\t=4", r#""a\n=2+2\r=3\t=4""#),
+            (b"a;=1+1; -2;b", r#""a;'=1+1;' -2;b""#),
+            (b"a;\"=1+1", r#""a;'""=1+1""#),
             (b"\x1b[2J\xff", r#""\x1b[2J\xff""#),
             (b"", r#""""#),
         ] {
