@@ -30,6 +30,9 @@ pub(crate) struct Input {
     pub(super) is_raw: bool,
     /// Whether a check has read the same bytes, and has printed its guesses.
     pub(super) is_checked: bool,
+    /// Whether the user has said that each line is a record.
+    pub(super) trusts_lines: bool,
+    pub(super) is_file: bool,
 }
 
 impl InputArgs {
@@ -42,25 +45,27 @@ impl InputArgs {
     }
 
     pub(crate) fn open(&self) -> Result<Input> {
-        Ok(self.input(Box::new(self.open_file()?)))
+        Ok(self.open_twice()?.0)
     }
 
     /// Opens the input. For a regular file, this also returns a second reader of the same bytes.
     pub(super) fn open_twice(&self) -> Result<(Input, Option<Input>)> {
         let mut file = self.open_file()?;
         let mut again = None;
-        if file.metadata()?.is_file() {
+        let is_file = file.metadata()?.is_file();
+        if is_file {
             let (position, file) = (file.stream_position()?, file.try_clone()?);
-            again = Some(self.input(Box::new(ReadAt { file, position })));
+            again = Some(self.input(Box::new(ReadAt { file, position }), is_file));
         }
-        Ok((self.input(Box::new(file)), again))
+        Ok((self.input(Box::new(file), is_file), again))
     }
 
-    fn input(&self, saved: Box<dyn Read + Send>) -> Input {
-        match self.encoding {
+    fn input(&self, saved: Box<dyn Read + Send>, is_file: bool) -> Input {
+        let input = match self.encoding {
             Some(encoding) => Input::new(encoding.decode(saved), self.raw),
             None => Input::new(saved, self.raw),
-        }
+        };
+        Input { is_file, ..input }
     }
 
     #[expect(clippy::disallowed_methods, reason = "the user's own file")]
@@ -104,6 +109,8 @@ impl Input {
                 false => decode_if_marked(reader),
             },
             is_checked: false,
+            trusts_lines: is_raw,
+            is_file: false,
             is_raw,
         }
     }

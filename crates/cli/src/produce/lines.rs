@@ -5,7 +5,10 @@ use bytes::{Bytes, BytesMut};
 use memchr::memmem::Finder;
 use tokio::sync::mpsc;
 
-use super::input::{Input, InputArgs};
+use super::{
+    framing,
+    input::{Input, InputArgs},
+};
 
 /// The maximum number of bytes per read.
 const BLOCK_BYTES: usize = 1 << 20;
@@ -99,24 +102,43 @@ impl LineBlocks {
             self.rest.truncate(start + read.as_ref().unwrap_or(&0));
             self.ended = !matches!(read, Ok(1..));
             read?;
+            // A decoder can return a few bytes, which would be too few to judge a file.
+            if self.input.is_file && !self.has_lines && self.rest.len() < BLOCK_BYTES {
+                continue;
+            }
             if let Some(last) = memchr::memrchr(b'\n', &self.rest[searched..]) {
-                self.warn_of_nul();
-                return Ok(Some(self.rest.split_to(searched + last + 1).freeze()));
+                let lines = self.rest.split_to(searched + last + 1).freeze();
+                self.inspect(&lines)?;
+                return Ok(Some(lines));
             }
             searched = self.rest.len();
         }
-        self.warn_of_nul();
         let last = self.rest.split().freeze();
+        self.inspect(&last)?;
         Ok((!last.is_empty()).then_some(last))
     }
 
-    /// Lines can hold any bytes, so NUL is no error. Only the first lines are searched.
-    fn warn_of_nul(&mut self) {
-        let is_first = !std::mem::replace(&mut self.has_lines, true);
-        if is_first && !self.input.is_raw && !self.input.is_checked && self.rest.contains(&0) {
+    /// A pipe is judged by its start, so that one odd line does not end a long stream. Lines can
+    /// hold any bytes, so NUL is no error.
+    fn inspect(&mut self, lines: &[u8]) -> Result<()> {
+        let (is_first, input) = (!self.has_lines, &self.input);
+        self.has_lines |= !lines.trim_ascii().is_empty();
+        if is_first && !input.is_raw && !input.is_checked && lines.contains(&0) {
             eprintln!(
                 "warning: the input has NUL bytes, which are kept: if it is text in UTF-16, give --encoding utf-16le or utf-16be"
             );
+        }
+        if input.trusts_lines || input.is_checked {
+            return Ok(());
+        }
+        if input.is_file {
+            framing::check_line_ends(lines)?;
+        } else if is_first {
+            framing::check_line_ends(split_lines(lines).next().unwrap_or_default())?;
+        }
+        match is_first {
+            true => framing::check_json(lines, input.is_file && self.rest.is_empty()),
+            false => Ok(()),
         }
     }
 }

@@ -4,6 +4,7 @@ mod acknowledgements;
 mod check;
 mod csv;
 mod encoding;
+mod framing;
 pub(crate) mod input;
 mod json;
 pub(crate) mod lines;
@@ -77,9 +78,9 @@ enum InputFormat {
 pub(crate) struct ProduceArgs {
     /// The topic to write to, or the name of a queue or a stream
     topic: String,
-    /// How to read the input
-    #[arg(long, value_enum, default_value = "text")]
-    format: InputFormat,
+    /// How to read the input [default: text, unless its lines are clearly not its records]
+    #[arg(long, value_enum)]
+    format: Option<InputFormat>,
     /// The text between key and value. \t, \n, \r, \0, \\ and \xNN are interpreted. A line without
     /// it has no key
     #[arg(long, value_name = "TEXT", value_parser = unescape)]
@@ -120,10 +121,15 @@ pub(crate) struct ProduceArgs {
 }
 
 impl ProduceArgs {
+    fn format(&self) -> InputFormat {
+        self.format.unwrap_or(InputFormat::Text)
+    }
+
     /// Starts the thread that reads the input.
-    fn blocks(&self, input: Input) -> Blocks {
+    fn blocks(&self, mut input: Input) -> Blocks {
         let csv = self.csv.clone();
-        match self.format {
+        input.trusts_lines |= self.format.is_some();
+        match self.format() {
             InputFormat::Text => Blocks::Lines(input.read_blocks(MAX_RECORD_BYTES)),
             InputFormat::Json => Blocks::Records(parsing::spawn(input, json::parse)),
             InputFormat::Csv => Blocks::Records(parsing::spawn(input, |it| csv.parse(it))),
@@ -140,7 +146,7 @@ impl ProduceArgs {
 
 pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     let [is_text, is_json, is_csv] =
-        [InputFormat::Text, InputFormat::Json, InputFormat::Csv].map(|it| it == args.format);
+        [InputFormat::Text, InputFormat::Json, InputFormat::Csv].map(|it| it == args.format());
     ensure!(
         is_text || args.key_separator.is_none(),
         "--key-separator works only with --format text; JSON has the field key, and CSV has --key-column"
@@ -165,7 +171,11 @@ pub(crate) async fn run(args: ProduceArgs) -> Result<()> {
     {
         Some("csv" | "tsv") => Some("--format csv turns rows into JSON"),
         Some("json") => Some("use --format json for records, or put each value on one line"),
-        Some("xlsx" | "xls" | "ods" | "zip" | "gz") => Some("unpack the file, or save it as CSV"),
+        Some("xlsx" | "xls" | "ods" | "zip" | "gz") if args.format.is_none() && !args.input.raw => {
+            anyhow::bail!(
+                "the file is packed, and has no lines: unpack it, or save it as CSV; --format text stores it as it is"
+            )
+        }
         _ => None,
     };
     let stores_lines = is_text && args.key_separator.is_none() && !args.schema.encode;
