@@ -1,7 +1,7 @@
 //! `quipu amqp`.
 
 use std::{
-    io::{Write, stdout},
+    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -10,7 +10,9 @@ use clap::{Args, Subcommand};
 use quipu_client::operations::{AmqpImport, AmqpTopology};
 use serde_json::{Value, json};
 
-use crate::{connect::ConnectArgs, existing::IfNotExists, files, progress, table};
+use crate::{
+    connect::ConnectArgs, existing::IfNotExists, files, progress, table, terminal::stdout,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct AmqpArgs {

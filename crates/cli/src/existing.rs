@@ -1,15 +1,12 @@
 //! The option `--if-not-exists` of the commands that create something.
 
-use std::{
-    fmt::Display,
-    io::{Write, stdout},
-};
+use std::{fmt::Display, io::Write};
 
 use anyhow::Result;
 use clap::Args;
 use serde_json::Value;
 
-use crate::table;
+use crate::{table, terminal::stdout};
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct IfNotExists {

@@ -1,9 +1,6 @@
 //! `quipu profile`.
 
-use std::{
-    env,
-    io::{Write, stdout},
-};
+use std::{env, io::Write};
 
 use anyhow::Result;
 use clap::{Args, Command, Subcommand};
@@ -16,6 +13,7 @@ use crate::{
     connect::{BROKER_VARIABLE, PROFILE_VARIABLE},
     existing::{self, IfNotExists},
     table,
+    terminal::stdout,
 };
 
 #[derive(Debug, Args)]

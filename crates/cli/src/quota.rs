@@ -1,9 +1,6 @@
 //! `quipu quota`.
 
-use std::{
-    io::{Write, stdout},
-    net::IpAddr,
-};
+use std::{io::Write, net::IpAddr};
 
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
@@ -13,7 +10,9 @@ use quipu_client::{
 };
 use serde_json::{Value, json};
 
-use crate::{confirm::name_cluster, connect::ConnectArgs, table, units::parse_bytes};
+use crate::{
+    confirm::name_cluster, connect::ConnectArgs, table, terminal::stdout, units::parse_bytes,
+};
 
 /// The microseconds per second in one percent of a core.
 const MICROS_PER_PERCENT: f64 = 10_000.0;
@@ -336,14 +335,10 @@ fn print(quotas: &[Row]) -> Result<()> {
         let rows: Vec<_> = rows
             .map(|[name, produce, fetch, _]| [name, produce, fetch])
             .collect();
-        return Ok(table::write(
-            &mut stdout().lock(),
-            [name, produce, fetch],
-            &rows,
-        )?);
+        return Ok(table::write(&mut stdout(), [name, produce, fetch], &rows)?);
     }
     Ok(table::write(
-        &mut stdout().lock(),
+        &mut stdout(),
         headings,
         &rows.collect::<Vec<_>>(),
     )?)
@@ -357,7 +352,7 @@ fn print_connections(quotas: &[ConnectionQuota]) -> Result<()> {
         ]
     });
     Ok(table::write(
-        &mut stdout().lock(),
+        &mut stdout(),
         ["ADDRESS", "CONNECTIONS/S"],
         &rows.collect::<Vec<_>>(),
     )?)

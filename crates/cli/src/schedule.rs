@@ -1,9 +1,6 @@
 //! `quipu schedule`.
 
-use std::{
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args, Subcommand};
@@ -17,6 +14,7 @@ use crate::{
     dlq::printable,
     existing::{self, IfNotExists},
     table,
+    terminal::stdout,
     units::parse_duration,
     values::{parse_pair, parse_timestamp},
 };

@@ -1,7 +1,7 @@
 //! `quipu user`.
 
 use std::{
-    io::{Write, stdout},
+    io::Write,
     path::{PathBuf, absolute},
 };
 
@@ -17,6 +17,7 @@ use crate::{
     connect::ConnectArgs,
     existing::{self, IfNotExists},
     files, password, table,
+    terminal::stdout,
 };
 
 #[derive(Debug, Args)]

@@ -2,7 +2,7 @@
 
 mod selection;
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use self::selection::Selection;
 pub(crate) use self::selection::parse_pattern;
 use crate::{
-    confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table,
+    confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table, terminal::stdout,
     values::parse_principal,
 };
 

@@ -5,7 +5,7 @@ mod remaining;
 
 use std::{
     collections::HashSet,
-    io::{Write, stdout},
+    io::Write,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -16,7 +16,9 @@ use quipu_auth::authority::{CertificateAuthority, parse_certificates};
 use quipu_model::acl::Principal;
 
 pub(crate) use self::directory::{CA_CERTIFICATE, CaDirectory};
-use crate::{existing::IfNotExists, files, table, units::parse_duration, values::now};
+use crate::{
+    existing::IfNotExists, files, table, terminal::stdout, units::parse_duration, values::now,
+};
 
 #[derive(Debug, Args)]
 pub(crate) struct CertArgs {

@@ -1,13 +1,13 @@
 //! `quipu txn abort`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
 use quipu_client::{OpenTransaction, TransactionState, Transactions};
 
 use super::print::state_name;
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -1,12 +1,12 @@
 //! Transactions as tables and as JSON.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::Result;
 use quipu_client::{OpenTransaction, TimestampMs, TransactionDescription, TransactionState};
 use serde_json::{Value, json};
 
-use crate::table;
+use crate::{table, terminal::stdout};
 
 pub(super) fn state_name(state: TransactionState) -> &'static str {
     state.as_str_name().trim_start_matches("TRANSACTION_STATE_")
