@@ -8904,8 +8904,8 @@ pub struct RestorePointSummary {
 pub struct CreateRestorePointRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyBucketRequest {
-    /// If it is empty, the call checks the restore points, and that their objects exist. The offsets
-    /// are then the times of points.
+    /// If it is empty, the call checks the restore points, and their objects. The offsets are then
+    /// positions among the points: begin with 0, and keep `all_bytes` as it is.
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
