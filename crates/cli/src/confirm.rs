@@ -1,12 +1,12 @@
 //! Confirmation of commands that delete or discard data.
 
-use std::io::{IsTerminal, Write, stdin, stdout};
+use std::io::{IsTerminal, Write, stdin};
 
 use anyhow::{Result, ensure};
 use clap::Args;
 use quipu_client::{Applied, Change, Client, ErrorReason, Plan};
 
-use crate::{connect::ConnectArgs, table::escape};
+use crate::{connect::ConnectArgs, table::escape, terminal::stdout};
 
 /// Names the cluster before a command deletes something, if a profile has selected it. Neither the
 /// command line nor the variables need to show that.

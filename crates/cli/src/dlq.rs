@@ -1,9 +1,6 @@
 //! `quipu dlq`.
 
-use std::{
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
@@ -14,7 +11,7 @@ use quipu_client::{
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::{confirm::ConfirmArgs, connect::ConnectArgs, json, progress, table};
+use crate::{confirm::ConfirmArgs, connect::ConnectArgs, json, progress, table, terminal::stdout};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -310,7 +307,7 @@ async fn list(
         eprintln!("no dead letters");
         return Ok(());
     }
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         for letter in &found {
             writeln!(out, "{}", letter_json(letter)?)?;
@@ -387,7 +384,7 @@ async fn show(letters: &DeadLetterQueue, partition: u32, offset: u64, json: bool
             "there is no dead letter at offset {offset} of partition {partition}: quipu dlq list shows them"
         );
     };
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if json {
         writeln!(out, "{}", letter_json(letter)?)?;
         return Ok(());
@@ -458,7 +455,7 @@ fn letter_json(letter: &DeadLetter) -> Result<Value> {
 
 async fn redrive(letters: &DeadLetterQueue, filter: &DeadLetterFilter) -> Result<()> {
     let redriven = with_progress(letters, letters.redrive(filter)).await?;
-    let mut out = stdout().lock();
+    let mut out = stdout();
     write!(out, "sent back: {}", redriven.sent)?;
     if redriven.skipped > 0 {
         write!(

@@ -1,7 +1,7 @@
 //! `quipu push`.
 
 use std::{
-    io::{Write, stdout},
+    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -21,6 +21,7 @@ use crate::{
     files,
     queue::{QueueOptions, shared},
     table,
+    terminal::stdout,
 };
 
 #[derive(Debug, Args)]

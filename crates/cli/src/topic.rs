@@ -189,7 +189,7 @@ pub(crate) async fn run(args: TopicArgs) -> Result<()> {
         }
         TopicCommand::Alter(args) => alter::run(args).await,
         TopicCommand::DeleteRecords(args) => delete::records(args).await,
-        TopicCommand::Delete(args) => delete::topics(args).await,
+        TopicCommand::Delete(args) => crate::exit::require_end(delete::topics(args).await),
     }
 }
 

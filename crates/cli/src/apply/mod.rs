@@ -12,11 +12,7 @@ mod schemas;
 mod scope;
 mod topics;
 
-use std::{
-    collections::BTreeSet,
-    io::{Write, stdout},
-    path::PathBuf,
-};
+use std::{collections::BTreeSet, io::Write, path::PathBuf};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -24,7 +20,7 @@ use quipu_client::Client;
 use quipu_model::TopicName;
 
 use self::{catalog::Catalog, file::Wanted, plan::Plan, queues::Queues, topics::WantedTopic};
-use crate::{confirm::ApproveArgs, connect::ConnectArgs, files};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, files, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -5,7 +5,7 @@ mod reset;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::{IsTerminal, Write, stdout},
+    io::Write,
 };
 
 use anyhow::{Result, ensure};
@@ -20,6 +20,7 @@ use crate::{
     confirm::{ConfirmArgs, PlanArgs},
     connect::ConnectArgs,
     table,
+    terminal::stdout,
     units::format_seconds,
 };
 
@@ -295,7 +296,7 @@ fn describe(
     (progress, has_hidden_topics): (&[Progress], bool),
     json: bool,
 ) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     let listing = group.group.clone().unwrap_or_default();
     if json {
         let mut object = listing_json(&listing);

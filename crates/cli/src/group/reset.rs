@@ -4,7 +4,7 @@ mod file;
 
 use std::{
     collections::BTreeSet,
-    io::{Write, stdout},
+    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -17,6 +17,7 @@ use crate::{
     confirm::{ConfirmArgs, lines},
     connect::ConnectArgs,
     dlq, table,
+    terminal::stdout,
 };
 
 /// A lookup by time can wait for the bucket.
@@ -181,7 +182,7 @@ pub(super) async fn run(mut args: ResetArgs) -> Result<()> {
     };
     let rows: Vec<_> = offsets.iter().map(row).collect();
     table::write(
-        &mut stdout().lock(),
+        &mut stdout(),
         ["TOPIC", "PARTITION", "OFFSET", "PREVIOUS"],
         &rows,
     )?;

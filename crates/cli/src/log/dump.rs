@@ -1,7 +1,7 @@
 //! `quipu log dump`.
 
 use std::{
-    io::{BufWriter, Write, stdout},
+    io::{BufWriter, Write},
     path::Path,
 };
 
@@ -13,7 +13,7 @@ use quipu_storage::{
     io::{Disk, DiskFile, OpenMode, RealDisk},
 };
 
-use crate::json;
+use crate::{json, terminal::stdout};
 
 pub(super) fn run(path: &Path, records: bool) -> Result<()> {
     ensure!(path.is_file(), "{} is not a file", path.display());
@@ -28,7 +28,7 @@ pub(super) fn run(path: &Path, records: bool) -> Result<()> {
     let file = disk
         .open(name, OpenMode::Read)
         .with_context(|| path.display().to_string())?;
-    let mut out = BufWriter::new(stdout().lock());
+    let mut out = BufWriter::new(stdout());
     let mut outcome = Ok(());
     let dumped = dump(&disk, name, &mut |item| {
         if outcome.is_ok() {

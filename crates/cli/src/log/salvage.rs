@@ -1,13 +1,13 @@
 //! `quipu topic salvage`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::Result;
 use clap::Args;
 use quipu_client::operations::SalvagePlan;
 use quipu_model::units::format_bytes;
 
-use crate::{confirm::ApproveArgs, connect::ConnectArgs, table};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -44,7 +44,7 @@ pub(crate) async fn run(args: SalvageArgs) -> Result<()> {
 }
 
 fn print(plan: &SalvagePlan) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     writeln!(
         out,
         "partition {} of {} keeps the intact batches of {}",

@@ -1,16 +1,14 @@
 //! `quipu log verify`.
 
-use std::{
-    io::{Write, stdout},
-    path::Path,
-    sync::Arc,
-};
+use std::{io::Write, path::Path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use quipu_storage::{
     inspect::verify,
     io::{Disk, RealDisk, check_wal_link},
 };
+
+use crate::terminal::stdout;
 
 pub(super) fn run(dir: &Path) -> Result<()> {
     ensure!(
@@ -22,7 +20,7 @@ pub(super) fn run(dir: &Path) -> Result<()> {
     let disk: Arc<dyn Disk> =
         Arc::new(RealDisk::new(dir).with_context(|| dir.display().to_string())?);
     let report = verify(&disk)?;
-    let mut out = stdout().lock();
+    let mut out = stdout();
     for problem in &report.problems {
         writeln!(out, "CORRUPT: {problem}")?;
     }

@@ -1,9 +1,6 @@
 //! `quipu queue create`.
 
-use std::{
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{io::Write, time::Duration};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -12,6 +9,7 @@ use quipu_client::{Change, Queue, QueueConfig, QueueName};
 use super::{Target, shared};
 use crate::{
     existing::{self, IfNotExists},
+    terminal::stdout,
     units::parse_duration,
     values::{parse_setting, to_map},
 };

@@ -1,6 +1,6 @@
 //! `quipu queue list`, `describe` and `pending`.
 
-use std::io::{self, Write, stdout};
+use std::io::{self, Write};
 
 use anyhow::Result;
 use clap::Args;
@@ -11,7 +11,7 @@ use quipu_notation::Owners;
 use serde_json::{Value, json};
 
 use super::Target;
-use crate::{dlq::printable, owner_column::OwnerColumn, table};
+use crate::{dlq::printable, owner_column::OwnerColumn, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  quipu queue pending jobs --partition 0")]

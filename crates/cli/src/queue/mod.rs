@@ -6,17 +6,14 @@ mod receive;
 mod send;
 pub(crate) mod shared;
 
-use std::{
-    fmt,
-    io::{Write, stdout},
-};
+use std::{fmt, io::Write};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use quipu_client::{Applied, Change, Client, Queue, QueueName};
 
 pub(crate) use self::create::{OPTION_SETTINGS, QueueOptions};
-use crate::{confirm::PlanArgs, connect::ConnectArgs, table};
+use crate::{confirm::PlanArgs, connect::ConnectArgs, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 pub(crate) struct QueueArgs {

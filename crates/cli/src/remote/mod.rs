@@ -5,11 +5,7 @@ mod restore;
 mod status;
 mod verify;
 
-use std::{
-    io::{Write, stdout},
-    path::Path,
-    time::Duration,
-};
+use std::{io::Write, path::Path, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
@@ -20,7 +16,7 @@ use quipu_model::TimestampMs;
 pub(crate) use self::restore::{
     RestoreClusterArgs, RestoreTopicArgs, restore_cluster, restore_topic,
 };
-use crate::{connect::ConnectArgs, files, progress, table};
+use crate::{connect::ConnectArgs, files, progress, table, terminal::stdout};
 
 /// Exceeds the longest wait of a node for a slow owner.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(300);

@@ -1,13 +1,13 @@
 //! `quipu remote reclaim`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::Result;
 use clap::Args;
 use quipu_client::operations::ReclaimOptions;
 
 use super::{connect_to_ask, save};
-use crate::{confirm::ApproveArgs, connect::ConnectArgs};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

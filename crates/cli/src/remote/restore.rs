@@ -1,10 +1,6 @@
 //! `quipu cluster restore` and `quipu topic restore`.
 
-use std::{
-    collections::BTreeSet,
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{collections::BTreeSet, io::Write, time::Duration};
 
 use anyhow::Result;
 use clap::Args;
@@ -18,7 +14,7 @@ use quipu_model::{
 use quipu_storage::io::{Clock, SystemClock};
 
 use super::{bucket_url, connect_to_ask, time_of};
-use crate::{confirm::ApproveArgs, connect::ConnectArgs, progress, table};
+use crate::{confirm::ApproveArgs, connect::ConnectArgs, progress, table, terminal::stdout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 

@@ -1,6 +1,6 @@
 //! `quipu remote status`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -9,7 +9,7 @@ use quipu_model::units::format_bytes;
 use serde_json::{Value, json};
 
 use super::time_of;
-use crate::{connect::ConnectArgs, table};
+use crate::{connect::ConnectArgs, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -42,7 +42,7 @@ pub(super) async fn run(args: StatusArgs) -> Result<()> {
 }
 
 fn print(status: &BucketStatus, lists_points: bool) -> Result<()> {
-    let mut out = stdout().lock();
+    let mut out = stdout();
     if status.url.is_empty() {
         writeln!(
             out,

@@ -1,13 +1,13 @@
 //! `quipu remote verify`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use quipu_client::operations::{Operations, VerifyBucketRequest};
 use quipu_model::units::format_bytes;
 
-use crate::{connect::ConnectArgs, progress, table};
+use crate::{connect::ConnectArgs, progress, table, terminal::stdout};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\

@@ -1,10 +1,6 @@
 //! `quipu topic alter`.
 
-use std::{
-    collections::HashMap,
-    io::{Write, stdout},
-    time::Duration,
-};
+use std::{collections::HashMap, io::Write, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
@@ -15,6 +11,7 @@ use super::{Shared, list, print_warnings};
 use crate::{
     confirm::{ApproveArgs, lines, name_cluster},
     progress::{self, CatchUpBar},
+    terminal::stdout,
     values::{parse_setting, to_map},
 };
 

@@ -1,6 +1,6 @@
 //! `quipu topic delete` and `delete-records`.
 
-use std::io::{Write, stdout};
+use std::io::Write;
 
 use anyhow::{Context, Result};
 use clap::Args;
@@ -11,6 +11,7 @@ use super::selection::Topics;
 use crate::{
     confirm::{ConfirmArgs, lines},
     connect::ConnectArgs,
+    terminal::stdout,
 };
 
 #[derive(Debug, Args)]
