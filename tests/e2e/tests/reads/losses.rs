@@ -143,3 +143,30 @@ fn a_group_stops_at_the_gap_of_a_forced_recovery_and_a_new_reader_passes_it() ->
     assert_eq!(run(&cluster, group, "")?, "c\n");
     Ok(())
 }
+
+#[test]
+fn an_exact_hour_of_an_ordered_month_fetches_no_more_than_its_offsets() -> Result<()> {
+    const MINUTE: i64 = 60_000;
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    fronts.cli("topic create t --partitions 1 --config retention.ms=-1")?;
+    let times = Vec::from_iter((0..30 * 24 * 60).map(|it| it * MINUTE));
+    for day in times.chunks(24 * 60) {
+        produce(&fronts, 0, day)?;
+    }
+    // A restart must not make the node read the month again.
+    fronts.broker.terminate()?;
+    let fronts = Fronts::start(dir.path())?;
+    let from = 1_000_000_000 + 10_000 * MINUTE;
+    let fetched = |option: &str| {
+        let before = fronts.broker.metric("quipu_fetched_bytes_total")?;
+        let to = from + 60 * MINUTE;
+        let read = fronts.cli(&format!("consume t --from=@{from} --to=@{to} {option}"))?;
+        assert_eq!(read.lines().count(), 60);
+        anyhow::Ok(fronts.broker.metric("quipu_fetched_bytes_total")? - before)
+    };
+    let (exact, approximate) = (fetched("--exact-times")?, fetched("--approximate-times")?);
+    println!("{exact} bytes, and {approximate} by offsets");
+    assert!(exact > 0.0 && exact <= 1.2 * approximate);
+    Ok(())
+}
