@@ -2,7 +2,7 @@
 
 use quipu_decode::{
     Encoded, RECORD_TYPE, SchemaId,
-    outline::{Field, Outline, Record},
+    outline::{Field, Outline, Record, of_connect},
 };
 
 /// The field for the values of an Avro schema that describes no record.
@@ -33,7 +33,7 @@ pub(crate) type Labels = Vec<(&'static str, String)>;
 
 /// The fields that the keys or the values of one schema give to a row.
 #[derive(Clone, Debug)]
-pub struct Description {
+pub(crate) struct Description {
     pub(crate) id: Option<SchemaId>,
     /// Its records have the fields.
     pub(crate) row: Outline,
@@ -61,6 +61,17 @@ impl Description {
         name_records(&mut row, "$");
         let id = encoded.id;
         Some(Self { id, row, labels })
+    }
+
+    /// Describes the payload of an [`Envelope`](crate::envelope::Envelope) with this schema.
+    pub(crate) fn of_envelope(schema: &str) -> Self {
+        let mut row = of_connect(&serde_json::from_str(schema).unwrap_or_default());
+        name_records(&mut row, "$");
+        Self {
+            id: None,
+            row,
+            labels: Labels::new(),
+        }
     }
 
     /// Returns the fields of the labels.

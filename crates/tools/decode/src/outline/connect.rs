@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use chrono::{DateTime, NaiveDate, SecondsFormat};
 use serde_json::Value;
 
-use super::Outline;
+use super::{Field, Outline, Record};
 use crate::json::printable;
 
 /// The type of a decimal that has no declared digits. Spark reads PostgreSQL's `numeric` so too.
@@ -59,6 +59,31 @@ pub(super) fn decimal(title: &str, parameters: &Value) -> Option<Outline> {
     let scale = number("scale").filter(|_| title == "org.apache.kafka.connect.data.Decimal")?;
     let precision = number("connect.decimal.precision").unwrap_or(USUAL_DECIMAL.0);
     Some(Outline::Coded(Coded::Units { precision, scale }))
+}
+
+/// Returns the outline of the `schema` that Connect's JSON converter writes beside each `payload`.
+pub fn of_connect(schema: &Value) -> Outline {
+    let name = schema["name"].as_str().unwrap_or_default();
+    let stored = match schema["type"].as_str().unwrap_or_default() {
+        "boolean" => Outline::Boolean,
+        "int8" | "int16" | "int32" | "int64" => Outline::Integer,
+        "float" | "double" => Outline::Float,
+        "string" => Outline::Text,
+        "bytes" => Outline::Bytes,
+        "array" => Outline::List(Box::new(of_connect(&schema["items"]))),
+        "struct" if name == SCALED_UNITS => Outline::Coded(Coded::ScaledUnits),
+        "struct" => {
+            let field = |it: &Value| Some(Field::new(it["field"].as_str()?, of_connect(it)));
+            let fields = schema["fields"].as_array().into_iter().flatten();
+            Outline::Record(Record {
+                name: name.to_owned(),
+                fields: fields.filter_map(field).collect(),
+            })
+        }
+        _ => Outline::Json,
+    };
+    let meaning = named(name, &stored).or_else(|| decimal(name, &schema["parameters"]));
+    meaning.unwrap_or(stored)
 }
 
 impl Coded {

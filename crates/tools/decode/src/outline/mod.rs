@@ -5,7 +5,7 @@ mod connect;
 mod json;
 mod protobuf;
 
-pub use self::connect::Coded;
+pub use self::connect::{Coded, of_connect};
 pub(crate) use self::{
     avro::outline as of_avro, json::outline as of_json, protobuf::outline as of_protobuf,
 };
