@@ -7,18 +7,20 @@ use quipu_decode::{DecodeError, Decoder, Expected, SchemaId, Writer, outline::Ou
 
 use crate::{
     description::{Description, Part},
-    lineage::Lineage,
+    envelope::Envelope,
     notation::Notation,
     object::{self, parser, syntax_error},
+    rules::Rules,
     scalar,
-    schema::{Scalar, Schema},
-    shape::{Members, Shape},
+    schema::{Scalar, Schema, Type},
+    shape::{Members, Shape, Version},
 };
 
 /// Collects the types of the fields in a sample of values.
 ///
 /// A writer's schema contributes the types that it declares. JSON values contribute those of their
-/// other fields: integers widen to floats, and other contradictions become JSON text. The memory
+/// other fields: integers widen to floats, and a scalar beside an array or an object becomes JSON
+/// text. Of scalars that contradict each other, only some fit the column. The memory
 /// grows with the number of different fields, so the caller must limit the sample.
 #[derive(Debug, Default)]
 pub struct Inference {
@@ -30,13 +32,14 @@ pub struct Inference {
     positions: HashMap<(Part, Option<SchemaId>, String), usize>,
     buffer: Vec<u8>,
     texts: Texts,
+    rules: Rules,
 }
 
 /// How the strings in JSON are read.
 #[derive(Debug, Default)]
-struct Texts {
-    have_types: bool,
-    notation: Notation,
+pub(crate) struct Texts {
+    pub(crate) have_types: bool,
+    pub(crate) notation: Notation,
 }
 
 impl Inference {
@@ -55,6 +58,13 @@ impl Inference {
     #[must_use]
     pub fn with_notation(mut self, notation: &Notation) -> Self {
         self.texts.notation = notation.clone();
+        self
+    }
+
+    /// Gives these fields no columns.
+    #[must_use]
+    pub fn omitting(mut self, paths: &[String]) -> Self {
+        self.rules.omitted.extend(paths.iter().cloned());
         self
     }
 
@@ -84,7 +94,27 @@ impl Inference {
         };
         let json = object::decode(part, &encoded, &Expected::Any, &mut self.buffer)?;
         object::check_syntax(&json)?;
-        let mut declared = &Outline::Any;
+        let (mut declared, mut json) = (&Outline::Any, &*json);
+        if encoded.writer.is_none() {
+            match Envelope::open(json) {
+                Some(Envelope {
+                    schema: Some(schema),
+                    ..
+                }) => {
+                    self.rules.has_envelopes = true;
+                    self.positions
+                        .entry((part, None, schema.to_owned()))
+                        .or_insert_with(|| {
+                            self.descriptions
+                                .push((part, Description::of_envelope(schema)));
+                            self.descriptions.len() - 1
+                        });
+                    return Ok(());
+                }
+                Some(envelope) if self.rules.has_envelopes => json = envelope.payload,
+                _ => {}
+            }
+        }
         if let Some(writer) = &encoded.writer {
             let name = (part, encoded.id, writer.message().to_owned());
             let at = *self.positions.entry(name).or_insert_with(|| {
@@ -99,7 +129,7 @@ impl Inference {
         }
         observe_object(
             &mut self.members,
-            &mut parser(&json),
+            &mut parser(json),
             0,
             &self.texts,
             declared,
@@ -110,22 +140,39 @@ impl Inference {
     /// Returns a schema with a column for each field of the sample, within the limits of a schema.
     pub fn finish(mut self) -> Schema {
         self.descriptions.sort_by_key(|it| it.0 == Part::Key);
-        let mut newest_first: Vec<_> = self.descriptions.iter().map(|it| &it.1).collect();
-        newest_first.sort_by_key(|it| std::cmp::Reverse(it.id.map(SchemaId::get)));
-        let mut lineage = Lineage::default();
-        for description in newest_first {
-            lineage.learn(&description.row, description.id);
+        let mut oldest_first: Vec<_> = self.descriptions.iter().map(|it| &it.1).collect();
+        oldest_first.sort_by_key(|it| it.id.map(SchemaId::get));
+        let mut schema = Schema {
+            rules: self.rules,
+            ..Schema::default()
+        };
+        for description in oldest_first {
+            schema.learn(description);
         }
-        for record in self.descriptions.iter().flat_map(|it| it.1.row.records()) {
-            self.members.describe(record, &lineage, 0);
-        }
-        let fields = self.members.into_columns();
-        let mut schema = Schema { fields, lineage };
         for (_, description) in &self.descriptions {
-            schema.follow(description);
+            let version = Version {
+                lineage: &schema.lineage,
+                id: description.id,
+            };
+            for record in description.row.records() {
+                self.members.describe(record, version, 0);
+            }
         }
+        schema.fields = self.members.into_columns();
+        for (_, description) in &self.descriptions {
+            schema.follow_writer(description);
+        }
+        schema.drop_omitted();
         schema
     }
+}
+
+/// Returns the column for one JSON value.
+pub(crate) fn type_of_value(json: &str, depth: usize, texts: &Texts) -> JiterResult<Type> {
+    let (mut shape, mut json) = (Shape::default(), parser(json));
+    let peek = json.peek()?;
+    observe_value(&mut shape, &mut json, peek, depth, texts, &Outline::Any)?;
+    Ok(shape.into_type())
 }
 
 fn observe_object(
@@ -195,11 +242,7 @@ fn observe_value(
         }
         _ => {
             let number = json.known_number_bytes(peek)?;
-            shape.add_scalar(match (scalar::integer(number), scalar::float(number)) {
-                (Some(_), _) => Scalar::Integer,
-                (None, Some(_)) => Scalar::Float,
-                (None, None) => Scalar::Json,
-            });
+            shape.add_scalar(scalar::type_of_number(number).unwrap_or(Scalar::Json));
             return Ok(());
         }
     }

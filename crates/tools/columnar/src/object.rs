@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use jiter::{Jiter, JiterError, Peek};
+use jiter::{Jiter, JiterError, JiterResult, Peek};
 use quipu_decode::{DecodeError, Encoded, Expected};
 
 use crate::{
@@ -39,7 +39,7 @@ pub(crate) fn check_syntax(text: &str) -> Result<(), DecodeError> {
 /// Returns a column as the reader's schema.
 pub(crate) fn expected_value(column: &Type) -> Expected {
     match column {
-        Type::Scalar(Scalar::Json) => Expected::Any,
+        Type::Scalar(Scalar::Json | Scalar::Null) => Expected::Any,
         Type::Scalar(Scalar::String) => Expected::Text,
         Type::Scalar(Scalar::Bytes) => Expected::Bytes,
         Type::Scalar(_) => Expected::Other,
@@ -58,4 +58,18 @@ pub(crate) fn parser(json: &str) -> Jiter<'_> {
 
 pub(crate) fn syntax_error(error: JiterError) -> DecodeError {
     DecodeError::Json(error.to_string())
+}
+
+/// Returns the start of a member, with its quotes and its colon.
+pub(crate) fn key(name: &str) -> String {
+    format!("{}:", serde_json::json!(name))
+}
+
+/// Returns the JSON of the next value.
+pub(crate) fn next_text<'a>(json: &mut Jiter<'a>) -> JiterResult<&'a str> {
+    let peek = json.peek()?;
+    let start = json.current_index();
+    json.known_skip(peek)?;
+    // The parser reads a string, and a value ends between two of its characters.
+    Ok(str::from_utf8(json.slice_to_current(start)).unwrap_or_default())
 }

@@ -1,7 +1,7 @@
 //! Changes the JSON of a writer's schema so that it matches the columns: renamed fields, defaults,
-//! second columns, and the types of Kafka Connect. Most schemas need no change.
+//! and the types of Kafka Connect. Most schemas need no change.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use jiter::{Jiter, JiterResult, Peek};
 use quipu_decode::{
@@ -11,11 +11,10 @@ use quipu_decode::{
 
 use crate::{
     column::Column,
-    evolve::{family, holder},
-    lineage::Lineage,
+    names::path_of,
     notation::Notation,
-    object::{expected_value, parser},
-    schema::{Fields, Scalar, Type},
+    object::{expected_value, key, next_text},
+    schema::{Fields, Scalar, Schema, Type},
 };
 
 #[derive(Debug)]
@@ -31,18 +30,16 @@ pub(crate) enum Plan {
 pub(crate) struct RecordPlan {
     name: String,
     /// The fields that change.
-    fields: HashMap<String, Vec<Target>>,
+    fields: HashMap<String, Target>,
     defaults: Vec<Filler>,
 }
 
-/// A column that gets the value of a field.
+/// The column that gets the value of a field.
 #[derive(Debug)]
 struct Target {
     /// With its quotes and its colon.
     key: String,
     plan: Plan,
-    /// An empty column of this type, if the target gets only the values that fit.
-    probe: Option<Column>,
 }
 
 /// The default of a field that the writer's schema lacks.
@@ -54,16 +51,14 @@ struct Filler {
     is_needed: bool,
 }
 
-fn key(name: &str) -> String {
-    format!("{}:", serde_json::json!(name))
-}
-
 /// Makes the plan for one writer's schema, and notes the fields that lose something.
 pub(crate) struct Planner<'a> {
-    pub(crate) lineage: &'a Lineage,
+    pub(crate) schema: &'a Schema,
     pub(crate) notation: &'a Notation,
     pub(crate) id: Option<SchemaId>,
     pub(crate) warnings: &'a mut Vec<String>,
+    /// The paths of the fields that are declared as times.
+    pub(crate) times: BTreeSet<String>,
 }
 
 impl Planner<'_> {
@@ -73,18 +68,15 @@ impl Planner<'_> {
         outline: &Outline,
         columns: &Fields,
         path: &str,
-        depth: usize,
     ) -> (Plan, Expected) {
         let (mut plans, mut expected) = (Vec::new(), HashMap::new());
         for record in outline.records() {
             let mut fields = HashMap::new();
             for field in &record.fields {
-                let (targets, wanted) = self.field(record, field, columns, path, depth);
+                let (target, wanted) = self.field(record, field, columns, path);
                 expected.entry(field.name.clone()).or_insert(wanted);
-                let is_kept =
-                    |it: &Target| matches!(it.plan, Plan::Keep) && it.key == key(&field.name);
-                if !targets.iter().all(is_kept) {
-                    fields.insert(field.name.clone(), targets);
+                if !matches!(target.plan, Plan::Keep) || target.key != key(&field.name) {
+                    fields.insert(field.name.clone(), target);
                 }
             }
             plans.push(RecordPlan {
@@ -110,64 +102,56 @@ impl Planner<'_> {
         field: &Field,
         columns: &Fields,
         path: &str,
-        depth: usize,
-    ) -> (Vec<Target>, Expected) {
-        let (name, path) = (
-            self.lineage.column(record, field, columns),
-            format!("{path}{}", field.name),
-        );
-        let found = holder(columns, name, &field.outline, depth);
-        let Some(main) = found.or_else(|| family(columns, name).next()) else {
-            self.warnings
-                .push(format!("field {path:?} has no column, and is in _rest"));
-            return (Vec::new(), Expected::Any);
-        };
-        let (main_name, main_type) = &columns[main];
-        if main_name != name {
-            self.warnings.push(format!(
-                "field {path:?} has a type that the column {name:?} does not hold: read the column {main_name:?} too"
-            ));
-        } else if name != field.name {
-            self.warnings.push(format!(
-                "field {path:?} is in the column of its other name, {name:?}"
-            ));
-        }
-        if let Some(loss) = found.and_then(|_| loss(&field.outline, main_type)) {
-            self.warnings.push(format!("field {path:?} {loss}"));
-        }
-        let (mut targets, mut expected) = (Vec::new(), Expected::Any);
-        for at in family(columns, name) {
-            let (name, column) = &columns[at];
-            let (plan, wanted) = self.value(&field.outline, column, &format!("{path}."), depth);
-            if at == main {
-                expected = wanted;
+    ) -> (Target, Expected) {
+        let name = self.schema.lineage.column(record, field, self.id, columns);
+        let (key, own, path) = (key(&name), path_of(path, &field.name), path_of(path, &name));
+        let is_omitted = self.schema.rules.omitted.contains(&path);
+        let Some((_, column)) = columns.iter().find(|it| it.0 == name && !is_omitted) else {
+            if !is_omitted {
+                self.warnings
+                    .push(format!("field {own:?} has no column, and is in _rest"));
             }
-            let (key, probe) = (key(name), (at != main).then(|| Column::new(column)));
-            targets.push(Target { key, plan, probe });
+            return (
+                Target {
+                    key,
+                    plan: Plan::Keep,
+                },
+                Expected::Any,
+            );
+        };
+        if name != field.name {
+            self.warnings.push(match self.schema.lineage.names(record, field, self.id).contains(&name) {
+                true => format!("field {own:?} is in the column of its other name, {name:?}"),
+                false => format!("field {own:?} is in the column {name:?}, because another field has had its name"),
+            });
         }
-        (targets, expected)
+        if let Some(loss) = loss(&field.outline, column) {
+            self.warnings.push(format!("field {own:?} {loss}"));
+        }
+        let (plan, expected) = self.value(&field.outline, column, &path);
+        (Target { key, plan }, expected)
     }
 
-    fn value(
-        &mut self,
-        outline: &Outline,
-        column: &Type,
-        path: &str,
-        depth: usize,
-    ) -> (Plan, Expected) {
+    fn value(&mut self, outline: &Outline, column: &Type, path: &str) -> (Plan, Expected) {
+        if matches!(
+            outline.single().map(Scalar::of),
+            Some(Scalar::Timestamp | Scalar::Date)
+        ) {
+            self.times.insert(path.to_owned());
+        }
         match (column, outline.single(), outline.item()) {
             (Type::Scalar(scalar), Some(Outline::Coded(coded)), _) if converts(*coded, *scalar) => {
                 (Plan::Convert(*coded), Expected::Any)
             }
             (Type::List(column), _, Some(item)) => {
-                let (plan, expected) = match self.value(item, column, path, depth + 1) {
+                let (plan, expected) = match self.value(item, column, path) {
                     (Plan::Keep, expected) => (Plan::Keep, expected),
                     (plan, expected) => (Plan::List(Box::new(plan)), expected),
                 };
                 (plan, Expected::List(Box::new(expected)))
             }
             (Type::Struct(columns), ..) if outline.records().next().is_some() => {
-                self.object(outline, columns, path, depth + 1)
+                self.object(outline, columns, path)
             }
             _ => (Plan::Keep, expected_value(column)),
         }
@@ -175,15 +159,14 @@ impl Planner<'_> {
 
     fn defaults(&self, record: &Record, columns: &Fields) -> Vec<Filler> {
         let mut defaults = Vec::new();
-        for (name, json) in self.lineage.defaults(record, self.id, columns) {
-            for (column, column_type) in family(columns, name).map(|at| &columns[at]) {
-                if Column::new(column_type).takes(json, self.notation) {
-                    defaults.push(Filler {
-                        column: column.clone(),
-                        member: key(column) + json,
-                        is_needed: true,
-                    });
-                }
+        for (at, json) in self.schema.lineage.defaults(record, self.id, columns) {
+            let (column, column_type) = &columns[at];
+            if Column::new(column_type).takes(json, self.notation) {
+                defaults.push(Filler {
+                    column: column.clone(),
+                    member: key(column) + json,
+                    is_needed: true,
+                });
             }
         }
         defaults
@@ -221,26 +204,19 @@ fn loss(outline: &Outline, column: &Type) -> Option<&'static str> {
 
 impl Plan {
     /// Appends the next value of `json` to `out`.
-    pub(crate) fn apply(
-        &mut self,
-        json: &mut Jiter<'_>,
-        notation: &Notation,
-        out: &mut String,
-    ) -> JiterResult<()> {
+    pub(crate) fn apply(&mut self, json: &mut Jiter<'_>, out: &mut String) -> JiterResult<()> {
         match (self, json.peek()?) {
             (Self::List(item), Peek::Array) => {
                 out.push('[');
                 let mut next = json.known_array()?;
                 while next.is_some() {
-                    item.apply(json, notation, out)?;
+                    item.apply(json, out)?;
                     next = json.array_step()?;
                     out.extend(next.map(|_| ','));
                 }
                 out.push(']');
             }
-            (Self::Object(records), Peek::Object) => {
-                object(select(records, json), json, notation, out)?
-            }
+            (Self::Object(records), Peek::Object) => object(select(records, json), json, out)?,
             (Self::Convert(coded), _) => {
                 let stored = next_text(json)?;
                 match coded.to_text(stored) {
@@ -252,15 +228,6 @@ impl Plan {
         }
         Ok(())
     }
-}
-
-/// Returns the JSON of the next value.
-fn next_text<'a>(json: &mut Jiter<'a>) -> JiterResult<&'a str> {
-    let peek = json.peek()?;
-    let start = json.current_index();
-    json.known_skip(peek)?;
-    // The parser reads a string, and a value ends between two of its characters.
-    Ok(str::from_utf8(json.slice_to_current(start)).unwrap_or_default())
 }
 
 /// Returns the plan for the record that an object names, or else all plans.
@@ -277,20 +244,18 @@ fn select<'a>(records: &'a mut [RecordPlan], json: &Jiter<'_>) -> &'a mut [Recor
     }
 }
 
-fn object(
-    records: &mut [RecordPlan],
-    json: &mut Jiter<'_>,
-    notation: &Notation,
-    out: &mut String,
-) -> JiterResult<()> {
+fn object(records: &mut [RecordPlan], json: &mut Jiter<'_>, out: &mut String) -> JiterResult<()> {
     out.push('{');
     let start = out.len();
     let separate = |out: &mut String| out.extend((out.len() > start).then_some(','));
     let mut name_start = json.current_index();
     let mut next = json.known_object()?;
     while let Some(name) = next {
+        let is_moved = records
+            .iter()
+            .any(|it| !it.defaults.is_empty() && it.fields.contains_key(name));
         let defaults = records.iter_mut().flat_map(|it| &mut it.defaults);
-        defaults.for_each(|it| it.is_needed &= it.column != name);
+        defaults.for_each(|it| it.is_needed &= is_moved || it.column != name);
         match records.iter_mut().find_map(|it| it.fields.get_mut(name)) {
             None => {
                 json.next_skip()?;
@@ -299,22 +264,10 @@ fn object(
                 separate(out);
                 out.push_str(member.trim_start().get(1..).unwrap_or_default());
             }
-            Some(targets) => {
-                let value = next_text(json)?;
-                for target in targets {
-                    let before = out.len();
-                    separate(out);
-                    out.push_str(&target.key);
-                    let written = out.len();
-                    target.plan.apply(&mut parser(value), notation, out)?;
-                    if target
-                        .probe
-                        .as_mut()
-                        .is_some_and(|it| !it.takes(&out[written..], notation))
-                    {
-                        out.truncate(before);
-                    }
-                }
+            Some(target) => {
+                separate(out);
+                out.push_str(&target.key);
+                target.plan.apply(json, out)?;
             }
         }
         name_start = json.current_index();

@@ -3,7 +3,7 @@
 
 use quipu_decode::time::{self, Time, Zone, is_compact_date};
 
-use crate::schema::Scalar;
+use crate::schema::{MAX_PRECISION, Scalar};
 
 /// A float holds every integer that has at most this many digits.
 const EXACT_FLOAT_DIGITS: usize = 15;
@@ -113,6 +113,25 @@ pub(crate) fn decimal(number: &[u8], precision: u8, scale: u8) -> Option<i128> {
             .checked_add(digit.to_digit(10)?.into())?;
     }
     (has_digits && units < 10_i128.pow(precision.into())).then_some(sign * units)
+}
+
+/// Returns the first of integer, float and decimal that holds a JSON number.
+pub(crate) fn type_of_number(number: &[u8]) -> Option<Scalar> {
+    match (integer(number), float(number)) {
+        (Some(_), _) => Some(Scalar::Integer),
+        (None, Some(_)) => Some(Scalar::Float),
+        (None, None) => decimal_for(number).map(|it| Scalar::largest_decimal(it.1)),
+    }
+}
+
+/// Returns the precision and the scale of the smallest decimal that holds a number.
+pub(crate) fn decimal_for(number: &[u8]) -> Option<(u8, u8)> {
+    let scale = (0..=MAX_PRECISION).find(|it| decimal(number, MAX_PRECISION, *it).is_some())?;
+    let mut precisions = scale.max(1)..=MAX_PRECISION;
+    Some((
+        precisions.find(|it| decimal(number, *it, scale).is_some())?,
+        scale,
+    ))
 }
 
 /// Returns a text if it is a number. With a leading zero or a plus sign, it is a code.

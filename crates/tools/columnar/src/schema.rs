@@ -8,7 +8,7 @@ use serde::{
     de::{self, MapAccess, SeqAccess, Visitor},
 };
 
-use crate::lineage::Lineage;
+use crate::{lineage::Lineage, names::column_names, rules::Rules};
 
 /// The most columns that a schema can have, counting each field of a nested object.
 pub(crate) const MAX_COLUMNS: usize = 1000;
@@ -17,19 +17,8 @@ const MAX_LEVELS: usize = 16;
 /// The most digits that Arrow's 128-bit decimals hold.
 pub(crate) const MAX_PRECISION: u8 = 38;
 
-/// The names that every table uses. Query engines add `partition` from the name of a directory.
-const RESERVED_NAMES: [&str; 10] = [
-    "_partition",
-    "_offset",
-    "_timestamp",
-    "_key",
-    "_headers",
-    "_rest",
-    "_value",
-    "_error",
-    "_tombstone",
-    "partition",
-];
+/// The scale of a decimal that replaces a float. The other digits hold each integer.
+const FLOAT_SCALE: u8 = 18;
 
 /// The fields of a value that have a column, in order. Each column is nullable.
 ///
@@ -46,6 +35,8 @@ pub struct Schema {
     pub(crate) fields: Fields,
     /// It is not a part of the notation in JSON.
     pub lineage: Lineage,
+    /// They are not a part of the notation in JSON.
+    pub rules: Rules,
 }
 
 pub(crate) type Fields = Vec<(String, Type)>;
@@ -60,6 +51,8 @@ pub(crate) enum Type {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scalar {
+    /// The field has had no value yet. Its column has the type of text.
+    Null,
     Boolean,
     Integer,
     Float,
@@ -68,26 +61,30 @@ pub(crate) enum Scalar {
     Json,
     Timestamp,
     Date,
-    Decimal { precision: u8, scale: u8 },
+    Decimal {
+        precision: u8,
+        scale: u8,
+    },
 }
 
-/// The error for a schema that removes or changes a column of an earlier schema.
+/// The error for a schema that removes, renames or nests a column of an earlier schema.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("column {column:?} has the type {earlier}, and a new schema can only add columns")]
+#[error(
+    "column {column:?} has the type {earlier}, and a new schema must keep it, with its name and its nesting"
+)]
 pub struct IncompatibleSchema {
     column: String,
     earlier: String,
 }
 
 impl Schema {
-    /// Checks that this schema has each column of `earlier`, with the same type. Query engines can
-    /// then read the tables of both schemas together.
+    /// Checks that this schema has each column of `earlier`, with the same name and nesting.
     ///
     /// # Errors
-    /// Returns the first column that is missing or has another type.
+    /// Returns the first column that is missing or differs.
     pub fn check_extends(&self, earlier: &Self) -> Result<(), IncompatibleSchema> {
         let mut fields = earlier.fields.iter();
-        match fields.find(|field| !extends(&self.fields, field)) {
+        match fields.find(|field| !extends(&self.fields, &earlier.fields, field, true)) {
             None => Ok(()),
             Some((column, earlier)) => Err(IncompatibleSchema {
                 column: column.clone(),
@@ -98,10 +95,19 @@ impl Schema {
 }
 
 /// Returns whether `fields` have an earlier column. Its objects can have gained fields.
-fn extends(fields: &Fields, (name, earlier): &(String, Type)) -> bool {
-    fields
-        .iter()
-        .any(|it| it.0 == *name && it.1.extends(earlier))
+fn extends(
+    fields: &Fields,
+    all: &Fields,
+    (name, earlier): &(String, Type),
+    is_table: bool,
+) -> bool {
+    let column = |fields: &Fields| {
+        let at = fields.iter().position(|it| it.0 == *name)?;
+        Some(column_names(fields, is_table).swap_remove(at))
+    };
+    let mut same = fields.iter().filter(|it| it.0 == *name);
+    same.any(|it| it.1.extends(earlier))
+        && (fields.starts_with(all) || column(fields) == column(all))
 }
 
 impl Type {
@@ -109,9 +115,10 @@ impl Type {
         match (self, earlier) {
             (Self::List(item), Self::List(earlier)) => item.extends(earlier),
             (Self::Struct(fields), Self::Struct(earlier)) => {
-                earlier.iter().all(|it| extends(fields, it))
+                earlier.iter().all(|it| extends(fields, earlier, it, false))
             }
-            _ => self == earlier,
+            (_, Self::Scalar(Scalar::Null)) | (Self::Scalar(_), Self::Scalar(_)) => true,
+            _ => false,
         }
     }
 
@@ -136,26 +143,13 @@ impl Type {
     }
 }
 
-/// The names in one object. Most query engines ignore case, so names must differ in more than that.
-#[derive(Debug, Default)]
-pub(crate) struct Names(HashSet<String>);
-
-impl Names {
-    pub(crate) fn of_table() -> Self {
-        Self(RESERVED_NAMES.map(String::from).into())
-    }
-
-    /// Returns whether the name is valid and was still free.
-    pub(crate) fn claim(&mut self, name: &str) -> bool {
-        !name.is_empty() && self.0.insert(name.to_lowercase())
-    }
-
-    fn claim_all<E: de::Error>(mut self, fields: &Fields) -> Result<(), E> {
-        match fields.iter().find(|(name, _)| !self.claim(name)) {
-            None => Ok(()),
-            Some((name, _)) => Err(E::custom(format_args!(
-                "the column name {name:?} is empty, reserved or used twice (case is ignored)"
-            ))),
+/// Prints the name of a scalar, or else the kind of the type.
+impl fmt::Display for Type {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Scalar(scalar) => scalar.fmt(f),
+            Self::List(_) => f.write_str("list"),
+            Self::Struct(_) => f.write_str("object"),
         }
     }
 }
@@ -163,6 +157,7 @@ impl Names {
 impl fmt::Display for Scalar {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Null => "null",
             Self::Boolean => "boolean",
             Self::Integer => "integer",
             Self::Float => "float",
@@ -186,6 +181,7 @@ impl FromStr for Scalar {
             Self::decimal(precision.trim().parse().ok()?, scale.trim().parse().ok()?)
         };
         Ok(match text {
+            "null" => Self::Null,
             "boolean" => Self::Boolean,
             "integer" => Self::Integer,
             "float" => Self::Float,
@@ -242,6 +238,35 @@ impl Scalar {
         }
     }
 
+    /// Like [`Self::common`], but two types of numbers always have the largest decimal, which can
+    /// lack room for some of their values.
+    pub(crate) fn wider(self, other: Self) -> Option<Self> {
+        let scale = |it: Self| match it {
+            Self::Integer => Some(0),
+            Self::Float => Some(FLOAT_SCALE),
+            Self::Decimal { scale, .. } => Some(scale),
+            _ => None,
+        };
+        match (self, other) {
+            (Self::Date, Self::Timestamp) | (Self::Timestamp, Self::Date) => Some(Self::Timestamp),
+            _ => self
+                .common(other)
+                .or_else(|| Some(Self::largest_decimal(scale(self)?.max(scale(other)?)))),
+        }
+    }
+
+    /// The type for integers and floats together, if a float lacks digits for the integers.
+    pub(crate) const EXACT_NUMBER: Self = Self::largest_decimal(FLOAT_SCALE);
+
+    pub(crate) const fn largest_decimal(scale: u8) -> Self {
+        let precision = MAX_PRECISION;
+        Self::Decimal { precision, scale }
+    }
+
+    pub(crate) fn is_number(self) -> bool {
+        matches!(self, Self::Integer | Self::Float | Self::Decimal { .. })
+    }
+
     /// Returns `None` if Arrow has no such decimal.
     pub(crate) fn decimal(precision: usize, scale: usize) -> Option<Self> {
         let (precision, scale) = (u8::try_from(precision).ok()?, u8::try_from(scale).ok()?);
@@ -271,7 +296,6 @@ impl Serialize for Type {
 impl<'de> Deserialize<'de> for Schema {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let fields = deserializer.deserialize_map(FieldsVisitor)?;
-        Names::of_table().claim_all(&fields)?;
         if fields.iter().map(|(_, field)| field.width()).sum::<usize>() > MAX_COLUMNS {
             return Err(de::Error::custom(format_args!(
                 "the schema has more than {MAX_COLUMNS} columns: give large objects the type json"
@@ -282,8 +306,10 @@ impl<'de> Deserialize<'de> for Schema {
                 "the schema has more than {MAX_LEVELS} levels: give deep objects the type json"
             )));
         }
-        let lineage = Lineage::default();
-        Ok(Self { fields, lineage })
+        Ok(Self {
+            fields,
+            ..Self::default()
+        })
     }
 }
 
@@ -304,7 +330,15 @@ impl<'de> Visitor<'de> for FieldsVisitor {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Fields, A::Error> {
-        std::iter::from_fn(|| map.next_entry().transpose()).collect()
+        let fields = std::iter::from_fn(|| map.next_entry().transpose());
+        let fields = fields.collect::<Result<Fields, _>>()?;
+        let mut names = HashSet::new();
+        if let Some((name, _)) = fields.iter().find(|it| !names.insert(&it.0)) {
+            return Err(de::Error::custom(format_args!(
+                "the field {name:?} is named twice"
+            )));
+        }
+        Ok(fields)
     }
 }
 
@@ -335,7 +369,6 @@ impl<'de> Visitor<'de> for TypeVisitor {
                 "a nested object has no fields: give it the type json",
             ));
         }
-        Names::default().claim_all(&fields)?;
         Ok(Type::Struct(fields))
     }
 }

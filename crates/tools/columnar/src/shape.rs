@@ -2,11 +2,14 @@
 
 use std::collections::HashMap;
 
-use quipu_decode::outline::{Outline, Record};
+use quipu_decode::{
+    SchemaId,
+    outline::{Outline, Record},
+};
 
 use crate::{
     lineage::Lineage,
-    schema::{Fields, MAX_COLUMNS, Names, Scalar, Type},
+    schema::{Fields, MAX_COLUMNS, Scalar, Type},
 };
 
 /// Objects and arrays below this depth stay JSON text.
@@ -22,6 +25,9 @@ pub(crate) enum Shape {
     /// The field was always null, at least once as a null marker.
     Marked,
     Scalar(Scalar),
+    /// No type holds all scalars of the field. This one holds a part of them, and is that of the
+    /// numbers if there are any.
+    Mixed(Scalar),
     /// The field was always text. All texts that were not empty had values of this type.
     Text(Option<Scalar>),
     List(Box<Shape>),
@@ -36,13 +42,23 @@ impl Shape {
         }
     }
 
-    /// Records that the field has this type. Types that contradict each other become JSON text.
+    /// Records that the field has this type. Beside arrays or objects, it becomes JSON text.
     pub(crate) fn add_scalar(&mut self, scalar: Scalar) {
-        *self = Self::Scalar(match (&*self, scalar) {
-            (Self::Unknown | Self::Marked, _) => scalar,
-            (Self::Scalar(known), _) => known.common(scalar).unwrap_or(Scalar::Json),
-            _ => Scalar::Json,
-        });
+        *self = match *self {
+            Self::Unknown | Self::Marked | Self::Text(None) => Self::Scalar(scalar),
+            Self::List(_) | Self::Object(_) | Self::Scalar(Scalar::Json) => {
+                Self::Scalar(Scalar::Json)
+            }
+            _ if scalar == Scalar::Json => Self::Scalar(scalar),
+            Self::Scalar(known) | Self::Text(Some(known)) | Self::Mixed(known) => {
+                match known.wider(scalar) {
+                    Some(wider) if matches!(self, Self::Mixed(_)) => Self::Mixed(wider),
+                    Some(wider) => Self::Scalar(wider),
+                    None if scalar.is_number() || known == Scalar::String => Self::Mixed(scalar),
+                    None => Self::Mixed(known),
+                }
+            }
+        };
     }
 
     /// Records that the field is a text with a value of this type. Contradictions stay text.
@@ -54,7 +70,8 @@ impl Shape {
             (Self::Text(Some(Integer | Float)), Some(Integer | Float)) => Some(Float),
             (Self::Text(Some(Date | Timestamp)), Some(Date | Timestamp)) => Some(Timestamp),
             (Self::Text(_), _) => Some(Scalar::String),
-            _ => return self.add_scalar(Scalar::String),
+            (Self::Scalar(known), None) if known.is_number() => return,
+            _ => return self.add_scalar(scalar.unwrap_or(Scalar::String)),
         });
     }
 
@@ -89,7 +106,12 @@ impl Shape {
     }
 
     /// Records the types that a schema declares.
-    pub(crate) fn describe(&mut self, outline: &Outline, lineage: &Lineage, depth: usize) {
+    pub(crate) fn describe(&mut self, outline: &Outline, version: Version<'_>, depth: usize) {
+        // The writer of a union means its different types.
+        let scalars = outline.branches().filter(|it| !matches!(it, Outline::Any));
+        let common = scalars
+            .map(Scalar::of)
+            .reduce(|one, other| one.common(other).unwrap_or(Scalar::Json));
         for branch in outline.branches() {
             match branch {
                 Outline::Any => {}
@@ -97,15 +119,15 @@ impl Shape {
                 Outline::Text if matches!(self, Self::Text(_)) => {}
                 Outline::List(item) => {
                     if let Some(shape) = self.add_list(depth) {
-                        shape.describe(item, lineage, depth + 1);
+                        shape.describe(item, version, depth + 1);
                     }
                 }
                 Outline::Record(record) => {
                     if let Some(members) = self.add_object(depth) {
-                        members.describe(record, lineage, depth + 1);
+                        members.describe(record, version, depth + 1);
                     }
                 }
-                scalar => self.add_scalar(Scalar::of(scalar)),
+                _ => self.add_scalar(common.unwrap_or(Scalar::Json)),
             }
         }
     }
@@ -113,22 +135,31 @@ impl Shape {
     pub(crate) fn into_type(self) -> Type {
         let json = Type::Scalar(Scalar::Json);
         match self {
-            Self::Unknown => json,
+            Self::Unknown => Type::Scalar(Scalar::Null),
             Self::Marked => Type::Scalar(Scalar::String),
-            Self::Scalar(scalar) => Type::Scalar(scalar),
+            Self::Scalar(scalar) | Self::Mixed(scalar) => Type::Scalar(scalar),
             Self::Text(scalar) => Type::Scalar(scalar.unwrap_or(Scalar::String)),
+            // Such an array is a tuple.
+            Self::List(item) if matches!(*item, Self::Mixed(_)) => Type::List(Box::new(json)),
             Self::List(item) => Type::List(Box::new(item.into_type())),
             Self::Object(members)
                 if !members.is_declared && members.shapes.len() > MAX_NESTED_FIELDS =>
             {
                 json
             }
-            Self::Object(members) => match members.into_fields(Names::default()) {
+            Self::Object(members) => match members.into_fields() {
                 fields if fields.is_empty() => json,
                 fields => Type::Struct(fields),
             },
         }
     }
+}
+
+/// A writer's schema among the other versions.
+#[derive(Clone, Copy)]
+pub(crate) struct Version<'a> {
+    pub(crate) lineage: &'a Lineage,
+    pub(crate) id: Option<SchemaId>,
 }
 
 /// The fields of an object, in the order in which they first appeared.
@@ -155,11 +186,14 @@ impl Members {
     }
 
     /// Records the fields that a schema declares, each under its newest name.
-    pub(crate) fn describe(&mut self, record: &Record, lineage: &Lineage, depth: usize) {
+    pub(crate) fn describe(&mut self, record: &Record, version: Version<'_>, depth: usize) {
         self.is_declared = true;
         for field in &record.fields {
-            if let Some(shape) = self.entry(lineage.first_name(record, field)) {
-                shape.describe(&field.outline, lineage, depth);
+            let name = version
+                .lineage
+                .column(record, field, version.id, &self.shapes);
+            if let Some(shape) = self.entry(&name) {
+                shape.describe(&field.outline, version, depth);
             }
         }
     }
@@ -167,7 +201,7 @@ impl Members {
     /// Returns the columns of a table for objects with these members. Fields that would exceed
     /// [`MAX_COLUMNS`] get no column.
     pub(crate) fn into_columns(self) -> Fields {
-        let mut fields = self.into_fields(Names::of_table());
+        let mut fields = self.into_fields();
         let mut free = MAX_COLUMNS;
         fields.retain(|(_, field)| {
             let left = free.checked_sub(field.width());
@@ -177,10 +211,9 @@ impl Members {
         fields
     }
 
-    fn into_fields(self, mut names: Names) -> Fields {
+    fn into_fields(self) -> Fields {
         self.shapes
             .into_iter()
-            .filter(|(name, _)| names.claim(name))
             .map(|(name, shape)| (name, shape.into_type()))
             .collect()
     }

@@ -1,0 +1,30 @@
+//! What holds for the fields of all rows, beside their types.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+/// The rules of a [`Schema`](crate::Schema). A path has the names of nested fields, with dots
+/// between them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rules {
+    /// The paths of the columns that never change. Other values go to `_rest`.
+    pub pinned: BTreeSet<String>,
+    /// The paths of the fields that no row has.
+    pub omitted: BTreeSet<String>,
+    /// Whether JSON with only `schema` and `payload` is read as Kafka Connect means it.
+    pub has_envelopes: bool,
+}
+
+impl Rules {
+    /// Returns whether there are no rules.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns whether the column of a field neither appears nor changes.
+    pub(crate) fn fixes(&self, path: &str) -> bool {
+        self.pinned.contains(path) || self.omitted.contains(path)
+    }
+}
