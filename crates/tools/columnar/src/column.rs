@@ -12,12 +12,13 @@ use arrow_array::{
 use arrow_buffer::{Buffer, NullBufferBuilder, OffsetBuffer};
 use arrow_schema::{DataType, Field};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use jiter::{Jiter, Peek};
+use jiter::{Jiter, JiterResult, Peek};
 use quipu_decode::time::{self, Time};
 
 use crate::{
+    names::{column_names, path_of},
     notation::Notation,
-    object::parser,
+    object::{key, next_text, parser},
     scalar,
     schema::{Fields, Scalar, Type},
 };
@@ -38,6 +39,14 @@ pub(crate) struct Tally {
     pub(crate) has_assumed_utc: bool,
 }
 
+/// What the columns have not taken of one record.
+#[derive(Debug, Default)]
+pub(crate) struct Misses {
+    /// The path of the first value that does not fit its column.
+    pub(crate) misfit: Option<String>,
+    pub(crate) lacks_column: bool,
+}
+
 impl Tally {
     /// Notes the doubts about a time, and returns its microseconds.
     fn accept(&mut self, time: Time) -> i64 {
@@ -55,6 +64,7 @@ pub(crate) struct Column {
 
 #[derive(Debug)]
 enum Values {
+    Null,
     Boolean(Vec<bool>),
     Integer(Vec<i64>),
     Float(Vec<f64>),
@@ -92,6 +102,7 @@ impl Values {
 impl Column {
     pub(crate) fn new(column_type: &Type) -> Self {
         let values = match *column_type {
+            Type::Scalar(Scalar::Null) => Values::Null,
             Type::Scalar(Scalar::Boolean) => Values::Boolean(Vec::new()),
             Type::Scalar(Scalar::Integer) => Values::Integer(Vec::new()),
             Type::Scalar(Scalar::Float) => Values::Float(Vec::new()),
@@ -110,7 +121,7 @@ impl Column {
                 items: Box::new(Self::new(item)),
                 width: item.width(),
             },
-            Type::Struct(ref fields) => Values::Struct(Columns::new(fields)),
+            Type::Struct(ref fields) => Values::Struct(Columns::new(fields, false)),
         };
         let valid = NullBufferBuilder::new(0);
         Self { valid, values }
@@ -142,7 +153,7 @@ impl Column {
             Values::Timestamp(values) => {
                 values.push(tally.accept(scalar::time_of_number(number(json, peek)?)?));
             }
-            Values::Date(_) => return None,
+            Values::Null | Values::Date(_) => return None,
             Values::Decimal {
                 units,
                 precision,
@@ -181,6 +192,71 @@ impl Column {
         Some(())
     }
 
+    /// Appends the parts of a value that fit, and nulls for the others. Returns the JSON of the
+    /// parts that the column does not hold completely. An array stays whole there, for its order.
+    pub(crate) fn push_parts(
+        &mut self,
+        text: &str,
+        path: &str,
+        notation: &Notation,
+        tally: &mut Tally,
+        misses: &mut Misses,
+    ) -> JiterResult<Option<String>> {
+        let (row, mut json) = (self.valid.len(), parser(text));
+        let peek = json.peek()?;
+        let (fits, is_complete) = match (&mut self.values, peek) {
+            (Values::Struct(columns), Peek::Object) => {
+                let mut rest = Vec::new();
+                let mut next = json.known_object()?;
+                while let Some(name) = next.map(str::to_owned) {
+                    let value = next_text(&mut json)?;
+                    let left = match columns.vacant(&name, row) {
+                        Some(column) => column.push_parts(
+                            value,
+                            &path_of(path, &name),
+                            notation,
+                            tally,
+                            misses,
+                        )?,
+                        None => {
+                            misses.lacks_column = true;
+                            Some(value.to_owned())
+                        }
+                    };
+                    rest.extend(left.map(|it| key(&name) + &it));
+                    next = json.next_key()?;
+                }
+                columns.pad(row + 1);
+                self.valid.append_non_null();
+                return Ok((!rest.is_empty()).then(|| format!("{{{}}}", rest.join(","))));
+            }
+            (Values::List { ends, items, width }, Peek::Array) => {
+                let (mut next, mut is_complete) = (json.known_array()?, true);
+                while next.is_some() && tally.cells <= MAX_CELLS {
+                    tally.cells += *width;
+                    let item = next_text(&mut json)?;
+                    is_complete &= items
+                        .push_parts(item, path, notation, tally, misses)?
+                        .is_none();
+                    next = json.array_step()?;
+                }
+                ends.push(items.valid.len());
+                self.valid.append_non_null();
+                (next.is_none(), is_complete)
+            }
+            _ => (
+                self.push(&mut json, notation, tally).is_some(),
+                !take(&mut tally.has_skipped),
+            ),
+        };
+        if !fits {
+            self.truncate(row);
+            self.push_null();
+            misses.misfit.get_or_insert_with(|| path.to_owned());
+        }
+        Ok((!fits || !is_complete).then(|| text.to_owned()))
+    }
+
     /// Returns whether a value fits this column, which must be empty.
     pub(crate) fn takes(&mut self, json: &str, notation: &Notation) -> bool {
         let pushed = self.push(&mut parser(json), notation, &mut Tally::default());
@@ -211,6 +287,7 @@ impl Column {
     pub(crate) fn push_null(&mut self) {
         self.valid.append_null();
         match &mut self.values {
+            Values::Null => {}
             Values::Boolean(values) => values.push(false),
             Values::Integer(values) | Values::Timestamp(values) => values.push(0),
             Values::Float(values) => values.push(0.0),
@@ -227,6 +304,7 @@ impl Column {
     pub(crate) fn truncate(&mut self, rows: usize) {
         self.valid.truncate(rows);
         match &mut self.values {
+            Values::Null => {}
             Values::Boolean(values) => values.truncate(rows),
             Values::Integer(values) | Values::Timestamp(values) => values.truncate(rows),
             Values::Float(values) => values.truncate(rows),
@@ -241,9 +319,10 @@ impl Column {
     }
 
     /// Returns the values and leaves the column empty.
-    fn finish(&mut self) -> ArrayRef {
-        let nulls = self.valid.finish();
+    pub(crate) fn finish(&mut self) -> ArrayRef {
+        let (rows, nulls) = (self.valid.len(), self.valid.finish());
         match &mut self.values {
+            Values::Null => Arc::new(StringArray::new_null(rows)),
             Values::Boolean(values) => Arc::new(BooleanArray::new(take(values).into(), nulls)),
             Values::Integer(values) => Arc::new(Int64Array::new(take(values).into(), nulls)),
             Values::Float(values) => Arc::new(Float64Array::new(take(values).into(), nulls)),
@@ -293,24 +372,27 @@ fn number<'a>(json: &'a mut Jiter<'_>, peek: Peek) -> Option<&'a [u8]> {
 #[derive(Debug)]
 pub(crate) struct Columns {
     columns: Vec<(String, Column)>,
+    /// The names of the columns, which can differ from those of their fields.
+    names: Vec<String>,
     positions: HashMap<String, usize>,
     /// The position after the last field that was found. Producers rarely change their order.
     next: usize,
 }
 
 impl Columns {
-    pub(crate) fn new(fields: &Fields) -> Self {
+    pub(crate) fn new(fields: &Fields, is_table: bool) -> Self {
         let names = fields.iter().map(|(name, _)| name.clone());
         let columns = fields.iter().map(|(_, field)| Column::new(field));
         Self {
             columns: names.clone().zip(columns).collect(),
             positions: names.zip(0..).collect(),
+            names: column_names(fields, is_table),
             next: 0,
         }
     }
 
-    /// Returns the position and the column of a field, unless the column has a value for this row.
-    pub(crate) fn vacant(&mut self, name: &str, row: usize) -> Option<(usize, &mut Column)> {
+    /// Returns the column of a field, unless the column has a value for this row.
+    pub(crate) fn vacant(&mut self, name: &str, row: usize) -> Option<&mut Column> {
         let position = match self.columns.get(self.next) {
             Some((expected, _)) if expected == name => self.next,
             _ => *self.positions.get(name)?,
@@ -318,7 +400,7 @@ impl Columns {
         let is_last = position + 1 == self.columns.len();
         self.next = if is_last { 0 } else { position + 1 };
         let column = &mut self.columns[position].1;
-        (column.valid.len() == row).then_some((position, column))
+        (column.valid.len() == row).then_some(column)
     }
 
     fn push_object(
@@ -331,7 +413,7 @@ impl Columns {
         let mut key = json.next_object().ok()?;
         while let Some(name) = key {
             match self.vacant(name, row) {
-                Some((_, column)) => column.push(json, notation, tally)?,
+                Some(column) => column.push(json, notation, tally)?,
                 None => {
                     tally.has_skipped = true;
                     json.next_skip().ok()?;
@@ -359,10 +441,13 @@ impl Columns {
     }
 
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = (Field, ArrayRef)> {
-        self.columns.iter_mut().map(|(name, column)| {
-            let array = column.finish();
-            (Field::new(&*name, array.data_type().clone(), true), array)
-        })
+        self.columns
+            .iter_mut()
+            .zip(&self.names)
+            .map(|((_, column), name)| {
+                let array = column.finish();
+                (Field::new(name, array.data_type().clone(), true), array)
+            })
     }
 }
 

@@ -13,15 +13,20 @@ use arrow_buffer::OffsetBuffer;
 use arrow_schema::Field;
 use jiter::JiterResult;
 use quipu_decode::Decoder;
-use quipu_model::{TimestampMs, batch::Record};
+use quipu_model::{
+    TimestampMs,
+    batch::{Record, RecordHeader},
+};
 
 use crate::{
-    column::{Columns, Tally, list_item},
-    description::{Description, KEY_FIELD, Part},
+    column::{Columns, Misses, Tally, list_item},
+    description::{KEY_FIELD, Part},
+    evolve::{Cause, Need},
     notation::Notation,
-    object::{parser, syntax_error},
+    object::{key, next_text, parser, syntax_error},
     readings::{Object, Readings, Unread},
-    schema::{Schema, Type},
+    schema::Schema,
+    widen::Sample,
 };
 
 /// The size at which a batch is full. Larger batches fall out of the processor's cache.
@@ -52,7 +57,19 @@ pub enum Pushed {
     /// The record has a row.
     Added,
     /// The record has no row yet. It needs a builder whose schema [follows](Schema::follow) this.
-    NeedsColumns(Description),
+    NeedsColumns(Need),
+}
+
+/// The records that a builder refuses, instead of putting their values in `_rest`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Growth {
+    /// None.
+    #[default]
+    Fixed,
+    /// Those with a value that does not fit its column.
+    Types,
+    /// Also those with a field that lacks a column.
+    Columns,
 }
 
 /// Collects records as the rows of an Arrow record batch. The crate's documentation lists the
@@ -73,7 +90,9 @@ pub struct TableBuilder {
     errors: StringBuilder,
     tombstones: BooleanBuilder,
     readings: Readings,
+    growth: Growth,
     has_key_column: bool,
+    omits: Omits,
     /// The JSON of a key and of a value in Avro or Protobuf.
     buffers: [Vec<u8>; 2],
     /// The number of columns.
@@ -81,6 +100,27 @@ pub struct TableBuilder {
     /// An estimate of the memory that the rows take.
     bytes: usize,
     has_assumed_utc: bool,
+}
+
+/// The parts of a record that no row has.
+#[derive(Debug)]
+struct Omits {
+    key: bool,
+    headers: bool,
+    /// A value that is not decoded can contain an omitted field.
+    bytes: bool,
+}
+
+impl Omits {
+    fn of(schema: &Schema) -> Self {
+        let omitted = &schema.rules.omitted;
+        let is_of_key = |it: &String| it == "_key" || it.split('.').next() == Some(KEY_FIELD);
+        Self {
+            key: omitted.iter().any(is_of_key),
+            headers: omitted.contains("_headers"),
+            bytes: omitted.iter().any(|it| !is_of_key(it) && it != "_headers"),
+        }
+    }
 }
 
 impl TableBuilder {
@@ -96,11 +136,10 @@ impl TableBuilder {
             keys: BinaryBuilder::new(),
             headers: Headers::default(),
             fields: Fields {
-                columns: Columns::new(&schema.fields),
-                schema: schema.clone(),
+                columns: Columns::new(&schema.fields, true),
                 notation: Notation::default(),
                 rest: String::new(),
-                misfit: None,
+                misses: Misses::default(),
                 tally: Tally::default(),
             },
             rests: StringBuilder::new(),
@@ -108,6 +147,8 @@ impl TableBuilder {
             errors: StringBuilder::new(),
             tombstones: BooleanBuilder::new(),
             readings,
+            growth: Growth::Fixed,
+            omits: Omits::of(schema),
             has_key_column: schema.fields.iter().any(|it| it.0 == KEY_FIELD),
             buffers: Default::default(),
             width: FIXED_COLUMNS + widths.sum::<usize>(),
@@ -124,10 +165,11 @@ impl TableBuilder {
         self
     }
 
-    /// Refuses a record whose schema needs more columns, instead of putting its fields in `_rest`.
+    /// Refuses the records for which the schema must change.
     #[must_use]
-    pub fn following(mut self, follows: bool) -> Self {
-        self.readings.follows = follows;
+    pub fn with_growth(mut self, growth: Growth) -> Self {
+        self.growth = growth;
+        self.readings.follows = growth == Growth::Columns;
         self
     }
 
@@ -141,7 +183,7 @@ impl TableBuilder {
         self.has_assumed_utc
     }
 
-    /// Adds a row. Only a [following](Self::following) builder can refuse it.
+    /// Adds a row. Only a builder [with growth](Self::with_growth) can refuse it.
     pub fn push<'a>(
         &mut self,
         decoders: impl Into<Decoders<'a>>,
@@ -160,13 +202,13 @@ impl TableBuilder {
         partition: u32,
         record: &Record,
         [key_buffer, value_buffer]: &mut [Vec<u8>; 2],
-    ) -> Result<(), Description> {
+    ) -> Result<(), Need> {
         let wants_key = self.has_key_column || self.readings.follows;
         let mut read =
             |part, decoder, bytes, buffer| match self.readings.read(part, decoder, bytes, buffer) {
                 Ok(object) => Ok(Ok(object)),
                 Err(Unread::Invalid(error)) => Ok(Err(error)),
-                Err(Unread::NeedsColumns(description)) => Err(description),
+                Err(Unread::NeedsColumns(description)) => Err(Need(Cause::Writer(description))),
             };
         let value = record.value.as_deref();
         let decoded = value.map_or(Ok(Ok(None)), |it| {
@@ -183,26 +225,33 @@ impl TableBuilder {
         };
 
         let row = self.offsets.len();
-        self.push_envelope(partition, record);
         self.fields.clear();
         let pushed = decoded.and_then(|object| {
             let pushed = object.map(|it| self.push_fields(&it, row));
             pushed.transpose().map_err(syntax_error)
         });
-        let mut error = None;
-        if let Ok(Some(())) = pushed {
-            self.values.append_null();
-        } else {
-            self.fields.columns.truncate(row);
-            self.fields.clear();
-            self.values.append_option(value);
-            error = pushed.err().map(|error| error.to_string());
-            self.bytes += value.map_or(0, <[u8]>::len) + error.as_ref().map_or(0, String::len);
+        let (mut error, mut bytes, mut need) = (None, None, None);
+        match pushed {
+            Ok(Some(needed)) => need = needed,
+            undecoded => {
+                self.fields.columns.truncate(row);
+                self.fields.clear();
+                bytes = value.filter(|_| !self.omits.bytes);
+                error = undecoded.err().map(|error| error.to_string());
+                self.bytes += value.map_or(0, <[u8]>::len) + error.as_ref().map_or(0, String::len);
+            }
         }
-        if let Some(key) = key.filter(|_| self.has_key_column) {
+        if let Some(key) = key.filter(|_| self.has_key_column && need.is_none()) {
             let pushed = self.push_fields(&key, row);
             debug_assert!(pushed.is_ok(), "the syntax of a key is checked");
+            need = pushed.ok().flatten();
         }
+        if let Some(need) = need {
+            self.fields.columns.truncate(row);
+            return Err(need);
+        }
+        self.push_envelope(partition, record);
+        self.values.append_option(bytes);
         self.rests.append_option(self.fields.rest());
         self.errors
             .append_option(error.or_else(|| self.fields.misfit()));
@@ -215,20 +264,53 @@ impl TableBuilder {
         self.offsets.append_value(record.offset.get().cast_signed());
         let timestamp = (record.timestamp != TimestampMs::NONE).then_some(record.timestamp.get());
         self.timestamps.append_option(timestamp);
-        self.keys.append_option(record.key.as_ref());
+        self.keys
+            .append_option(record.key.as_ref().filter(|_| !self.omits.key));
         self.bytes += self.width * CELL_BYTES + record.key.as_ref().map_or(0, |key| key.len());
-        self.bytes += self.headers.push(record);
+        self.bytes += self.headers.push(if self.omits.headers {
+            &[]
+        } else {
+            &record.headers
+        });
         self.tombstones.append_value(record.value.is_none());
     }
 
-    fn push_fields(&mut self, object: &Object<'_>, row: usize) -> JiterResult<()> {
+    /// Returns what the schema needs for these fields, if the builder refuses them.
+    fn push_fields(&mut self, object: &Object<'_>, row: usize) -> JiterResult<Option<Need>> {
         self.fields.push(&object.json, row)?;
         self.bytes += object.json.len() + self.fields.tally.cells * CELL_BYTES;
         self.has_assumed_utc |= self.fields.tally.has_assumed_utc;
-        for (name, json) in object.labels.iter().flat_map(|it| it.iter()) {
+        for (name, json) in object.declared.iter().flat_map(|it| &it.labels) {
             self.fields.push_label(name, json, row);
         }
-        Ok(())
+        let Misses {
+            misfit,
+            lacks_column,
+        } = &self.fields.misses;
+        let is_suspect = match self.growth {
+            Growth::Fixed => false,
+            Growth::Types => misfit.is_some(),
+            Growth::Columns => misfit.is_some() || *lacks_column,
+        };
+        Ok(is_suspect.then(|| self.need(object)).flatten())
+    }
+
+    /// Returns `None` if the rules or the limits of the schema send the values to `_rest`.
+    fn need(&self, object: &Object<'_>) -> Option<Need> {
+        let Readings {
+            schema, notation, ..
+        } = &self.readings;
+        let sample = Sample {
+            json: object.json.to_string(),
+            declared: object.declared.clone(),
+        };
+        let stays = schema
+            .widened(&sample, notation, false)
+            .is_ok_and(|widened| {
+                let mut changes = widened.changes_since(schema).into_iter();
+                changes.all(|it| self.growth == Growth::Types && it.earlier_type().is_none())
+            });
+        (!stays).then_some(Need(Cause::Values(sample)))
     }
 
     /// Returns whether the builder has no rows.
@@ -272,12 +354,10 @@ fn column(name: &str, array: ArrayRef, nullable: bool) -> (Field, ArrayRef) {
 #[derive(Debug)]
 struct Fields {
     columns: Columns,
-    schema: Schema,
     notation: Notation,
     /// The JSON object for `_rest` without its closing brace, or nothing.
     rest: String,
-    /// The position of the first field that did not fit its column.
-    misfit: Option<usize>,
+    misses: Misses,
     tally: Tally,
 }
 
@@ -285,12 +365,12 @@ impl Fields {
     /// Begins a row.
     fn clear(&mut self) {
         self.rest.clear();
-        self.misfit = None;
+        self.misses = Misses::default();
     }
 
     /// Fills a column, unless the schema lacks it or the value has a field with that name.
     fn push_label(&mut self, name: &str, json: &str, row: usize) {
-        if let Some((_, column)) = self.columns.vacant(name, row)
+        if let Some(column) = self.columns.vacant(name, row)
             && column
                 .push(&mut parser(json), &self.notation, &mut self.tally)
                 .is_none()
@@ -305,36 +385,59 @@ impl Fields {
         self.tally = Tally::default();
         let mut json = parser(object);
         let mut start = 0;
-        let mut key = json.next_object()?;
-        while let Some(name) = key {
+        let mut next = json.next_object()?;
+        while let Some(name) = next {
             let is_complete = match self.columns.vacant(name, row) {
                 None => json.next_skip().map(|()| false)?,
-                Some((position, column)) => {
-                    let before_value = json.clone();
+                Some(column) => {
+                    let (before_value, cells) = (json.clone(), self.tally.cells);
                     let fits = column
                         .push(&mut json, &self.notation, &mut self.tally)
                         .is_some();
-                    if !fits {
+                    let is_complete = !take(&mut self.tally.has_skipped) && fits;
+                    if !is_complete {
                         column.truncate(row);
-                        column.push_null();
-                        self.misfit.get_or_insert(position);
-                        json = before_value;
+                        (json, self.tally.cells) = (before_value, cells);
                         json.next_skip()?;
                     }
-                    !take(&mut self.tally.has_skipped) && fits
+                    is_complete
                 }
             };
             let end = json.current_index();
             if !is_complete {
                 // The text begins with the brace or the comma that precedes the field.
-                let member = &object[start..end].trim_start()[1..];
-                self.rest.push(if self.rest.is_empty() { '{' } else { ',' });
-                self.rest.push_str(member.trim_start());
+                self.push_parts(&object[start..end].trim_start()[1..], row)?;
             }
             start = end;
-            key = json.next_key()?;
+            next = json.next_key()?;
         }
         json.finish()
+    }
+
+    /// Gives a column the parts of a member that fit it, and `_rest` the others.
+    fn push_parts(&mut self, member: &str, row: usize) -> JiterResult<()> {
+        let object = format!("{{{member}}}");
+        let mut json = parser(&object);
+        let name = json.next_object()?.unwrap_or_default().to_owned();
+        let value = next_text(&mut json)?;
+        let left = match self.columns.vacant(&name, row) {
+            Some(column) => column.push_parts(
+                value,
+                &name,
+                &self.notation,
+                &mut self.tally,
+                &mut self.misses,
+            )?,
+            None => {
+                self.misses.lacks_column = true;
+                Some(value.to_owned())
+            }
+        };
+        if let Some(left) = left {
+            self.rest.push(if self.rest.is_empty() { '{' } else { ',' });
+            self.rest.extend([key(&name), left]);
+        }
+        Ok(())
     }
 
     /// Ends the row's object for `_rest`.
@@ -345,13 +448,10 @@ impl Fields {
     }
 
     fn misfit(&self) -> Option<String> {
-        let (name, column_type) = &self.schema.fields[self.misfit?];
-        Some(match column_type {
-            Type::Scalar(scalar) => {
-                format!("field {name:?} does not fit the type {scalar} and is in _rest")
-            }
-            _ => format!("field {name:?} does not fit its nested type and is in _rest"),
-        })
+        let path = self.misses.misfit.as_ref()?;
+        Some(format!(
+            "field {path:?} does not fit the type of its column and is in _rest"
+        ))
     }
 }
 
@@ -364,10 +464,10 @@ struct Headers {
 
 impl Headers {
     /// Returns the memory that the headers take, in bytes.
-    fn push(&mut self, record: &Record) -> usize {
-        self.counts.push(record.headers.len());
+    fn push(&mut self, headers: &[RecordHeader]) -> usize {
+        self.counts.push(headers.len());
         let mut bytes = 0;
-        for header in &record.headers {
+        for header in headers {
             // Kafka's protocol defines the key as a string, but does not check it.
             self.keys.append_value(String::from_utf8_lossy(&header.key));
             self.values.append_option(header.value.as_ref());
