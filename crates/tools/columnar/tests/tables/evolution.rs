@@ -4,8 +4,8 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_columnar::{
-    AvroSchema, Decoder, Decoders, Inference, Pushed, RegisteredSchema, Schema, SchemaId,
-    TableBuilder,
+    AvroSchema, Decoder, Decoders, Growth, Inference, Notation, Pushed, RegisteredSchema, Schema,
+    SchemaId, TableBuilder,
 };
 use quipu_decode::{Encoder, JsonSchema, ProtobufSchema};
 use quipu_model::batch::Record;
@@ -116,10 +116,12 @@ impl Topic {
 
     fn export_one(&mut self, decoders: Decoders<'_>, record: &Record) -> Value {
         let before = self.schema();
-        let mut table = TableBuilder::new(&before).following(true);
-        if let Pushed::NeedsColumns(description) = table.push(decoders, 0, record) {
+        let mut table = TableBuilder::new(&before).with_growth(Growth::Columns);
+        if let Pushed::NeedsColumns(need) = table.push(decoders, 0, record) {
             let mut schema = before.clone();
-            schema.follow(&description);
+            if let Err(conflict) = schema.follow(&need, &Notation::default(), false) {
+                return json!({"conflict": conflict.field, "_schema_id": self.schemas.len()});
+            }
             schema.check_extends(&before).unwrap();
             assert!(table.is_empty() && schema != before);
             self.store(&schema);
@@ -223,7 +225,7 @@ fn a_renamed_field_stays_in_its_column() {
 }
 
 #[test]
-fn a_wider_type_gets_a_second_column_in_each_format() {
+fn a_wider_type_widens_its_column_in_each_format() {
     let mut topics: [Topic; 3] = Default::default();
     topics[0]
         .avro(&avro("Row", &[("n", json!("int"))]))
@@ -241,13 +243,12 @@ fn a_wider_type_gets_a_second_column_in_each_format() {
     for mut topic in topics {
         let expected = [
             json!({"n": 1}),
-            json!({"n__float": 2.5}),
-            json!({"n": 3, "n__float": 3.0}),
-            json!({"n": 4, "n__float": 4.0}),
+            json!({"n": 2.5}),
+            json!({"n": 3.0}),
+            json!({"n": 4.0}),
         ];
         topic.export(&values[..1]);
         assert_eq!(topic.export(&values), expected);
-        assert!(topic.has_warned("n__float"));
         topic.stored = None;
         assert_eq!(
             topic.export(&values),
@@ -257,22 +258,23 @@ fn a_wider_type_gets_a_second_column_in_each_format() {
 }
 
 #[test]
-fn other_compatible_changes_keep_a_typed_column() {
+fn other_compatible_changes_widen_a_column_or_stop() {
     for (first, second, value, expected) in [
         (
             "int64",
             "uint64",
             json!(u64::MAX),
-            json!({"n__decimal_20_0": u64::MAX.to_string()}),
+            json!({"n": u64::MAX.to_string()}),
         ),
-        ("int32", "bool", json!(true), json!({"n__boolean": true})),
+        ("int32", "bool", json!(true), json!({"conflict": "n"})),
         (
             "string",
             "repeated string",
             json!(["a"]),
-            json!({"n__list_string": ["a"]}),
+            json!({"conflict": "n"}),
         ),
         ("string", "bytes", json!("YQ=="), json!({"n": "a"})),
+        ("string", "bytes", json!("/w=="), json!({"n": r"\xff"})),
     ] {
         let mut topic = Topic::default();
         topic
@@ -286,10 +288,7 @@ fn other_compatible_changes_keep_a_typed_column() {
         .avro(&avro("Row", &[("n", json!("int"))]))
         .avro(&avro("Row", &[("n", json!(["int", "string"]))]));
     let rows = topic.export(&[(1, json!({"n": 1})), (2, json!({"n": "x"}))]);
-    assert_eq!(
-        rows,
-        [json!({"n": "1", "n__integer": 1}), json!({"n": "\"x\""})]
-    );
+    assert_eq!(rows, [json!({"n": "1"}), json!({"n": "\"x\""})]);
     assert!(topic.has_warned("\"n\" is JSON text"));
 }
 
@@ -420,10 +419,18 @@ fn the_types_of_debezium_get_their_meaning() {
         "{}".to_owned(),
     ));
     let after = &topic.export(&[(1, row(-5))])[0]["after"];
+    assert_eq!(after["at"], -5);
+
+    // PostgreSQL's `infinity` is null alone.
+    topic.stored = None;
+    let [infinite] =
+        <[_; 1]>::try_from(topic.export(&[(2, row(9_223_372_036_825_200_000))])).unwrap();
     assert_eq!(
-        (&after["at"], &after["at__timestamp"]),
-        (&json!(-5), &json!(-5000))
+        (&infinite["after"]["day"], &infinite["after"]["at"]),
+        (&json!(31), &Value::Null)
     );
+    assert_eq!(infinite["_rest"], r#"{"after":{"at":9223372036825200000}}"#);
+    assert!(infinite["_error"].as_str().unwrap().contains("after.at"));
 }
 
 #[test]
@@ -442,5 +449,89 @@ fn a_builder_with_fixed_columns_names_the_fields_that_it_lacks() {
     assert_eq!(
         table.take_warnings(),
         [r#"field "email" has no column, and is in _rest"#]
+    );
+}
+
+#[test]
+fn a_new_field_with_a_former_name_gets_its_own_column() {
+    let long = || json!("long");
+    let mut by_alias = Topic::default();
+    by_alias.avro(&avro("Row", &[("amount", long())]));
+    by_alias.avro(&avro(
+        "Row",
+        &[("cents", json!({"type": "long", "aliases": ["amount"]}))],
+    ));
+    by_alias.avro(&avro(
+        "Row",
+        &[
+            ("amount", json!({"type": "long", "default": 0})),
+            ("cents", long()),
+        ],
+    ));
+    let mut by_number = Topic::default();
+    for fields in [
+        "int64 amount = 1;",
+        "int64 cents = 1;",
+        "int64 cents = 1; int64 amount = 2;",
+    ] {
+        by_number.protobuf(fields);
+    }
+    let values = [
+        (1, json!({"amount": 1000})),
+        (2, json!({"cents": 2000})),
+        (3, json!({"cents": 3000, "amount": 7})),
+        (1, json!({"amount": 4000})),
+    ];
+    for mut topic in [by_alias, by_number] {
+        for (sample, first, second) in [
+            (0..1, "amount", "amount__2"),
+            (1..2, "cents", "amount"),
+            (0..4, "cents", "amount"),
+        ] {
+            topic.stored = None;
+            topic.export(&values[sample.clone()]);
+            // Protobuf shows a new name only beside the former one.
+            topic.export(&values[..1]);
+            let rows = topic.export(&values);
+            let column = |name| {
+                Vec::from_iter(
+                    rows.iter()
+                        .filter_map(|it| it[name].as_i64())
+                        .filter(|it| *it > 0),
+                )
+            };
+            assert_eq!(
+                (column(first), column(second)),
+                (vec![1000, 2000, 3000, 4000], vec![7]),
+                "{sample:?}: {rows:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn an_omitted_field_stays_so_under_a_new_name() {
+    let mut topic = Topic::default();
+    topic.avro(&avro(
+        "Row",
+        &[
+            ("id", json!("int")),
+            ("mail", json!({"type": "string", "aliases": ["email"]})),
+        ],
+    ));
+    let (record, decoder) = (
+        topic.record(1, &json!({"id": 1, "mail": "secret"})),
+        Decoder::Confluent(topic.schemas),
+    );
+    let mut inference = Inference::default().omitting(&["email".to_owned()]);
+    inference
+        .observe(&decoder, record.value.as_ref().unwrap())
+        .unwrap();
+    let mut table = TableBuilder::new(&inference.finish()).with_growth(Growth::Columns);
+    table.push(&decoder, 0, &record);
+    let row = rows(&table.finish()).remove(0);
+    assert!(
+        row["id"] == 1 && !row.to_string().contains("secret"),
+        "{row}"
     );
 }

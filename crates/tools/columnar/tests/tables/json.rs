@@ -24,8 +24,8 @@ fn inference_keeps_the_order_of_fields_and_widens_their_types() {
         r#"{"z": "a value with a syntax error has no effect", "#,
     ];
     let expected = concat!(
-        r#"{"z":"integer","price":"float","mixed":"json","never":"json","#,
-        r#""o":{"a":"boolean","b":"string"},"l":["integer"],"e":"json","huge":"json"}"#
+        r#"{"z":"integer","price":"float","mixed":"integer","never":"null","#,
+        r#""o":{"a":"boolean","b":"string"},"l":["integer"],"e":"json","huge":"decimal(38,0)"}"#
     );
     assert_eq!(inferred(&values), expected);
 }
@@ -50,11 +50,11 @@ fn text_with_more_digits_than_a_float_holds_stays_a_string() {
 }
 
 #[test]
-fn a_number_with_more_digits_than_a_float_holds_stays_json() {
+fn a_number_with_more_digits_than_a_float_holds_is_a_decimal_or_json() {
     let value = r#"{"a":12345678901234567.89,"b":1e-400,"c":0.1,"d":-0.0,"e":-Infinity,
         "f":0.12345678901234567,"g":1.500000000000000000000,"h":1e23,"i":5e-324}"#;
     let expected = concat!(
-        r#"{"a":"json","b":"json","c":"float","d":"float","e":"float","#,
+        r#"{"a":"decimal(38,2)","b":"json","c":"float","d":"float","e":"float","#,
         r#""f":"float","g":"float","h":"float","i":"float"}"#
     );
     assert_eq!(inferred(&[value]), expected);
@@ -88,7 +88,7 @@ fn text_has_the_type_of_its_values_unless_one_of_them_is_a_code() {
     }
     let expected = concat!(
         r#"{"i":"integer","f":"float","zip":"string","b":"boolean","d":"date","#,
-        r#""t":"timestamp","e":"string","x":"json","id":"string"}"#
+        r#""t":"timestamp","e":"string","x":"integer","id":"string"}"#
     );
     assert_eq!(
         serde_json::to_string(&inference.finish()).unwrap(),
@@ -97,12 +97,14 @@ fn text_has_the_type_of_its_values_unless_one_of_them_is_a_code() {
 }
 
 #[test]
-fn names_that_an_engine_would_confuse_stay_in_the_rest() {
-    let values = [r#"{"id":1,"ID":2,"_Offset":3,"partition":4,"":5,"id":6}"#];
-    assert_eq!(inferred(&values), r#"{"id":"integer"}"#);
-    let rest = r#"{"ID":2,"_Offset":3,"partition":4,"":5,"id":6}"#;
+fn names_that_an_engine_would_confuse_get_a_number() {
+    let values = [r#"{"id":1,"ID":2,"_Offset":3,"partition":4,"":5,"id":6,"ID__2":{"a":7,"A":8}}"#];
     let rows = convert(&Decoder::Json, &schema(&inferred(&values)), &values);
-    assert_eq!(rows, [json!({"id": 1, "_rest": rest})]);
+    let expected = json!({
+        "id": 1, "ID__2": 2, "_Offset__2": 3, "partition__2": 4, "__2": 5,
+        "ID__2__2": {"a": 7, "A__2": 8}, "_rest": r#"{"id":6}"#,
+    });
+    assert_eq!(rows, [expected]);
 }
 
 #[test]
@@ -164,7 +166,6 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""float""#, "1e999"),
         (r#""float""#, "-1e-999"),
         (r#""float""#, "1.2345e-322"),
-        (r#"["float"]"#, "[1.5,12345678901234567.89]"),
         (r#""float""#, r#""0.12345678901234567""#),
         (r#""float""#, r#""12345678901234567.89""#),
         (r#""float""#, r#""1e-999""#),
@@ -175,8 +176,8 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
         (r#""decimal(5,2)""#, "1.234"),
         (r#""decimal(5,2)""#, "1000"),
         (r#""decimal(5,2)""#, r#""""#),
-        (r#"["integer"]"#, r#"[1,2,"x"]"#),
-        (r#"{"a":"string","b":"integer"}"#, r#"{"a":"x","b":[]}"#),
+        (r#"["integer"]"#, "1"),
+        (r#"{"a":"string"}"#, "[]"),
     ] {
         let schema = schema(&format!(r#"{{"x": {column}, "after": "integer"}}"#));
         let value = format!(r#"{{"x":{field},"after":1}}"#);
@@ -189,6 +190,17 @@ fn a_field_that_does_not_fit_is_kept_and_never_rounded() {
 }
 
 #[test]
+fn a_nested_value_that_does_not_fit_is_null_alone() {
+    let schema = schema(r#"{"o": {"a": "string", "b": "integer"}, "l": ["float"]}"#);
+    let value = r#"{"o":{"a":"x","b":[]},"l":[1.5,12345678901234567.89]}"#;
+    let expected = json!({
+        "o": {"a": "x"}, "l": [1.5, null], "_rest": r#"{"o":{"b":[]},"l":[1.5,12345678901234567.89]}"#,
+        "_error": r#"field "o.b" does not fit the type of its column and is in _rest"#,
+    });
+    assert_eq!(convert(&Decoder::Json, &schema, &[value]), [expected]);
+}
+
+#[test]
 fn new_fields_are_kept_without_an_error() {
     let schema = schema(r#"{"o": {"a": "integer"}}"#);
     let rows = convert(
@@ -196,7 +208,7 @@ fn new_fields_are_kept_without_an_error() {
         &schema,
         &[r#"{"new":[1] , "o":{"a":1,"b":2}}"#],
     );
-    let rest = r#"{"new":[1],"o":{"a":1,"b":2}}"#;
+    let rest = r#"{"new":[1],"o":{"b":2}}"#;
     assert_eq!(rows, [json!({"o": {"a": 1}, "_rest": rest})]);
 }
 
@@ -268,9 +280,7 @@ fn invalid_schemas_are_refused() {
         r#"{"a": []}"#,
         r#"{"a": ["integer", "float"]}"#,
         r#"{"a": {}}"#,
-        r#"{"a": "json", "A": "json"}"#,
         r#"{"a": {"b": "json", "b": "json"}}"#,
-        r#"{"_key": "string"}"#,
         &format!(r#"{{"a": {}"json"{}}}"#, "[".repeat(17), "]".repeat(17)),
     ] {
         assert!(serde_json::from_str::<Schema>(text).is_err(), "{text}");
@@ -278,16 +288,18 @@ fn invalid_schemas_are_refused() {
 }
 
 #[test]
-fn a_schema_can_only_add_columns() {
+fn a_schema_keeps_the_names_and_the_nesting_of_columns() {
     let earlier = schema(r#"{"a": "integer"}"#);
     let extends = |text| schema(text).check_extends(&earlier).is_ok();
     assert!(extends(r#"{"b": "string", "a": "integer"}"#));
-    assert!(!extends(r#"{"a": "float"}"#));
+    assert!(extends(r#"{"a": "float"}"#));
+    assert!(!extends(r#"{"a": ["integer"]}"#));
+    assert!(!extends(r#"{"A": "string", "a": "integer"}"#));
     assert!(!extends(r#"{"b": "string"}"#));
 }
 
 /// Objects whose few names collide often, with different types.
-fn objects() -> impl Strategy<Value = Vec<Value>> {
+pub(crate) fn objects() -> impl Strategy<Value = Vec<Value>> {
     fn object(values: impl Strategy<Value = Value>) -> impl Strategy<Value = Value> {
         prop::collection::btree_map("[a-c]", values, 0..4).prop_map(Value::from_iter)
     }
@@ -320,6 +332,16 @@ fn parse_json_columns(value: Value, column: &Value) -> Value {
     }
 }
 
+/// Puts the values of `_rest` back in their places.
+fn merge(value: &mut Value, rest: Value) {
+    match (value.is_object(), rest) {
+        (true, Value::Object(rest)) => rest
+            .into_iter()
+            .for_each(|(name, it)| merge(&mut value[name], it)),
+        (_, rest) => *value = rest,
+    }
+}
+
 proptest! {
     #[test]
     fn a_printed_float_fits(number in any::<f64>()) {
@@ -334,13 +356,12 @@ proptest! {
         let values: Vec<_> = objects.iter().map(Value::to_string).collect();
         let schema = infer(&Decoder::Json, &values[..sampled.min(values.len())]);
         let rows = convert(&Decoder::Json, &schema, &values);
-        for (index, (row, object)) in rows.into_iter().zip(objects).enumerate() {
+        for (row, object) in rows.into_iter().zip(objects) {
             let mut row = parse_json_columns(row, &json!(schema));
             let fields = row.as_object_mut().unwrap();
             fields.remove("_error");
             if let Some(Value::String(rest)) = fields.remove("_rest") {
-                prop_assert!(index >= sampled, "the schema must fit its sample");
-                fields.append(&mut serde_json::from_str(&rest).unwrap());
+                merge(&mut row, serde_json::from_str(&rest).unwrap());
             }
             prop_assert_eq!(row, object);
         }

@@ -2,6 +2,7 @@
 
 mod avro;
 mod evolution;
+mod growth;
 mod json;
 mod notation;
 mod protobuf;
