@@ -21,6 +21,9 @@ pub struct CatalogArgs {
     /// The warehouse, if the catalog has several
     #[arg(long, value_name = "NAME", requires = "catalog", help_heading = HEADING)]
     pub warehouse: Option<String>,
+    /// A header for each request to the catalog. NAME: alone removes one. Can be repeated
+    #[arg(long, value_name = "NAME:VALUE", requires = "catalog", help_heading = HEADING)]
+    pub catalog_header: Vec<String>,
     /// A file with a bearer token. It is read for each request
     #[arg(long, value_name = "FILE", group = "catalog_login", requires = "catalog", help_heading = HEADING)]
     pub catalog_token_file: Option<PathBuf>,

@@ -71,6 +71,21 @@ pub struct ExportArgs {
     pub to: StartOffset,
     #[command(flatten)]
     pub completeness: CompletenessArgs,
+    /// Continue an export that has stopped for lost records, a missing file, a rollback or another
+    /// topic with the name. It accepts only what it finds at the start, and stores each gap
+    #[arg(long, conflicts_with = "print_schema")]
+    pub resume: bool,
+    /// Extend an existing export back to --from
+    #[arg(long, requires = "from", conflicts_with = "print_schema")]
+    pub backfill: bool,
+    /// Fix the type of a column, such as price=float or buyer.zip. Values that do not fit it go to
+    /// _rest. The export stores this. Can be repeated
+    #[arg(long, value_name = "FIELD[=TYPE]")]
+    pub column: Vec<String>,
+    /// Store this field nowhere, such as email, buyer.email, _key or _headers. The export stores
+    /// this. Can be repeated
+    #[arg(long, value_name = "FIELD")]
+    pub omit: Vec<String>,
     /// Export new records until the process is stopped
     #[arg(long, short)]
     pub follow: bool,
@@ -80,8 +95,8 @@ pub struct ExportArgs {
     #[arg(default_value_if("catalog", ArgPredicate::IsPresent, "5m"))]
     pub interval: Duration,
     /// With --follow, add new records to the last Parquet file of a partition while it is smaller
-    /// than this. With 0, new files never change
-    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "8MiB", requires = "follow")]
+    /// than this. With 0, no file gets more rows, and no files of an Iceberg table are merged
+    #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "8MiB")]
     pub merge_below: usize,
     /// Start a new file at about this size, at most 1GiB. Each job holds one file in memory
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "128MiB")]
