@@ -1,28 +1,27 @@
 //! The decisions that all exporters of one place must share. A directory has them in
 //! `_export.json`, and an Iceberg table in a property.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, ops::Range};
 
 use anyhow::{Context, Result, bail, ensure};
-use quipu_client::{Cursor, Offset, TimestampMs};
-use quipu_columnar::{Lineage, Notation, Schema};
+use quipu_client::{Baseline, Cursor, Offset, TimestampMs};
+use quipu_columnar::{Lineage, Notation, Rules, Schema};
 use quipu_options::{ExportArgs, TimeRange};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    history::{Backfill, History, Lane},
     report::say_once,
     source::Topic,
-    store::Store,
+    store::{Object, Store},
+    times::Times,
     values::{Encoding, Values},
 };
 
 /// Query engines skip a name that begins with an underscore.
 pub(crate) const PATH: &str = "_export.json";
-const VERSION: u32 = 1;
-/// An exporter that does not know [`Manifest::times`] must not add rows.
-const VERSION_WITH_TIMES: u32 = 2;
-/// An exporter that does not know [`Manifest::notation`] would read the same texts differently.
-const VERSION_WITH_NOTATION: u32 = 3;
+/// An earlier exporter would not widen columns, omit fields or respect the history.
+const VERSION: u32 = 4;
 
 /// The name of an export in messages.
 #[derive(Clone, Debug)]
@@ -49,14 +48,14 @@ impl fmt::Display for Place {
 pub(crate) struct Manifest {
     version: u32,
     /// A topic that is created again has the same name, but another id and other records.
-    topic_id: String,
+    pub(crate) topic_id: String,
     /// The number of partitions when the export began.
     partitions: u32,
     /// The offset at which the first file of a partition starts. Two exporters would otherwise
     /// resolve a position such as `@-1h` differently, and write chains that overlap.
     starts: BTreeMap<u32, u64>,
-    /// The cursor of each start that has a baseline. Without it, the export would fail for the
-    /// tombstones and records that were lost before it began.
+    /// The baseline of each partition, as a cursor. Without it, the export would fail for the
+    /// tombstones and records that were lost before it began, or whose loss it has accepted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     cursors: BTreeMap<u32, String>,
     /// The exact range of times. The files pass over the offsets of other records, so an export
@@ -76,45 +75,21 @@ pub(crate) struct Manifest {
     lineage: Lineage,
     /// Whether `schema` was inferred with `--infer-types`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    reads_text: bool,
+    pub(crate) reads_text: bool,
     /// `--time-zone` and `--null`. A text must have the same meaning in all files.
     #[serde(flatten)]
-    notation: Notation,
-}
-
-/// In milliseconds since 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Times {
-    from: Option<i64>,
-    to: Option<i64>,
-}
-
-impl Times {
-    fn of(args: &ExportArgs) -> Option<Self> {
-        let times = args.times();
-        let is_exact = times != TimeRange::default() && !args.completeness.approximate_times;
-        is_exact.then(|| Self {
-            from: times.from.map(TimestampMs::get),
-            to: times.to.map(TimestampMs::get),
-        })
-    }
-
-    fn options(self) -> String {
-        let mut options = Vec::new();
-        for (name, time) in [("from", self.from), ("to", self.to)] {
-            if let Some(time) = time.and_then(|it| TimestampMs::new(it).to_rfc3339()) {
-                options.push(format!("--{name} @{time}"));
-            }
-        }
-        options.join(" ")
-    }
+    pub(crate) notation: Notation,
+    #[serde(default, skip_serializing_if = "Rules::is_empty")]
+    rules: Rules,
+    #[serde(default)]
+    pub(crate) history: History,
 }
 
 impl Manifest {
     pub(crate) fn new(topic: &Topic, args: &ExportArgs) -> Self {
         let times = Times::of(args);
         Self {
-            version: times.map_or(VERSION, |_| VERSION_WITH_TIMES),
+            version: VERSION,
             topic_id: topic.id.clone(),
             partitions: topic.partitions,
             times,
@@ -126,6 +101,8 @@ impl Manifest {
             lineage: Lineage::default(),
             reads_text: false,
             notation: Notation::default(),
+            rules: Rules::default(),
+            history: History::default(),
         }
     }
 
@@ -138,32 +115,54 @@ impl Manifest {
         let corrupt = || format!("{name} is corrupt (restore it, or use another {option})");
         let Header { version } = serde_json::from_slice(bytes).with_context(corrupt)?;
         ensure!(
-            matches!(version, VERSION..=VERSION_WITH_NOTATION),
+            matches!(version, 1..=VERSION),
             "{name} has version {version}: use a newer quipu-export"
         );
         serde_json::from_slice(bytes).with_context(corrupt)
     }
 
+    /// Returns the manifest of a directory, and its version there.
+    pub(crate) async fn read(store: &Store) -> Result<Option<(Self, Object)>> {
+        let Some(object) = store.read(PATH).await? else {
+            return Ok(None);
+        };
+        Ok(Some((
+            Self::parse(&object.bytes, &format!("{store}/{PATH}"), "--out")?,
+            object,
+        )))
+    }
+
+    /// Must precede the write of a changed manifest.
+    pub(crate) fn raise_version(&mut self) {
+        self.version = VERSION;
+    }
+
     pub(crate) fn schema(&self) -> Option<Schema> {
         let mut schema = self.schema.clone()?;
         schema.lineage = self.lineage.clone();
+        schema.rules = self.rules.clone();
         Some(schema)
     }
 
     pub(crate) fn set_schema(&mut self, mut schema: Schema) {
         self.lineage = std::mem::take(&mut schema.lineage);
+        self.rules = std::mem::take(&mut schema.rules);
         self.schema = Some(schema);
     }
 
     pub(crate) fn check_topic(&self, place: &Place, topic: &Topic) -> Result<()> {
         let option = place.option;
+        let resume = match self.history.former_topics.contains(&topic.id) {
+            true => "",
+            false => "continue it with this topic by --resume, or ",
+        };
         let wait = match topic.lags {
             true => ", or wait for the next restore point if the export has the newer topic",
             false => "",
         };
         ensure!(
             self.topic_id == topic.id,
-            "{place} contains the export of another topic with this name, which was deleted or is in another cluster: use another {option}{wait}"
+            "{place} contains the export of another topic with this name, which was deleted or is in another cluster: {resume}use another {option}{wait}"
         );
         Ok(())
     }
@@ -186,9 +185,9 @@ impl Manifest {
         let exact = self.times();
         ensure!(
             given.to == exact.to
-                && given.from.is_none_or(|from| Some(from) >= exact.from)
+                && (args.backfill || given.from.is_none_or(|from| Some(from) >= exact.from))
                 && !args.completeness.approximate_times,
-            "the export in {place} has only the records of {}: use these options, or another {option}; an export whose --to moves on must begin with --approximate-times",
+            "the export in {place} has only the records of {}: use these options, --backfill for an earlier --from, or another {option}; an export whose --to moves on must begin with --approximate-times",
             stored.options()
         );
         Ok(())
@@ -211,12 +210,9 @@ impl Manifest {
         self.protobuf_message = values.protobuf_message().map(str::to_owned);
         self.reads_text = values.reads_text;
         self.notation = values.notation.clone();
-        if self.notation != Notation::default() {
-            self.version = VERSION_WITH_NOTATION;
-        }
     }
 
-    /// Makes the options and the manifest agree. `--schema` can add columns.
+    /// Makes the options and the manifest agree.
     pub(crate) fn reconcile(&mut self, place: &Place, values: &mut Values) -> Result<()> {
         let option = place.option;
         match (self.encoding, values.encoding()) {
@@ -243,13 +239,53 @@ impl Manifest {
             self.reads_text || !values.reads_text,
             "the export in {place} has its columns already, and --infer-types cannot change them: use another {option}"
         );
-        if let (Some(given), Some(stored)) = (&values.schema, &mut self.schema) {
-            given.check_extends(stored).with_context(|| {
-                format!("--schema does not match the export in {place} (use another {option})")
-            })?;
-            stored.clone_from(given);
-        }
         self.reconcile_notation(place, &mut values.notation)
+    }
+
+    /// Applies `--schema`, `--column` and `--omit`. The columns of an export that `has_rows` stay.
+    pub(crate) fn choose_columns(
+        &mut self,
+        place: &Place,
+        args: &ExportArgs,
+        given: Option<&Schema>,
+        has_rows: bool,
+    ) -> Result<()> {
+        let Some(stored) = self.schema() else {
+            return Ok(());
+        };
+        let mut schema = given.unwrap_or(&stored).clone();
+        (schema.lineage, schema.rules) = (stored.lineage.clone(), stored.rules.clone());
+        for field in &args.omit {
+            ensure!(
+                self.encoding != Encoding::Raw || ["_key", "_headers"].contains(&field.as_str()),
+                "the export in {place} does not decode its values, so it cannot omit {field:?}: name their encoding"
+            );
+            if schema.rules.omitted.insert(field.clone()) && has_rows {
+                say_once(format!(
+                    "warning: the earlier rows of {place} keep the field {field:?}: export to another {} to be rid of it",
+                    place.option
+                ));
+            }
+        }
+        for choice in &args.column {
+            schema
+                .pin(choice)
+                .with_context(|| format!("cannot use --column {choice}"))?;
+        }
+        let mut without_omitted = schema.clone();
+        without_omitted.drop_omitted();
+        if !has_rows || without_omitted.check_extends(&stored).is_ok() {
+            schema = without_omitted;
+        } else {
+            schema.check_extends(&stored).with_context(|| {
+                format!(
+                    "--schema or --column does not match the export in {place} (use another {})",
+                    place.option
+                )
+            })?;
+        }
+        self.set_schema(schema);
+        Ok(())
     }
 
     /// An option that is left out has its stored value.
@@ -279,13 +315,85 @@ impl Manifest {
         Ok(())
     }
 
-    pub(crate) fn start(&self, partition: u32) -> Option<Cursor> {
-        let offset = Offset::new(*self.starts.get(&partition)?);
-        let cursor = self.cursors.get(&partition).and_then(|it| it.parse().ok());
-        Some(Cursor {
-            offset,
-            ..cursor.unwrap_or_default()
-        })
+    /// Returns the position at which each partition of a lane starts.
+    pub(crate) fn starts(&self, lane: Lane) -> BTreeMap<u32, Offset> {
+        match self.history.backfill(lane) {
+            Some(backfill) => backfill
+                .ranges
+                .iter()
+                .map(|(it, range)| (*it, Offset::new(range.start)))
+                .collect(),
+            None => self
+                .starts
+                .iter()
+                .map(|(it, start)| (*it, Offset::new(*start)))
+                .collect(),
+        }
+    }
+
+    /// Returns the first position of a partition in any lane.
+    pub(crate) fn first(&self, partition: u32) -> Option<Offset> {
+        let ranges = self
+            .history
+            .backfills
+            .iter()
+            .filter_map(|it| it.ranges.get(&partition));
+        ranges
+            .map(|it| it.start)
+            .chain(self.starts.get(&partition).copied())
+            .min()
+            .map(Offset::new)
+    }
+
+    /// Adds the records from `from` on that the export lacks. `spans` has the offset of `from` and
+    /// the current end of each partition.
+    pub(crate) fn add_backfill(
+        &mut self,
+        from: Option<TimestampMs>,
+        spans: &BTreeMap<u32, Range<Offset>>,
+    ) {
+        let (from, mut times) = (from.map(TimestampMs::get), Times::default());
+        // The export has passed over the late records of earlier times, at any offset.
+        if let Some(stored) = self.times.as_mut().filter(|it| it.from.is_some()) {
+            if from >= stored.from {
+                return;
+            }
+            times = Times {
+                from,
+                to: std::mem::replace(&mut stored.from, from),
+            };
+        }
+        let ranges = spans.iter().filter_map(|(&partition, span)| {
+            let end = times.to.map_or(self.first(partition), |_| Some(span.end))?;
+            (span.start < end).then(|| (partition, span.start.get()..end.get()))
+        });
+        let ranges: BTreeMap<_, _> = ranges.collect();
+        if !ranges.is_empty() {
+            self.history.backfills.push(Backfill {
+                ranges,
+                times,
+                is_complete: false,
+            });
+        }
+    }
+
+    /// Returns the losses of a partition that do not concern the export.
+    pub(crate) fn baseline(&self, partition: u32) -> Baseline {
+        let cursor = self
+            .cursors
+            .get(&partition)
+            .and_then(|it| it.parse::<Cursor>().ok());
+        cursor.unwrap_or_default().baseline
+    }
+
+    pub(crate) fn set_baseline(&mut self, partition: u32, baseline: Baseline) {
+        match baseline == Baseline::default() {
+            true => self.cursors.remove(&partition),
+            false => self.cursors.insert(
+                partition,
+                Cursor::with_baseline(Offset::ZERO, baseline).to_string(),
+            ),
+        };
     }
 
     /// Returns whether the partition was added to the topic after the export began.
@@ -294,13 +402,7 @@ impl Manifest {
     }
 
     pub(crate) fn set_start(&mut self, partition: u32, start: Cursor) {
-        let Cursor {
-            offset, baseline, ..
-        } = start;
-        self.starts.insert(partition, offset.get());
-        let text = Cursor::with_baseline(offset, baseline).to_string();
-        if text != offset.to_string() {
-            self.cursors.insert(partition, text);
-        }
+        self.starts.insert(partition, start.offset.get());
+        self.set_baseline(partition, start.baseline);
     }
 }
