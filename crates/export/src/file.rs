@@ -3,57 +3,29 @@
 use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
-use arrow_array::RecordBatch;
-use arrow_schema::{Fields, Schema};
+use arrow_array::{RecordBatch, StructArray, cast::AsArray};
+use arrow_schema::{DataType, Fields, Schema};
 use bytes::Bytes;
 use parquet::{
     arrow::{ArrowWriter, arrow_reader::ParquetRecordBatchReaderBuilder},
     basic::{Compression, ZstdLevel},
-    errors::ParquetError,
     file::{
-        metadata::{KeyValue, ParquetMetaData, ParquetMetaDataReader},
-        properties::WriterProperties,
+        metadata::{KeyValue, ParquetMetaData},
+        properties::{WriterProperties, WriterPropertiesBuilder},
     },
 };
 use quipu_client::Offset;
+use quipu_columnar::{Notation, convert};
 
 use crate::{rows::RowWriter, store::Store};
 
 const END_KEY: &str = "quipu.end_offset";
 const OPEN_KEY: &str = "quipu.open";
-/// The size of the first read from the end of a file. It contains most footers.
-const FOOTER_BYTES: usize = 64 << 10;
 const ROW_GROUP_BYTES: usize = 64 << 20;
 /// Rows that compress very well close a file too, because each addition decodes them again.
 const MAX_OPEN_DECODED_BYTES: usize = 512 << 20;
 /// Rows can have megabytes each.
 pub(crate) const REOPEN_BATCH_ROWS: usize = 32;
-const NAME_DIGITS: usize = 20;
-
-/// PyArrow would skip a directory that is called `_partition=…`.
-fn directory(partition: u32) -> String {
-    format!("partition={partition}")
-}
-
-pub(crate) fn path(partition: u32, start: Offset) -> String {
-    let start = start.get();
-    format!("{}/{start:0NAME_DIGITS$}.parquet", directory(partition))
-}
-
-/// Returns the first offset of the last file, among the files that start at `from` or later.
-pub(crate) async fn last(store: &Store, partition: u32, from: Offset) -> Result<Option<Offset>> {
-    let first = format!("{:0NAME_DIGITS$}", from.get());
-    let names = store.list(&directory(partition), &first).await?;
-    let starts = names.iter().filter_map(|name| parse_name(name));
-    Ok(starts.filter(|start| *start >= from).max())
-}
-
-/// Returns the first offset of a file, or `None` if the name is not the name of an exported file.
-fn parse_name(name: &str) -> Option<Offset> {
-    let digits = name.strip_suffix(".parquet")?;
-    let start = quipu_model::units::parse_digits(digits).filter(|_| digits.len() == NAME_DIGITS);
-    start.map(Offset::new)
-}
 
 /// The metadata that links a file to its successor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,26 +38,7 @@ pub(crate) struct Footer {
 }
 
 impl Footer {
-    /// Returns `None` if the file does not exist.
-    pub(crate) async fn read(store: &Store, partition: u32, start: Offset) -> Result<Option<Self>> {
-        let path = path(partition, start);
-        let mut length = FOOTER_BYTES;
-        let metadata = loop {
-            let Some(bytes) = store.read_end(&path, length).await? else {
-                return Ok(None);
-            };
-            let mut reader = ParquetMetaDataReader::new();
-            match reader.try_parse_sized(&bytes, u64::MAX) {
-                Err(ParquetError::NeedMoreData(needed)) if needed > length => length = needed,
-                parsed => break parsed.and_then(|()| reader.finish()),
-            }
-        };
-        let footer = metadata.map_err(Into::into);
-        let footer = footer.and_then(|metadata| Self::parse(&metadata, start));
-        footer.map(Some).with_context(|| invalid(store, &path))
-    }
-
-    fn parse(metadata: &ParquetMetaData, start: Offset) -> Result<Self> {
+    pub(crate) fn parse(metadata: &ParquetMetaData, start: Offset) -> Result<Self> {
         let value = |key| {
             let mut pairs = metadata.file_metadata().key_value_metadata()?.iter();
             pairs.find(|pair| pair.key == key)?.value.as_deref()
@@ -104,6 +57,18 @@ pub(crate) fn invalid(store: &Store, path: &str) -> String {
     )
 }
 
+pub(crate) fn convert_rows(
+    rows: RecordBatch,
+    columns: &Fields,
+    notation: &Notation,
+) -> Result<RecordBatch> {
+    let (rows, wanted) = (
+        Arc::new(StructArray::from(rows)),
+        DataType::Struct(columns.clone()),
+    );
+    Ok(convert(&(rows as _), &wanted, notation)?.as_struct().into())
+}
+
 /// A file that is being built in memory.
 pub(crate) struct FileWriter {
     writer: ArrowWriter<Vec<u8>>,
@@ -113,13 +78,15 @@ pub(crate) struct FileWriter {
 
 impl FileWriter {
     pub(crate) fn new(columns: Fields) -> Result<Self> {
-        Self::with_row_groups(columns, ROW_GROUP_BYTES)
+        Self::with(
+            columns,
+            WriterProperties::builder().set_max_row_group_bytes(Some(ROW_GROUP_BYTES)),
+        )
     }
 
-    pub(crate) fn with_row_groups(columns: Fields, row_group_bytes: usize) -> Result<Self> {
-        let properties = WriterProperties::builder()
+    pub(crate) fn with(columns: Fields, properties: WriterPropertiesBuilder) -> Result<Self> {
+        let properties = properties
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
-            .set_max_row_group_bytes(Some(row_group_bytes))
             .set_column_dictionary_enabled("_offset".into(), false)
             .build();
         let schema = Arc::new(Schema::new(columns.clone()));
@@ -143,6 +110,24 @@ impl FileWriter {
         Ok((writer, footer))
     }
 
+    /// Returns a file with the same rows in wider columns. It is closed.
+    pub(crate) fn widen(
+        file: Bytes,
+        start: Offset,
+        columns: Fields,
+        notation: &Notation,
+    ) -> Result<Bytes> {
+        let reader = ParquetRecordBatchReaderBuilder::try_new(file)?;
+        let (footer, mut writer) = (
+            Footer::parse(reader.metadata(), start)?,
+            Self::new(columns)?,
+        );
+        for batch in reader.with_batch_size(REOPEN_BATCH_ROWS).build()? {
+            writer.add(&convert_rows(batch?, &writer.columns, notation)?)?;
+        }
+        Ok(writer.finish(footer.end, 0)?.0)
+    }
+
     pub(crate) fn add(&mut self, batch: &RecordBatch) -> Result<()> {
         self.decoded_bytes += batch.get_array_memory_size();
         Ok(self.writer.write(batch)?)
@@ -153,9 +138,9 @@ impl FileWriter {
         std::mem::take(self.writer.inner_mut())
     }
 
-    /// Completes a file that has no place in a chain. Returns the bytes that are not taken yet.
-    pub(crate) fn close(self) -> Result<Vec<u8>> {
-        Ok(self.writer.into_inner()?)
+    /// Completes a file that has no place in a chain. Its last bytes remain to be taken.
+    pub(crate) fn close(&mut self) -> Result<ParquetMetaData> {
+        Ok(self.writer.finish()?)
     }
 
     /// Completes a file that ends at `end`. It is open if its rows take less than `open_below`
@@ -168,7 +153,7 @@ impl FileWriter {
             let pair = KeyValue::new(key.to_owned(), value);
             self.writer.append_key_value_metadata(pair);
         }
-        Ok((self.close()?.into(), Footer { end, is_open }))
+        Ok((self.writer.into_inner()?.into(), Footer { end, is_open }))
     }
 }
 

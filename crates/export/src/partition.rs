@@ -10,19 +10,21 @@
 //! refused, and that exporter continues from the other's file. No step deletes a file, so a reader
 //! never sees a record twice, and a crash leaves nothing to repair.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use quipu_client::Offset;
-use quipu_columnar::Description;
 
 use crate::{
+    amendment::Amendment,
+    chain::{Chain, Survey},
     file::{self, FileWriter, Footer},
+    history::Lane,
     report::Report,
     rows::{self, Rows, Stop},
     source::Source,
-    store::{Object, Store, Write},
-    task::Task,
+    store::{Object, Write},
+    task::{Outdated, Task},
     transient::Transient,
 };
 
@@ -36,7 +38,7 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    pub(crate) fn at(end: Offset) -> Self {
+    fn at(end: Offset) -> Self {
         Self { file: end, end }
     }
 
@@ -53,41 +55,54 @@ impl Tail {
 #[derive(Debug)]
 pub(crate) struct Partition {
     task: Arc<Task>,
-    store: Store,
-    pub(crate) number: u32,
+    pub(crate) chain: Chain,
+    /// The ranges of missing files, which are written again.
+    holes: Vec<Range<Offset>>,
+    /// Whether the user has deleted all files of a complete backfill.
+    is_retired: bool,
     /// The end of the chain when this exporter last saw it.
     pub(crate) tail: Tail,
     /// The files that were written.
     pub(crate) report: Report,
-    /// The schema of the next record, if it needs more columns.
-    pub(crate) needed: Option<Description>,
+    pub(crate) needed: Option<Amendment>,
 }
 
 impl Partition {
-    pub(crate) fn new(task: Arc<Task>, store: Store, number: u32, tail: Tail) -> Self {
+    pub(crate) fn new(task: Arc<Task>, chain: Chain, start: Offset, survey: &Survey) -> Self {
+        let last = survey.links.last_key_value();
         Self {
+            is_retired: last.is_none() && task.backfill().is_some_and(|it| it.is_complete),
             task,
-            store,
-            number,
-            tail,
+            chain,
+            holes: survey.holes(),
+            tail: last.map_or(Tail::at(start), |(start, footer)| {
+                Tail::after(*start, *footer)
+            }),
             report: Report::default(),
             needed: None,
         }
     }
 
-    /// Extends the chain to `--to`, or to the end of the source if that is earlier.
+    /// Fills the holes, and extends the chain to the end of the task.
     pub(crate) async fn export(&mut self, source: &Source) -> Result<()> {
-        let end = self.task.end(source, self.number).await?;
-        if self.tail.end >= end {
-            return Ok(());
+        for mut hole in std::mem::take(&mut self.holes) {
+            while !hole.is_empty() && self.needed.is_none() {
+                let filled = self.extend(source, Tail::at(hole.start), hole.end).await?;
+                hole.start = filled.ok_or(Outdated)?.end;
+            }
         }
-        self.tail = self.find_tail().await?;
-        while self.tail.end < end && self.needed.is_none() {
+        let end = self.task.end(source, self.chain.partition).await?;
+        if self.tail.end > end {
+            self.task
+                .check_not_ahead(source, self.chain.partition, self.tail.end)
+                .await?;
+        }
+        while self.tail.end < end && self.needed.is_none() && !self.is_retired {
             self.tail = match self.extend(source, self.tail, end).await? {
                 Some(extended) => extended,
                 None => {
                     let found = self.find_tail().await?;
-                    let path = file::path(self.number, found.file);
+                    let path = self.chain.file(found.file).path;
                     let stuck = || Transient(format!("another process is writing {path}"));
                     ensure!(found != self.tail, stuck());
                     found
@@ -99,11 +114,10 @@ impl Partition {
 
     /// Follows the chain from the last listed file, because a listing can be outdated.
     async fn find_tail(&self) -> Result<Tail> {
-        let store = &self.store;
-        let last = file::last(store, self.number, self.tail.file).await?;
+        let last = self.chain.list(self.tail.file).await?.pop();
         let mut tail = Tail::at(last.unwrap_or(self.tail.file));
         while !tail.is_open()
-            && let Some(footer) = Footer::read(store, self.number, tail.file).await?
+            && let Some((footer, _)) = self.chain.read(tail.file).await?
         {
             tail = Tail::after(tail.file, footer);
         }
@@ -113,8 +127,8 @@ impl Partition {
     /// Takes one step. Returns `None` if another exporter has changed the chain.
     async fn extend(&mut self, source: &Source, tail: Tail, end: Offset) -> Result<Option<Tail>> {
         let Task { args, schema, .. } = &*self.task;
-        let (store, columns) = (&self.store, rows::columns(schema));
-        let path = file::path(self.number, tail.file);
+        let (store, columns) = (&self.chain.store, rows::columns(schema));
+        let (path, is_last) = (self.chain.file(tail.file).path, tail == self.tail);
         let (mut writer, replaced) = match tail.is_open() {
             false => (FileWriter::new(columns.clone())?, None),
             true => match self.reopen(tail, &path).await? {
@@ -126,16 +140,20 @@ impl Partition {
         let (bytes, footer) =
             if writer.columns == columns && !(tail.is_open() && args.merge_below == 0) {
                 let mut range = tail.end..end;
-                match rows.copy(self.number, &mut range, &mut writer).await? {
+                match rows
+                    .copy(self.chain.partition, &mut range, &mut writer)
+                    .await?
+                {
                     Stop::Done => {}
-                    Stop::NeedsColumns(schema) => self.needed = Some(schema),
+                    Stop::Needs(amendment) => self.needed = Some(amendment),
                     Stop::Failed(error) => return Err(error),
                 }
                 let reached = range.start;
                 if reached == tail.end {
                     return Ok(Some(tail));
                 }
-                let may_grow = args.follow && reached == end;
+                let may_grow =
+                    args.follow && reached == end && is_last && self.chain.lane == Lane::MAIN;
                 let open_below = args.merge_below.min(args.file_size);
                 writer.finish(reached, if may_grow { open_below } else { 0 })?
             } else {
@@ -143,8 +161,9 @@ impl Partition {
                 writer.finish(tail.end, 0)?
             };
         self.task.check_topic(source).await?;
+        self.task.check_directory(store).await?;
         // Another exporter may have created this file long ago, and the user may have deleted it.
-        if replaced.is_none() && file::last(store, self.number, tail.file).await?.is_some() {
+        if is_last && replaced.is_none() && !self.chain.list(tail.file).await?.is_empty() {
             return Ok(None);
         }
         let mut report = rows.report;
@@ -161,7 +180,7 @@ impl Partition {
 
     /// Reads the open file. Returns `None` if it is no longer the file that `tail` describes.
     async fn reopen(&self, tail: Tail, path: &str) -> Result<Option<(FileWriter, Object)>> {
-        let store = &self.store;
+        let store = &self.chain.store;
         let Some(object) = store.read(path).await? else {
             return Ok(None);
         };

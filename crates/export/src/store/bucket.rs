@@ -6,8 +6,9 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use object_store::{
-    Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion,
-    WriteMultipart, aws::AmazonS3Builder, path::Path,
+    Error, GetOptions, GetRange, MultipartUpload, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    PutResult, RetryConfig, UpdateVersion, UploadPart, WriteMultipart, aws::AmazonS3Builder,
+    path::Path,
 };
 use quipu_bucket::{describe_error, is_refusal, open_store, s3_builder};
 
@@ -75,6 +76,42 @@ impl Bucket {
         ))
     }
 
+    /// Returns the place of a URL, if it is in this bucket.
+    pub(super) fn moved(&self, url: &str) -> Result<Option<Self>> {
+        let path = url.strip_prefix(&format!("{}://{}", self.scheme, self.name));
+        let Some(path) = path.filter(|it| it.is_empty() || it.starts_with('/')) else {
+            return Ok(None);
+        };
+        let prefix = Path::parse(path.trim_matches('/'))?;
+        Ok(Some(Self {
+            prefix,
+            ..self.clone()
+        }))
+    }
+
+    pub(super) fn parent(&self) -> Option<String> {
+        let prefix = Some(self.prefix.as_ref()).filter(|it| !it.is_empty())?;
+        let parent = prefix.rsplit_once('/').map_or("", |it| it.0);
+        Some(format!("{}://{}/{parent}", self.scheme, self.name))
+    }
+
+    pub(super) async fn find(&self, matches: fn(&str) -> bool) -> Result<Option<String>> {
+        let mut objects = self.store.list(Some(&self.prefix));
+        while let Some(object) = objects.try_next().await.map_err(|it| self.classify(&it))? {
+            if let Some(name) = object.location.filename().filter(|it| matches(it)) {
+                return Ok(Some(name.to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(super) async fn exists(&self, path: &str) -> Result<bool> {
+        match self.store.head(&self.key(path)?).await {
+            Err(Error::NotFound { .. }) => Ok(false),
+            found => found.map(|_| true).map_err(|it| self.classify(&it)),
+        }
+    }
+
     fn key(&self, path: &str) -> Result<Path> {
         Ok(Path::parse(format!("{}/{path}", self.prefix))?)
     }
@@ -131,7 +168,10 @@ impl Bucket {
     pub(super) async fn begin_parts(&self, path: &str) -> Result<WriteMultipart> {
         let upload = self.store.put_multipart(&self.key(path)?).await;
         let upload = upload.map_err(|it| self.classify(&it))?;
-        Ok(WriteMultipart::new_with_chunk_size(upload, PART_BYTES))
+        Ok(WriteMultipart::new_with_chunk_size(
+            Box::new(QuietAbort(upload)),
+            PART_BYTES,
+        ))
     }
 
     pub(super) async fn add_parts(&self, parts: &mut WriteMultipart, bytes: Bytes) -> Result<()> {
@@ -203,5 +243,24 @@ impl Bucket {
                 "{cause}: check the bucket{region} and the credentials, then start the export again"
             ),
         }
+    }
+}
+
+/// The library would report a refused abort in place of the failure that has caused it.
+#[derive(Debug)]
+struct QuietAbort(Box<dyn MultipartUpload>);
+
+#[async_trait::async_trait]
+impl MultipartUpload for QuietAbort {
+    fn put_part(&mut self, data: PutPayload) -> UploadPart {
+        self.0.put_part(data)
+    }
+
+    async fn complete(&mut self) -> object_store::Result<PutResult> {
+        self.0.complete().await
+    }
+
+    async fn abort(&mut self) -> object_store::Result<()> {
+        self.0.abort().await.or(Ok(()))
     }
 }

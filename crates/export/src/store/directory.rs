@@ -55,6 +55,31 @@ impl Directory {
         }
     }
 
+    pub(super) fn parent(&self) -> Option<String> {
+        // A link or `..` can lead into another export.
+        let resolved = self
+            .0
+            .ancestors()
+            .find_map(|it| Some((it, fs::canonicalize(it).ok()?)));
+        let path =
+            resolved.and_then(|(start, real)| Some(real.join(self.0.strip_prefix(start).ok()?)))?;
+        Some(path.parent()?.to_str()?.to_owned())
+    }
+
+    pub(super) fn find(&self, matches: fn(&str) -> bool) -> io::Result<Option<String>> {
+        for name in self.list("")? {
+            let path = self.0.join(&name);
+            let found = match fs::symlink_metadata(&path).is_ok_and(|it| it.is_dir()) {
+                true => Self(path).find(matches)?,
+                false => Some(name).filter(|it| matches(it)),
+            };
+            if found.is_some() {
+                return Ok(found);
+            }
+        }
+        Ok(None)
+    }
+
     pub(super) fn list_times(&self, path: &str) -> io::Result<Vec<Listed>> {
         let mut files = Vec::new();
         for name in self.list(path)? {

@@ -9,7 +9,6 @@ use std::{fmt, path::Path, time::SystemTime};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use object_store::{UpdateVersion, aws::AmazonS3Builder};
-use quipu_model::TopicName;
 
 use self::{bucket::Bucket, directory::Directory};
 
@@ -51,8 +50,9 @@ pub(crate) enum Write {
 }
 
 impl Store {
-    pub(crate) fn open(out: &str, topic: &TopicName) -> Result<Self> {
-        let name = format!("{}/{topic}", out.trim_end_matches('/'));
+    /// Opens a path within `--out`.
+    pub(crate) fn open(out: &str, path: &str) -> Result<Self> {
+        let name = format!("{}/{path}", out.trim_end_matches('/'));
         let is_supported = match out.split_once("://") {
             None => !out.is_empty() && !["s3:", "gs:", "az:"].iter().any(|it| out.starts_with(it)),
             Some(("file", path)) => path.starts_with('/'),
@@ -89,6 +89,50 @@ impl Store {
         };
         let name = name.to_owned();
         Ok(Self { name, backend })
+    }
+
+    /// Opens another place. One in the same bucket keeps the settings and the credentials.
+    pub(crate) fn beside(&self, name: &str) -> Result<Self> {
+        let moved = match &self.backend {
+            Backend::Bucket(bucket) => bucket.moved(&plain_url(name))?,
+            Backend::Directory(_) => None,
+        };
+        match moved {
+            Some(bucket) => Ok(Self {
+                name: name.to_owned(),
+                backend: Backend::Bucket(bucket),
+            }),
+            None => Self::at(name, |s3| s3),
+        }
+    }
+
+    /// Returns `None` for the root of a file system or of a bucket.
+    pub(crate) fn parent(&self) -> Option<Self> {
+        let name = match &self.backend {
+            Backend::Directory(directory) => directory.parent()?,
+            Backend::Bucket(bucket) => bucket.parent()?,
+        };
+        self.beside(&name).ok()
+    }
+
+    /// Returns the first name of a file at any depth that `matches`.
+    pub(crate) async fn find(&self, matches: fn(&str) -> bool) -> Result<Option<String>> {
+        let found = match &self.backend {
+            Backend::Directory(directory) => directory.find(matches).map_err(Into::into),
+            Backend::Bucket(bucket) => bucket.find(matches).await,
+        };
+        found.with_context(|| format!("cannot list {self}"))
+    }
+
+    pub(crate) async fn exists(&self, path: &str) -> Result<bool> {
+        let exists = match &self.backend {
+            Backend::Directory(directory) => directory
+                .read(path, 0)
+                .map(|it| it.is_some())
+                .map_err(Into::into),
+            Backend::Bucket(bucket) => bucket.exists(path).await,
+        };
+        exists.with_context(|| format!("cannot read {self}/{path}"))
     }
 
     /// Returns the location as other programs name it. This creates a directory.
