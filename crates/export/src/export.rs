@@ -1,22 +1,25 @@
 //! `quipu export`.
 
-use std::{collections::BTreeMap, io::Write as _, mem::take, sync::Arc};
+use std::{io::Write as _, mem::take, sync::Arc};
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::join_all;
-use quipu_client::{GroupOffset, Offset, StartOffset};
+use quipu_client::{GroupOffset, StartOffset};
 use quipu_model::{TopicName, units::format_bytes};
 use quipu_options::{ExportArgs, explain_read_error, select_partitions};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::{
-    agreement::{self, WantedStarts},
+    agreement::{Agreement, WantedStarts},
+    amendment::Amendment,
     destination::Destination,
+    history::Lane,
     manifest::Manifest,
     report::Report,
+    revision,
     sample::{Selection, find_schema},
     source::{Source, Topic},
-    task::{Jobs, Pass, Task},
+    task::{Jobs, Outdated, Pass, Task},
     transient::is_transient,
     values::Values,
 };
@@ -30,7 +33,10 @@ use crate::{
 /// deleted before they were exported. An outage of the source, the store, the catalog or the
 /// registry is an error only without `follow`. The error of one topic does not stop the others.
 pub async fn export(mut args: ExportArgs) -> Result<()> {
-    let (values, jobs) = (Values::new(&args.decode)?, Jobs::new(args.jobs));
+    let (values, jobs) = (
+        Values::new(&args.decode)?.omitting(&args.omit),
+        Jobs::new(args.jobs),
+    );
     if !args.completeness.approximate_times {
         args.times().check()?;
     }
@@ -44,6 +50,7 @@ pub async fn export(mut args: ExportArgs) -> Result<()> {
     let exports = topics.iter().map(async |topic| {
         let mut args = args.clone();
         args.topic.clone_from(topic);
+        args.more_topics = topics.iter().filter(|it| *it != topic).cloned().collect();
         let error = export_topic(args, values.clone(), jobs.clone())
             .await
             .err()?;
@@ -64,12 +71,14 @@ async fn export_topic(mut args: ExportArgs, values: Values, jobs: Jobs) -> Resul
     }
     let mut export = Export {
         destination: Destination::open(&args)?,
+        resumes: args.resume,
+        has_agreed: false,
         args,
         values,
         jobs,
         source: None,
         wanted_starts: None,
-        prepared: None,
+        manifest: None,
     };
     if !export.args.follow {
         return export.round().await.map_err(explain_read_error);
@@ -110,12 +119,15 @@ async fn print_schema(args: &ExportArgs, mut values: Values) -> Result<()> {
     let source = Source::open(args).await?;
     let (_, partitions) = describe(&source, args).await?;
     let schema = find_schema(&selection(&source, args, &partitions), &mut values).await?;
-    let schema = schema.with_context(|| {
+    let mut schema = schema.with_context(|| {
         format!(
             "topic {:?} has no values to infer a schema from",
             args.topic
         )
     })?;
+    for choice in &args.column {
+        schema.pin(choice)?;
+    }
     Ok(writeln!(
         quipu_options::terminal::stdout(),
         "{}",
@@ -147,8 +159,12 @@ struct Export {
     jobs: Jobs,
     source: Option<Source>,
     wanted_starts: Option<WantedStarts>,
-    /// The task, and the manifest from which it was made.
-    prepared: Option<(Arc<Task>, Manifest)>,
+    /// The stored manifest with a schema, unless it has changed since.
+    manifest: Option<Manifest>,
+    /// Whether the options have been applied to a manifest with a schema.
+    has_agreed: bool,
+    /// `--resume` ends with the first complete round.
+    resumes: bool,
 }
 
 impl Export {
@@ -160,14 +176,9 @@ impl Export {
         };
         self.source = Some(source.clone());
         let (topic, numbers) = describe(&source, &self.args).await?;
-        match &self.prepared {
-            Some((task, manifest)) if numbers.len() == task.partitions.len() => {
-                manifest.check_topic(&self.destination.place(), &topic)?;
-            }
-            _ => self.prepare(&source, &topic, &numbers).await?,
-        }
         let mut report = Report::default();
-        let result = self.copy(&source, &topic, &mut report).await;
+        let result = self.copy(&source, &topic, &numbers, &mut report).await;
+        self.resumes &= result.is_err();
         if report.files > 0 || (result.is_ok() && !self.args.follow) {
             eprintln!(
                 "exported {} records to {} (files: {}, size: {})",
@@ -181,73 +192,113 @@ impl Export {
         result
     }
 
-    /// Creates the task, unless the schema is unknown.
-    async fn prepare(&mut self, source: &Source, topic: &Topic, numbers: &[u32]) -> Result<()> {
+    /// Returns the stored manifest, unless the schema is unknown.
+    async fn prepare(
+        &mut self,
+        source: &Source,
+        topic: &Topic,
+        numbers: &[u32],
+    ) -> Result<Option<Manifest>> {
         let (args, destination) = (&self.args, &mut self.destination);
-        let selection = selection(source, args, numbers);
-        let wanted = match &mut self.wanted_starts {
+        let is_complete = |it: &Manifest| numbers.iter().all(|number| it.first(*number).is_some());
+        if let Some(manifest) = self.manifest.take().filter(is_complete) {
+            manifest.check_topic(&destination.place(), topic)?;
+            return Ok(Some(manifest));
+        }
+        let selection = &selection(source, args, numbers);
+        let starts = match &mut self.wanted_starts {
             Some(wanted) => wanted,
             none => {
-                destination.check().await?;
-                none.insert(WantedStarts::resolve(&selection, topic).await?)
+                destination.check(args).await?;
+                none.insert(WantedStarts::resolve(selection, topic).await?)
             }
         };
-        let agreed = agreement::agree(
-            destination,
+        let agreement = Agreement {
             args,
-            (&selection, topic),
-            wanted,
-            &mut self.values,
-        );
-        let manifest = agreed.await?;
-        let Some(schema) = manifest.schema() else {
-            if !args.follow {
-                eprintln!(
-                    "Topic {:?} has no values yet, so its schema is unknown.",
-                    args.topic
-                );
-            }
-            return Ok(());
+            selection,
+            topic,
+            starts,
+            is_first: !self.has_agreed,
         };
-        let partitions = (numbers.iter()).filter_map(|&it| Some((it, manifest.start(it)?)));
-        let task = Task {
-            args: args.clone(),
-            place: destination.place(),
-            values: self.values.clone(),
-            schema,
-            times: manifest.times(),
-            topic_id: topic.id.clone(),
-            partitions: partitions.collect(),
-            jobs: self.jobs.clone(),
-        };
-        self.prepared = Some((Arc::new(task), manifest));
-        Ok(())
+        let manifest = agreement.reach(destination, &mut self.values).await?;
+        self.has_agreed = manifest.schema().is_some();
+        if !self.has_agreed && !args.follow {
+            eprintln!(
+                "Topic {:?} has no values yet, so its schema is unknown.",
+                args.topic
+            );
+        }
+        Ok(self.has_agreed.then_some(manifest))
     }
 
-    /// Makes passes over the partitions until none of them needs more columns.
-    async fn copy(&mut self, source: &Source, topic: &Topic, report: &mut Report) -> Result<()> {
-        while let Some((task, _)) = &mut self.prepared {
-            let mut pass = Pass::default();
-            let ended = self.destination.export(task, source, &mut pass).await;
-            *report += pass.report;
-            publish(&self.args, source, &pass.ends).await;
-            if pass.needed.is_empty() || ended.is_err() {
-                let errors = pass.errors.into_iter().chain(ended.err());
-                return errors.min_by_key(is_transient).map_or(Ok(()), Err);
+    fn task(&self, manifest: &Manifest, lane: Lane, numbers: &[u32]) -> Arc<Task> {
+        let mut partitions = manifest.starts(lane);
+        partitions.retain(|it, _| numbers.contains(it));
+        Arc::new(Task {
+            args: self.args.clone(),
+            place: self.destination.place(),
+            values: self.values.clone(),
+            schema: manifest.schema().unwrap_or_default(),
+            manifest: manifest.clone(),
+            lane,
+            partitions,
+            resumes: self.resumes,
+            jobs: self.jobs.clone(),
+        })
+    }
+
+    /// Makes passes over the lanes until no partition needs an amendment.
+    async fn copy(
+        &mut self,
+        source: &Source,
+        topic: &Topic,
+        numbers: &[u32],
+        report: &mut Report,
+    ) -> Result<()> {
+        'passes: while let Some(manifest) = self.prepare(source, topic, numbers).await? {
+            let mut errors = Vec::new();
+            for lane in manifest.history.lanes() {
+                let (task, mut pass) = (self.task(&manifest, lane, numbers), Pass::default());
+                let ended = self.destination.export(&task, source, &mut pass).await;
+                *report += take(&mut pass.report);
+                match task.backfill() {
+                    None => publish(&task, source, &pass).await,
+                    Some(backfill) if !backfill.is_complete => {
+                        let mut ranges = backfill.ranges.iter();
+                        if ranges.all(|(it, range)| {
+                            pass.ends.get(it).is_some_and(|it| it.get() >= range.end)
+                        }) {
+                            pass.needed.push(Amendment::Complete(lane));
+                        }
+                    }
+                    Some(_) => {}
+                }
+                if !pass.needed.is_empty() && ended.is_ok() {
+                    revision::amend(&mut self.destination, &task, &pass.needed).await?;
+                    continue 'passes;
+                }
+                errors.extend(pass.errors.into_iter().chain(ended.err()));
+                if errors.iter().any(anyhow::Error::is::<Outdated>) {
+                    continue 'passes;
+                }
             }
-            let followed = agreement::follow(&mut self.destination, topic, &pass.needed);
-            Arc::make_mut(task).schema = followed.await?;
+            self.manifest = Some(manifest);
+            return errors
+                .into_iter()
+                .min_by_key(is_transient)
+                .map_or(Ok(()), Err);
         }
         Ok(())
     }
 }
 
 /// Commits the exported offsets to `--group`. They only show the lag, so a failure stops nothing.
-async fn publish(args: &ExportArgs, source: &Source, ends: &BTreeMap<u32, Offset>) {
-    let offsets = ends
-        .iter()
-        .map(|(number, end)| GroupOffset::new(&args.topic, *number, *end));
-    let offsets: Vec<_> = offsets.collect();
+async fn publish(task: &Task, source: &Source, pass: &Pass) {
+    let (args, history) = (&task.args, &task.manifest.history);
+    let offset = |(&number, &end)| {
+        GroupOffset::new(&args.topic, number, history.origin(number).offset_of(end))
+    };
+    let offsets: Vec<_> = pass.ends.iter().map(offset).collect();
     if let (Some(group), Some(admin)) = (&args.group, source.admin())
         && !offsets.is_empty()
         && let Err(error) = admin.alter_group_offsets(group, &offsets).await

@@ -8,20 +8,29 @@
 #![warn(missing_docs)]
 
 mod agreement;
+mod amendment;
+mod chain;
+mod clock;
 mod destination;
 mod export;
 mod file;
 mod files;
+mod history;
 mod iceberg;
 mod manifest;
+mod ownership;
 mod partition;
 mod report;
+mod revision;
 mod rows;
 mod sample;
 mod source;
 mod store;
+mod stored;
 mod stream;
+mod succession;
 mod task;
+mod times;
 mod transient;
 mod values;
 

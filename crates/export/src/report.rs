@@ -8,6 +8,7 @@ use arrow_array::{
     types::{Int32Type, Int64Type},
 };
 use quipu_columnar::TableBuilder;
+use quipu_options::ExportArgs;
 
 /// A schema can have thousands of fields without a column.
 const MAX_WARNINGS: usize = 20;
@@ -22,6 +23,30 @@ pub(crate) fn say_once(line: String) {
         eprintln!("{line}");
         said.insert(line);
     }
+}
+
+/// Tells the user to run the command of this process for one topic, with more options.
+pub(crate) fn command_with(args: &ExportArgs, more: &[&str]) -> String {
+    let join = |words: &[&str]| shlex::try_join(words.iter().copied()).unwrap_or_default();
+    let given: Vec<_> = std::env::args_os()
+        .skip(1)
+        .map(|it| it.to_string_lossy().into_owned())
+        .collect();
+    let may_be_secret = |it: &String| it.split_once("://").is_some_and(|it| it.1.contains('@'));
+    if given.iter().any(may_be_secret) || !args.catalog.catalog_header.is_empty() {
+        return format!("repeat the command with {}", join(more));
+    }
+    let (topics, options) =
+        given.split_at(given.iter().take_while(|it| !it.starts_with('-')).count());
+    let own = topics
+        .iter()
+        .enumerate()
+        .filter(|it| it.0 == 0 || !args.more_topics.contains(it.1));
+    let words = own.map(|it| it.1).chain(options).map(String::as_str);
+    format!(
+        "run `quipu {}`",
+        join(&Vec::from_iter(words.chain(more.iter().copied())))
+    )
 }
 
 /// Says which fields have lost their names or their types, and that times were taken for UTC.
@@ -90,7 +115,7 @@ impl Report {
         }
         if let (count, Some(name)) = &self.rests {
             eprintln!(
-                "warning: {count} of {} rows have fields in the column _rest, for example {name:?}: --schema can add columns",
+                "warning: {count} of {} rows have fields in the column _rest, for example {name:?}",
                 self.rows
             );
         }

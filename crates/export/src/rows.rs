@@ -2,14 +2,16 @@
 
 use std::ops::Range;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use arrow_array::RecordBatch;
 use arrow_schema::Fields;
-use quipu_client::Offset;
-use quipu_columnar::{Description, Pushed, Schema, TableBuilder};
+use quipu_client::{Baseline, Offset, StartOffset, StoredRecord};
+use quipu_columnar::{Conflict, Growth, Need, Pushed, Schema, TableBuilder};
 
 use crate::{
-    report::{Report, note_doubts},
+    amendment::Amendment,
+    history::{Cause, Gap, Lane},
+    report::{Report, command_with, note_doubts},
     source::{Part, Purpose, Source},
     task::Task,
     values::Values,
@@ -26,7 +28,7 @@ pub(crate) trait RowWriter {
 pub(crate) enum Stop {
     /// The range has ended, or the file is full.
     Done,
-    NeedsColumns(Description),
+    Needs(Amendment),
     /// The next record cannot be read. The earlier ones are in the file.
     Failed(anyhow::Error),
 }
@@ -42,18 +44,35 @@ pub(crate) struct Rows<'a> {
     values: Values,
     table: TableBuilder,
     pub(crate) report: Report,
+    pub(crate) last_row: Option<RowId>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RowId {
+    pub(crate) partition: u32,
+    pub(crate) position: Offset,
+}
+
+fn builder(schema: &Schema, values: &Values) -> TableBuilder {
+    // The columns of `--schema` are the user's choice.
+    let growth = values
+        .schema
+        .as_ref()
+        .map_or(Growth::Columns, |_| Growth::Fixed);
+    TableBuilder::new(schema)
+        .with_notation(&values.notation)
+        .with_growth(growth)
 }
 
 impl<'a> Rows<'a> {
     pub(crate) fn new(task: &'a Task, source: &'a Source) -> Self {
         let mut values = task.values.clone();
         values.read_from(source);
-        let table = TableBuilder::new(&task.schema).with_notation(&values.notation);
         Self {
             task,
             source,
-            // The columns of `--schema` are the user's choice.
-            table: table.following(values.schema.is_none()),
+            table: builder(&task.schema, &values),
+            last_row: None,
             values,
             report: Report::default(),
         }
@@ -85,30 +104,52 @@ impl<'a> Rows<'a> {
         range: &mut Range<Offset>,
         mut write: impl AsyncFnMut(&RecordBatch) -> bool,
     ) -> Result<Stop> {
-        let start = self.task.partitions.get(&partition);
-        let purpose = Purpose::Copy(start.map(|it| it.baseline).unwrap_or_default());
-        let mut reader = self.source.read(partition, range.clone(), purpose).await?;
+        let manifest = &self.task.manifest;
+        let (origin, times) = (manifest.history.origin(partition), manifest.times());
+        // The topic of earlier positions is gone.
+        let first = Offset::new(origin.position).clamp(range.start, range.end);
+        if let Some(stop) = self.pass_deleted(partition, range.start..first)? {
+            return Ok(stop);
+        }
+        range.start = first;
+        if range.is_empty() {
+            return Ok(Stop::Done);
+        }
+        let offsets = origin.offset_of(range.start)..origin.offset_of(range.end);
+        let purpose = Purpose::Copy(manifest.baseline(partition));
+        let mut reader = self.source.read(partition, offsets, purpose).await?;
         while let Some(part) = reader.next().await? {
             let mut records = match part {
                 Part::Records(records) => records,
                 Part::Deleted(offsets) => {
-                    let (first, last) = (offsets.start, offsets.end.get() - 1);
-                    let loss =
-                        format!("offsets {first} to {last} were deleted before they were exported");
-                    self.skip(partition, &loss)?;
-                    continue;
+                    let end = origin.position_of(offsets.end).min(range.end);
+                    match self.pass_deleted(partition, origin.position_of(offsets.start)..end)? {
+                        Some(stop) => return Ok(stop),
+                        None => continue,
+                    }
                 }
-                Part::Lost(loss) => {
-                    self.skip(partition, &loss)?;
-                    continue;
-                }
+                Part::Lost(loss) => return self.accept_loss(partition, range.start, loss).await,
             };
-            self.task.times.filter(&mut records);
-            for record in &records {
+            times.filter(&mut records);
+            if origin.position != origin.offset {
+                records
+                    .iter_mut()
+                    .for_each(|it| it.offset = origin.position_of(it.offset));
+            }
+            if !manifest.history.backfills.is_empty() {
+                records.retain(|it| {
+                    manifest.history.lane_of(partition, it.offset, it.timestamp) == self.task.lane
+                });
+            }
+            for (at, record) in records.iter().enumerate() {
                 let decoders = self.values.decoders_for(record).await?;
-                if let Pushed::NeedsColumns(schema) = self.table.push(decoders, partition, record) {
-                    return Ok(Stop::NeedsColumns(schema));
+                if let Pushed::NeedsColumns(need) = self.table.push(decoders, partition, record) {
+                    return self.gather_needs(partition, need, &records[at..]).await;
                 }
+                self.last_row = Some(RowId {
+                    partition,
+                    position: record.offset,
+                });
                 debug_assert!(range.contains(&record.offset), "a record is read once");
                 range.start = record.offset.plus(1);
                 if self.table.is_full() && !write(&self.finish_batch()).await {
@@ -127,17 +168,93 @@ impl<'a> Rows<'a> {
         batch
     }
 
-    /// Fails unless `--skip-deleted` allows the loss of these records.
-    fn skip(&self, partition: u32, loss: &str) -> Result<()> {
+    /// Also takes what the next records need, so that a new field in each costs no pass for each.
+    async fn gather_needs(
+        &mut self,
+        partition: u32,
+        first: Need,
+        records: &[StoredRecord],
+    ) -> Result<Stop> {
+        let (manifest, mut schema) = (&self.task.manifest, self.task.schema.clone());
+        let follow = |schema: &mut Schema, need: &Need| {
+            schema.follow(need, &manifest.notation, manifest.reads_text)
+        };
+        follow(&mut schema, &first).map_err(|it| self.refusal(&it, records[0].offset))?;
+        let (mut needs, mut table) = (vec![first], builder(&schema, &self.values));
+        for record in records {
+            if let Pushed::NeedsColumns(need) =
+                table.push(self.values.decoders_for(record).await?, partition, record)
+            {
+                if follow(&mut schema, &need).is_err() {
+                    break;
+                }
+                needs.push(need);
+                table = builder(&schema, &self.values);
+            } else if table.is_full() {
+                break;
+            }
+        }
+        Ok(Stop::Needs(Amendment::Columns(needs)))
+    }
+
+    fn refusal(&self, conflict: &Conflict, position: Offset) -> anyhow::Error {
+        let command = command_with(&self.task.args, &["--column", &conflict.field]);
+        anyhow!(
+            "at offset {position}, {conflict}: to keep that type and put such values in _rest, {command}"
+        )
+    }
+
+    /// Returns `None` if the export can do without these positions.
+    fn pass_deleted(&self, partition: u32, deleted: Range<Offset>) -> Result<Option<Stop>> {
+        let (history, lane) = (&self.task.manifest.history, self.task.lane);
+        // An export that begins with the first record has no gap before its first row.
+        let is_before_rows = lane == Lane::MAIN
+            && self.task.partitions.get(&partition) == Some(&deleted.start)
+            && history
+                .first_ends
+                .get(&partition)
+                .is_some_and(|it| deleted.end.get() <= *it);
+        let lost = history.unaccepted(partition, deleted);
+        if lost.is_empty() || is_before_rows {
+            return Ok(None);
+        }
+        let (first, last) = (lost.start, lost.end.get() - 1);
+        let loss = format!("offsets {first} to {last} were deleted before they were exported");
+        self.accept(Gap::new(Some(partition), lost, Cause::Deleted, loss), None)
+            .map(Some)
+    }
+
+    async fn accept_loss(&self, partition: u32, position: Offset, loss: String) -> Result<Stop> {
+        let baseline = self
+            .source
+            .resolve(partition, StartOffset::Earliest)
+            .await?
+            .baseline;
+        // No baseline helps an offset after the end.
+        ensure!(baseline != self.task.manifest.baseline(partition), loss);
+        let end = baseline.compacted_before.max(baseline.recovered_before);
+        let end = self
+            .task
+            .manifest
+            .history
+            .origin(partition)
+            .position_of(end)
+            .max(position);
+        self.accept(
+            Gap::new(Some(partition), position..end, Cause::Lost, loss),
+            Some(baseline),
+        )
+    }
+
+    /// Fails unless an option allows the loss.
+    fn accept(&self, gap: Gap, baseline: Option<Baseline>) -> Result<Stop> {
         let args = &self.task.args;
         ensure!(
-            args.completeness.skip_deleted,
-            "{loss}: use --skip-deleted to continue without them"
+            self.task.resumes || args.completeness.skip_deleted,
+            "{}: to store this gap and continue, {}, or accept all such losses with --skip-deleted",
+            gap.reason,
+            command_with(args, &["--resume"])
         );
-        eprintln!(
-            "warning: partition {partition} of topic {:?}: {loss}",
-            args.topic
-        );
-        Ok(())
+        Ok(Stop::Needs(Amendment::Gap(gap, baseline)))
     }
 }

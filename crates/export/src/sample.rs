@@ -55,7 +55,10 @@ pub(crate) async fn find_schema(
             let Some(mut given) = values.schema.clone() else {
                 return Ok(inferred);
             };
-            given.lineage = inferred.unwrap_or_default().lineage;
+            let inferred = inferred.unwrap_or_default();
+            (given.lineage, given.rules) = (inferred.lineage, inferred.rules);
+            // Columns for the envelope ask for the value as it is.
+            given.rules.has_envelopes &= serde_json::json!(given).get("payload").is_none();
             Ok(Some(given))
         }
         Some(error) if is_not_json(&error) && values.may_be_raw => {
@@ -143,7 +146,9 @@ impl Selection<'_> {
     /// Reads each window until it ends or has given its share of the sample's bytes.
     async fn read(&self, windows: &[Window], values: &mut Values) -> Result<Sample> {
         let mut sample = Sample {
-            inference: Inference::new(values.reads_text).with_notation(&values.notation),
+            inference: Inference::new(values.reads_text)
+                .with_notation(&values.notation)
+                .omitting(&values.omitted),
             ..Sample::default()
         };
         for (partition, window) in windows {

@@ -7,11 +7,11 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use arrow_ipc::writer::StreamWriter;
 use futures::{TryStreamExt, stream::BoxStream};
 use quipu_client::{ConsumerBatch, StartOffset};
-use quipu_columnar::TableBuilder;
+use quipu_columnar::{Growth, Need, Pushed, Schema, TableBuilder};
 use quipu_options::{DecodeArgs, ReadArgs};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -69,17 +69,21 @@ pub async fn stream(args: &mut ReadArgs, decode: &DecodeArgs) -> Result<()> {
         }
     };
 
-    let mut output = Output::new(
-        &args.topic,
-        TableBuilder::new(&schema).with_notation(&values.notation),
-    )?;
-    let copied = copy(args, batches, &mut values, &mut output).await;
+    // A stream cannot change its types, so it ends at a value that an inferred one does not hold.
+    let growth = values
+        .schema
+        .as_ref()
+        .map_or(Growth::Types, |_| Growth::Fixed);
+    let table = TableBuilder::new(&schema).with_notation(&values.notation);
+    let mut output = Output::new(&args.topic, table.with_growth(growth))?;
+    let copied = copy(args, batches, &schema, &mut values, &mut output).await;
     output.finish(copied)
 }
 
 async fn copy(
     args: &ReadArgs,
     mut batches: BoxStream<'_, Result<ConsumerBatch>>,
+    schema: &Schema,
     values: &mut Values,
     output: &mut Output,
 ) -> Result<()> {
@@ -100,13 +104,31 @@ async fn copy(
         let Some(batch) = batch else { break };
         for record in &batch.records {
             let decoders = values.decoders_for(record).await?;
-            output.table.push(decoders, batch.partition, record);
+            if let Pushed::NeedsColumns(need) = output.table.push(decoders, batch.partition, record)
+            {
+                let place = format!("offset {} of partition {}", record.offset, batch.partition);
+                return Err(refusal(&place, schema.clone(), &need, values));
+            }
             if output.table.is_full() {
                 output.flush()?;
             }
         }
     }
     output.flush()
+}
+
+fn refusal(place: &str, mut schema: Schema, need: &Need, values: &Values) -> anyhow::Error {
+    let followed = schema.follow(need, &values.notation, values.reads_text);
+    let advice = format!(
+        "put this in a file, and give it as --schema: {}",
+        serde_json::json!(schema)
+    );
+    match followed {
+        Ok(()) => {
+            anyhow!("a value at {place} needs a wider type than the sample has shown: {advice}")
+        }
+        Err(conflict) => anyhow!("at {place}, {conflict}: to get such values in _rest, {advice}"),
+    }
 }
 
 struct Output {

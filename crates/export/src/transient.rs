@@ -9,6 +9,9 @@ use tokio::time::timeout;
 /// The same limit as for the other requests of a client.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// A consumer that an open transaction holds back says so after the same limit. It must come first.
+const GRACE: Duration = Duration::from_secs(5);
+
 /// An error after which the same operation can succeed.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -35,7 +38,7 @@ pub(crate) async fn in_time<T>(
     limit: Option<Duration>,
 ) -> Result<T, Transient> {
     let limit = limit.unwrap_or(DEFAULT_TIMEOUT);
-    timeout(limit, batch).await.map_err(|_| {
+    timeout(limit.saturating_add(GRACE), batch).await.map_err(|_| {
         Transient(format!(
             "no records arrived for {limit:?}: check `quipu cluster status` and `quipu txn list`, or raise --timeout"
         ))

@@ -54,6 +54,8 @@ pub(crate) struct Values {
     /// Whether the inference reads the values in texts.
     pub(crate) reads_text: bool,
     pub(crate) notation: Notation,
+    /// The fields of `--omit`.
+    pub(crate) omitted: Vec<String>,
 }
 
 impl Values {
@@ -82,6 +84,7 @@ impl Values {
                 .filter(|it| matches!(it.decoder(), Decoder::Confluent(_))),
             decoder: decoder.unwrap_or(without_schema.into()),
             may_read_keys: true,
+            omitted: Vec::new(),
             schema,
             reads_text: args.infer_types,
             notation: Notation {
@@ -90,6 +93,11 @@ impl Values {
             },
             may_be_raw: !args.describes_values() && args.registry.is_none(),
         })
+    }
+
+    pub(crate) fn omitting(mut self, fields: &[String]) -> Self {
+        self.omitted = fields.to_vec();
+        self
     }
 
     /// Takes the cluster's schemas from the place that the records come from.

@@ -8,9 +8,9 @@ use futures::{
     future::RemoteHandle,
     stream::{self, BoxStream},
 };
-use quipu_client::{Cursor, Offset, StartOffset, StoredRecord, TimestampMs};
+use quipu_client::{Baseline, Cursor, Offset, StartOffset, StoredRecord, TimestampMs};
 use quipu_model::{
-    RecordBatch,
+    OffsetGaps, RecordBatch,
     batch::{BatchError, BatchIter, split_batches},
 };
 use quipu_remote::{Block, BucketError, Footer};
@@ -36,7 +36,7 @@ pub(super) async fn resolve(
         StartOffset::Offset(offset) | StartOffset::Cursor(Cursor { offset, .. }) => {
             offset.clamp(start, end)
         }
-        StartOffset::FromEnd(count) => Offset::new(end.get().saturating_sub(count)).max(start),
+        StartOffset::FromEnd(count) => point.gaps(partition).before(end, count).max(start),
         StartOffset::Timestamp(time) => {
             let mut reader = BlockReader::start(point, partition, start..end, Some(time), 1)?;
             while let Some(records) = reader.next_records().await? {
@@ -56,6 +56,9 @@ pub(super) async fn loss_since(
     partition: u32,
     time: TimestampMs,
 ) -> Result<Option<String>> {
+    if let Some(gap) = point.gaps(partition).iter().find(|it| it.at >= time) {
+        return Ok(Some(recovery_loss(gap.start)));
+    }
     let start = point.list(partition)?.start();
     let find = |time| resolve(point, partition, StartOffset::Timestamp(time));
     let is_lost = start > Offset::ZERO && find(time).await? == find(TimestampMs::NONE).await?;
@@ -64,6 +67,10 @@ pub(super) async fn loss_since(
             "partition {partition} has deleted the records before offset {start}, which can be from the time in --from or a later one"
         )
     }))
+}
+
+fn recovery_loss(offset: Offset) -> String {
+    format!("a forced recovery can have given up records from offset {offset} on")
 }
 
 /// A checked block.
@@ -82,6 +89,12 @@ pub(super) struct BlockReader {
     range: Range<Offset>,
     /// Set for a search by time. Like a broker's search, it also finds aborted records.
     since: Option<TimestampMs>,
+    /// The loss that follows the range.
+    loss: Option<String>,
+    /// From here on, a missing offset can be a tombstone that the reader needs. A restore point has
+    /// no note of what compaction has removed.
+    complete_from: Offset,
+    gaps: OffsetGaps,
     downloads: BoxStream<'static, Result<Download, BucketError>>,
     current: Option<Download>,
 }
@@ -93,11 +106,27 @@ impl BlockReader {
         range: Range<Offset>,
         purpose: Purpose,
     ) -> Result<Self> {
-        let downloads = match purpose {
-            Purpose::Sample => 1,
-            Purpose::Copy(_) => MAX_DOWNLOADS,
+        let (downloads, baseline) = match purpose {
+            Purpose::Sample => (1, Baseline::ANY),
+            Purpose::Copy(_) if range.start == Offset::ZERO => {
+                (MAX_DOWNLOADS, point.baseline(partition)?)
+            }
+            Purpose::Copy(baseline) => (MAX_DOWNLOADS, baseline),
         };
-        Self::start(point, partition, range, None, downloads)
+        let (gaps, accepted) = (
+            point.gaps(partition),
+            range.start.max(baseline.recovered_before),
+        );
+        let lost = gaps
+            .iter()
+            .find(|it| it.end > accepted && it.start < range.end);
+        let end = lost.map_or(range.end, |it| it.start.max(range.start));
+        let mut reader = Self::start(point, partition, range.start..end, None, downloads)?;
+        reader.loss = lost.map(|it| recovery_loss(it.start));
+        if point.is_compacted {
+            reader.complete_from = baseline.compacted_before;
+        }
+        Ok(reader)
     }
 
     /// Skips the objects and the blocks whose records are all older than `since`.
@@ -150,6 +179,9 @@ impl BlockReader {
             deleted: (range.start < from).then_some(range.start..from),
             range: from..to,
             since,
+            loss: None,
+            complete_from: Baseline::ANY.compacted_before,
+            gaps: point.gaps(partition),
             downloads: started.try_buffered(downloads).boxed(),
             current: None,
         })
@@ -158,13 +190,38 @@ impl BlockReader {
     pub(super) async fn next(&mut self) -> Result<Option<Part>> {
         match self.deleted.take() {
             Some(offsets) => Ok(Some(Part::Deleted(offsets))),
-            None => Ok(self.next_records().await?.map(Part::Records)),
+            None => match self.next_records().await? {
+                Some(records) => Ok(Some(Part::Records(records))),
+                None => {
+                    self.pass(self.range.end, |_| 0);
+                    Ok(self.loss.take().map(Part::Lost))
+                }
+            },
         }
+    }
+
+    /// Moves to `end`, unless the offsets before it can lack a tombstone. Then the range ends.
+    /// `count` returns the number of the records from an offset on.
+    fn pass(&mut self, end: Offset, count: impl FnOnce(Offset) -> u64) -> bool {
+        let (from, to) = (
+            self.range.start.max(self.complete_from),
+            end.min(self.range.end),
+        );
+        let is_complete = from >= to || count(from) >= self.gaps.count(from, to);
+        if is_complete {
+            self.range.start = self.range.start.max(end);
+        } else {
+            self.loss = Some(format!(
+                "compaction has removed records from offset {from} on, which can be tombstones"
+            ));
+            self.range.end = self.range.start;
+        }
+        is_complete
     }
 
     /// Returns one batch at a time, because a block can be much larger after decompression.
     async fn next_records(&mut self) -> Result<Option<Vec<StoredRecord>>> {
-        loop {
+        while !self.range.is_empty() {
             match self.decode_next() {
                 Ok(None) => {}
                 Ok(records) => return Ok(records),
@@ -173,30 +230,36 @@ impl BlockReader {
             self.current = match self.downloads.next().await {
                 Some(Ok(download)) => Some(download),
                 Some(Err(error)) => return Err(self.point.explain(error).await),
-                None => return Ok(None),
+                None => break,
             };
         }
+        Ok(None)
     }
 
     /// Returns `None` at the end of the current block.
     fn decode_next(&mut self) -> Result<Option<Vec<StoredRecord>>, BucketError> {
-        let Some(current) = &mut self.current else {
-            return Ok(None);
-        };
-        let corrupt = |error: BatchError| BucketError::corrupt(&current.path, error);
-        for batch in &mut current.batches {
+        while let Some(current) = &mut self.current
+            && let Some(batch) = current.batches.next()
+        {
+            let corrupt = |error: BatchError| BucketError::corrupt(&current.path, error);
             let batch = batch.map_err(corrupt)?;
             let header = batch.header();
+            if header.next_offset() <= self.range.start || header.base_offset >= self.range.end {
+                continue;
+            }
             let is_skipped = match self.since {
                 Some(time) => header.is_control() || header.max_timestamp < time,
                 None => current.block.hides(header),
             };
-            let is_outside =
-                header.next_offset() <= self.range.start || header.base_offset >= self.range.end;
-            if !is_skipped && !is_outside {
-                let records = records_in(&batch, &self.range).map_err(corrupt)?;
-                self.range.start = header.next_offset();
-                return Ok(Some(records));
+            let records = (!is_skipped).then(|| records_in(&batch, &self.range));
+            let records = records.transpose().map_err(corrupt)?;
+            let end = header.next_offset().min(self.range.end);
+            let count = |from: Offset| match &records {
+                Some(records) => records.iter().filter(|it| it.offset >= from).count() as u64,
+                None => end.since(header.base_offset.max(from)),
+            };
+            if self.pass(end, count) && records.is_some() {
+                return Ok(records);
             }
         }
         Ok(None)

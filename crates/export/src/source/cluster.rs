@@ -2,9 +2,9 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use quipu_client::{
-    Assignment, Baseline, Client, Consumer, ConsumerConfig, Cursor, EndOffset, Offset, OffsetReset,
+    Admin, Assignment, Client, Consumer, ConsumerConfig, Cursor, EndOffset, Offset, OffsetReset,
     StartOffset,
 };
 use quipu_options::CompletenessArgs;
@@ -37,14 +37,26 @@ impl Cluster {
         })
     }
 
-    pub(super) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Cursor> {
-        let admin = match self.completeness.allow_stale {
+    fn admin(&self) -> Admin {
+        match self.completeness.allow_stale {
             true => self.client.admin().allowing_stale_offsets(),
             false => self.client.admin(),
-        };
-        Ok(admin
+        }
+    }
+
+    pub(super) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Cursor> {
+        Ok(self
+            .admin()
             .resolve_cursor(&self.topic, partition, position)
             .await?)
+    }
+
+    pub(super) async fn high_watermark(&self, partition: u32) -> Result<Offset> {
+        Ok(self
+            .admin()
+            .partition_end(&self.topic, partition)
+            .await?
+            .offset)
     }
 
     pub(super) async fn loss_since(
@@ -80,8 +92,6 @@ pub(super) struct ClusterReader {
     cluster: Arc<Cluster>,
     partition: u32,
     consumer: Consumer,
-    /// The position at which the reader has accepted a loss.
-    accepted_at: Option<Offset>,
 }
 
 impl ClusterReader {
@@ -108,7 +118,6 @@ impl ClusterReader {
             cluster: Arc::clone(cluster),
             partition,
             consumer,
-            accepted_at: None,
         })
     }
 
@@ -126,17 +135,10 @@ impl ClusterReader {
             .cluster
             .resolve(partition, StartOffset::Earliest)
             .await?;
-        let part = if next.offset < first.offset {
-            Part::Deleted(std::mem::replace(&mut next.offset, first.offset)..first.offset)
-        } else {
-            // No baseline helps an offset after the end.
-            ensure!(
-                self.accepted_at.replace(next.offset) != Some(next.offset),
-                loss
-            );
-            next.baseline = Baseline::ANY;
-            Part::Lost(loss)
-        };
+        if next.offset >= first.offset {
+            return Ok(Some(Part::Lost(loss)));
+        }
+        let part = Part::Deleted(std::mem::replace(&mut next.offset, first.offset)..first.offset);
         consumer
             .seek(topic, partition, StartOffset::Cursor(next))
             .await?;

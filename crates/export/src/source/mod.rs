@@ -57,7 +57,7 @@ pub(crate) enum Part {
     Records(Vec<StoredRecord>),
     /// These offsets are before the start of the partition. The reader continues after them.
     Deleted(Range<Offset>),
-    /// The description of another loss. The reader continues with the records that exist.
+    /// The description of another loss. Only a reader with a later baseline passes it.
     Lost(String),
 }
 
@@ -139,9 +139,10 @@ impl Source {
     pub(crate) async fn resolve(&self, partition: u32, position: StartOffset) -> Result<Cursor> {
         match &self.backend {
             Backend::Cluster(cluster) => cluster.resolve(partition, position).await,
-            Backend::Bucket(point) => blocks::resolve(point, partition, position)
-                .await
-                .map(Cursor::at),
+            Backend::Bucket(point) => {
+                let offset = blocks::resolve(point, partition, position).await?;
+                Ok(Cursor::with_baseline(offset, point.baseline(partition)?))
+            }
         }
     }
 
@@ -176,6 +177,14 @@ impl Source {
             _ => StartOffset::Latest,
         };
         Ok(self.resolve(partition, position).await?.offset)
+    }
+
+    /// Returns the end of a partition, including its open transactions.
+    pub(crate) async fn high_watermark(&self, partition: u32) -> Result<Offset> {
+        match &self.backend {
+            Backend::Cluster(cluster) => cluster.high_watermark(partition).await,
+            Backend::Bucket(point) => Ok(point.list(partition)?.end()),
+        }
     }
 
     /// Returns the offset at which a read up to `latest` stops.
@@ -216,7 +225,7 @@ enum ReaderBackend {
 }
 
 impl Reader {
-    /// Returns `None` at the end of the range. Do not call it again after an error.
+    /// Returns `None` at the end of the range. Do not call it again after an error or a loss.
     pub(crate) async fn next(&mut self) -> Result<Option<Part>> {
         match &mut self.0 {
             ReaderBackend::Cluster(reader) => reader.next().await,

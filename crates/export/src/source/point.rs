@@ -1,11 +1,11 @@
 //! Finds a topic in the newest restore point of a bucket.
 
-use std::{path, sync::Arc};
+use std::{collections::HashMap, path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use quipu_bucket::{BucketOpener, ObjectStores, PointName, list_points, partition_lists};
-use quipu_model::TopicId;
-use quipu_proto::internal::v1::TopicPoint;
+use quipu_model::{Baseline, Offset, OffsetGap, OffsetGaps, TimestampMs, TopicId};
+use quipu_proto::internal::v1::{self as stored, TopicPoint};
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, RemoteLog};
 
 use super::Topic;
@@ -23,6 +23,9 @@ pub(super) struct Point {
     topic: String,
     topic_id: TopicId,
     lists: Vec<RemoteLog>,
+    /// The offsets that forced recoveries have skipped.
+    gaps: HashMap<u32, OffsetGaps>,
+    pub(super) is_compacted: bool,
     /// The topic of the cluster's registry in the same point.
     pub(super) schemas: Option<Arc<Point>>,
 }
@@ -81,6 +84,15 @@ impl Point {
                 topic: topic.name.clone(),
                 topic_id: TopicId::from_bytes(id),
                 lists: partition_lists(&name, topic)?,
+                gaps: topic
+                    .gaps
+                    .iter()
+                    .map(|(it, stored)| (*it, stored.gaps.iter().map(decode_gap).collect()))
+                    .collect(),
+                is_compacted: topic
+                    .settings
+                    .get("cleanup.policy")
+                    .is_some_and(|it| it.contains("compact")),
                 schemas,
             }))
         };
@@ -106,9 +118,30 @@ impl Point {
         list.with_context(|| format!("the restore point has no partition {partition}"))
     }
 
+    pub(super) fn gaps(&self, partition: u32) -> OffsetGaps {
+        self.gaps.get(&partition).cloned().unwrap_or_default()
+    }
+
+    /// Returns the baseline of a reader that begins with this point.
+    pub(super) fn baseline(&self, partition: u32) -> Result<Baseline> {
+        let end = self.list(partition)?.end();
+        Ok(Baseline {
+            compacted_before: if self.is_compacted { end } else { Offset::ZERO },
+            recovered_before: self.gaps(partition).end(),
+        })
+    }
+
     /// Adds advice to the error of a download.
     pub(super) async fn explain(&self, error: BucketError) -> anyhow::Error {
         explain(&*self.bucket, self.name, error).await
+    }
+}
+
+fn decode_gap(gap: &stored::OffsetGap) -> OffsetGap {
+    OffsetGap {
+        start: Offset::new(gap.start),
+        end: Offset::new(gap.end),
+        at: TimestampMs::new(gap.time_ms),
     }
 }
 
