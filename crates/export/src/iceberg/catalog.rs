@@ -42,10 +42,10 @@ impl Catalog {
     }
 
     /// The change can have happened after a conflict or an error too.
-    pub(super) async fn commit(&self, base: &Loaded, change: Change<'_>) -> Result<Write> {
+    pub(super) async fn commit(&self, base: &Loaded, changes: &[Change<'_>]) -> Result<Write> {
         match self {
-            Self::Folder(folder) => folder.commit(base, change).await,
-            Self::Rest(rest) => rest.commit(&base.metadata, change).await,
+            Self::Folder(folder) => folder.commit(base, changes).await,
+            Self::Rest(rest) => rest.commit(&base.metadata, changes).await,
         }
     }
 }

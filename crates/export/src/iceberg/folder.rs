@@ -2,26 +2,29 @@
 
 use std::collections::HashSet;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::{
     columns::Columns,
     loaded::{Change, Loaded, Location},
-    metadata::{Metadata, Properties, now_ms},
+    metadata::{Metadata, Properties},
     names,
 };
 use crate::{
-    manifest,
+    clock::now_ms,
+    manifest, ownership,
     store::{Store, Write},
     transient::Transient,
 };
 
 /// Most readers trust this file instead of listing the versions.
 const HINT: &str = "metadata/version-hint.text";
-/// The number of earlier metadata files that stay.
-pub(super) const KEPT_VERSIONS: u64 = 20;
+/// The number of earlier metadata files that the current one names.
+const KEPT_VERSIONS: u64 = 20;
+/// The entry of a snapshot's summary with the number of the metadata file that has added it.
+const VERSION: &str = "quipu.version";
 /// A snapshot stays for this time after it was current, so that running queries can end.
 const SNAPSHOT_LIFETIME_MS: i64 = 24 * 60 * 60 * 1000;
 /// Each commit writes all snapshots again, so a short `--interval` keeps them for less time.
@@ -49,7 +52,18 @@ impl Folder {
             store.read(manifest::PATH).await?.is_none(),
             "{store} has an export of Parquet files, which cannot become a table: use another --out"
         );
-        store.check_conditional_writes().await
+        store.check_conditional_writes().await?;
+        if is_table(store).await? {
+            return Ok(());
+        }
+        ownership::check_surroundings(store).await?;
+        // Another exporter may have started in the meantime.
+        if let Some(name) = ownership::occupant(store).await?
+            && !is_table(store).await?
+        {
+            bail!("{store} has the file {name:?} of another export or table: use another --out");
+        }
+        Ok(())
     }
 
     pub(super) async fn load(&self) -> Result<Option<Loaded>> {
@@ -123,52 +137,58 @@ impl Folder {
 
     /// A stalled exporter can create a version that was deleted. No reader uses it, and the next
     /// load shows that the change has not happened.
-    pub(super) async fn commit(&self, base: &Loaded, change: Change<'_>) -> Result<Write> {
+    pub(super) async fn commit(&self, base: &Loaded, changes: &[Change<'_>]) -> Result<Write> {
         let (mut table, version) = (base.metadata.clone(), base.version + 1);
         let file = format!("{}/{}", table.location, names::version(base.version));
         let earlier = json!({"metadata-file": file, "timestamp-ms": table.last_updated_ms});
         push_log(&mut table, "metadata-log", earlier, KEPT_VERSIONS as usize);
-        match change {
-            Change::Schema(Columns {
-                schema, last_id, ..
-            }) => {
-                table.last_updated_ms = table.last_updated_ms.max(now_ms());
-                (table.current_schema_id, table.last_column_id) = (schema.schema_id, *last_id);
-                table.schemas.push(schema.clone());
-            }
-            Change::Snapshot(snapshot, properties) => {
-                let (id, time) = (snapshot.snapshot_id, snapshot.timestamp_ms);
-                (table.current_snapshot_id, table.last_updated_ms) = (Some(id), time);
-                table.last_sequence_number = snapshot.sequence_number;
-                table.properties.extend(properties.clone());
-                table.snapshots.push(snapshot.clone());
-                let references = table.other.entry("refs").or_insert(Value::Null);
-                if let Some(references) = references.as_object_mut() {
-                    references.insert(
-                        "main".to_owned(),
-                        json!({"snapshot-id": id, "type": "branch"}),
+        for change in changes {
+            match *change {
+                Change::Schema(columns) => {
+                    table.last_updated_ms = table.last_updated_ms.max(now_ms());
+                    table.set_schema(columns);
+                }
+                Change::Snapshot(snapshot, properties) => {
+                    let (id, time) = (snapshot.snapshot_id, snapshot.timestamp_ms);
+                    (table.current_snapshot_id, table.last_updated_ms) = (Some(id), time);
+                    table.last_sequence_number = snapshot.sequence_number;
+                    table.properties.extend(properties.clone());
+                    let mut snapshot = snapshot.clone();
+                    snapshot
+                        .summary
+                        .insert(VERSION.to_owned(), version.to_string());
+                    table.snapshots.push(snapshot);
+                    let references = table.other.entry("refs").or_insert(Value::Null);
+                    if let Some(references) = references.as_object_mut() {
+                        references.insert(
+                            "main".to_owned(),
+                            json!({"snapshot-id": id, "type": "branch"}),
+                        );
+                    }
+                    let kept = expire(&mut table);
+                    push_log(
+                        &mut table,
+                        "snapshot-log",
+                        json!({"snapshot-id": id, "timestamp-ms": time}),
+                        kept,
                     );
                 }
-                let kept = expire(&mut table);
-                push_log(
-                    &mut table,
-                    "snapshot-log",
-                    json!({"snapshot-id": id, "timestamp-ms": time}),
-                    kept,
-                );
             }
         }
         let bytes = serde_json::to_vec(&table)?.into();
-        let written = self
-            .store
+        self.store
             .write(&names::version(version), bytes, None)
-            .await?;
-        if let (Write::Done, Some(old @ 1..)) = (written, version.checked_sub(KEPT_VERSIONS + 1)) {
-            // The sweep tries again, and reports a failure.
-            let _ = self.store.delete(&names::version(old)).await;
-        }
-        Ok(written)
+            .await
     }
+}
+
+/// Returns the first metadata file that readers can need. Each lasts as long as its snapshot.
+pub(super) fn first_needed_version(table: &Loaded) -> u64 {
+    let oldest = table.metadata.ancestors().pop();
+    let version = oldest.and_then(|it| it.summary.get(VERSION)?.parse::<u64>().ok());
+    version
+        .unwrap_or(0)
+        .min(table.version.saturating_sub(KEPT_VERSIONS))
 }
 
 /// Adds an entry to a list of the metadata, which keeps its last `kept` entries.

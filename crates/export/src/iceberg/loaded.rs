@@ -8,9 +8,12 @@ use super::{
     manifests::{Entry, ManifestFile, decode_list},
     metadata::{Metadata, Properties, Snapshot},
 };
-use crate::store::{Store, plain_url};
+use crate::{
+    store::{Store, plain_url},
+    stored::StoredFile,
+};
 
-/// One atomic change of a table.
+/// A part of one atomic change of a table.
 pub(super) enum Change<'a> {
     /// It requires the schema that was loaded.
     Schema(&'a Columns),
@@ -37,6 +40,15 @@ impl Loaded {
         manifests.retain(|it| it.live_files > 0);
         Ok(manifests)
     }
+
+    /// Returns the data files of the current snapshot.
+    pub(super) async fn entries(&self) -> Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        for manifest in self.manifests().await?.iter().filter(|it| it.has_data) {
+            entries.extend(self.location.entries(manifest).await?);
+        }
+        Ok(entries)
+    }
 }
 
 /// The directory of a table. Metadata names its files by their URLs.
@@ -57,20 +69,33 @@ impl Location {
         format!("{}/{path}", self.url.trim_end_matches('/'))
     }
 
-    pub(super) fn path_of(&self, url: &str) -> Result<String> {
+    /// Returns `None` for a file outside of the location.
+    pub(super) fn path_of(&self, url: &str) -> Option<String> {
         let (file, root) = (plain_url(url), plain_url(&self.url));
-        let path = file.strip_prefix(root.trim_end_matches('/'));
-        let path = path.and_then(|it| it.strip_prefix('/')).map(str::to_owned);
-        path.with_context(|| {
-            format!(
-                "the table has the file {url:?}, which is outside of its location {:?}",
-                self.url
-            )
+        let path = file.strip_prefix(root.trim_end_matches('/'))?;
+        path.strip_prefix('/').map(str::to_owned)
+    }
+
+    /// Other programs can put the files of a table anywhere.
+    pub(super) fn file(&self, url: &str) -> Result<StoredFile> {
+        if let Some(path) = self.path_of(url) {
+            return Ok(StoredFile {
+                store: self.store.clone(),
+                path,
+            });
+        }
+        let (directory, name) = url
+            .rsplit_once('/')
+            .with_context(|| format!("the table names the file {url:?}, which is no URL"))?;
+        Ok(StoredFile {
+            store: self.store.beside(directory)?,
+            path: name.to_owned(),
         })
     }
 
     pub(super) async fn read(&self, url: &str) -> Result<Bytes> {
-        let found = self.store.read(&self.path_of(url)?).await?;
+        let file = self.file(url)?;
+        let found = file.store.read(&file.path).await?;
         let missing = || format!("the table needs the file {url:?}, which is missing: restore it");
         Ok(found.with_context(missing)?.bytes)
     }

@@ -1,17 +1,24 @@
 //! Sends authenticated requests to a REST catalog.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use object_store::{aws::AwsAuthorizer, client::HttpRequestBody};
 use quipu_bucket::AwsIdentity;
 use quipu_options::{CatalogArgs, files};
 use reqwest::{Client, Request, Url, redirect::Policy};
 use secrecy::ExposeSecret;
 use serde_json::Value;
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 
 use crate::transient::Transient;
 
@@ -24,8 +31,17 @@ const AUTHENTICATION_TIMEOUT: u16 = 419;
 /// The lifetime of a token whose answer names none.
 const USUAL_TOKEN_SECONDS: u64 = 3600;
 
+const DELEGATION: HeaderName = HeaderName::from_static("x-iceberg-access-delegation");
+const MAX_RETRIES: u32 = 4;
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+
 pub(super) struct Session {
     http: Client,
+    /// Those of `--catalog-header`. An empty one is not sent.
+    headers: HeaderMap,
+    /// Whether requests ask for credentials for the files. Some catalogs refuse such requests.
+    asks_for_credentials: AtomicBool,
     login: Login,
 }
 
@@ -51,6 +67,7 @@ struct OAuth {
 pub(super) struct Answer {
     pub(super) status: StatusCode,
     pub(super) body: Vec<u8>,
+    retry_after: Option<Duration>,
 }
 
 impl Answer {
@@ -121,16 +138,53 @@ impl Session {
         } else {
             Login::None
         };
-        Ok(Self { http, login })
+        let headers = args.catalog_header.iter().map(|it| parse_header(it));
+        let headers: HeaderMap = headers.collect::<Result<_>>()?;
+        let asks_for_credentials = AtomicBool::new(!headers.contains_key(DELEGATION));
+        Ok(Self {
+            http,
+            headers,
+            asks_for_credentials,
+            login,
+        })
     }
 
-    /// Repeats a request only if the catalog has refused its token, so it happens at most once.
+    /// Repeats a change only if the catalog has refused it, so it happens at most once.
     pub(super) async fn send(&self, url: Url, body: Option<&Value>) -> Result<Answer> {
-        let answer = self.send_once(&url, body).await?;
+        let (answer, asks) = (
+            self.send_patiently(&url, body).await?,
+            &self.asks_for_credentials,
+        );
+        if answer.status != StatusCode::BAD_REQUEST || !asks.swap(false, Ordering::Relaxed) {
+            return Ok(answer);
+        }
+        // The request can have had another fault.
+        let plain = self.send_patiently(&url, body).await;
+        let has_helped = plain.as_ref().is_ok_and(|it| it.status != answer.status);
+        asks.store(!has_helped, Ordering::Relaxed);
+        plain
+    }
+
+    async fn send_patiently(&self, url: &Url, body: Option<&Value>) -> Result<Answer> {
+        for retry in 0..MAX_RETRIES {
+            let answer = self.send_logged_in(url, body).await?;
+            let is_busy = answer.status == StatusCode::TOO_MANY_REQUESTS
+                || (body.is_none() && answer.status.is_server_error());
+            if !is_busy {
+                return Ok(answer);
+            }
+            let pause = answer.retry_after.unwrap_or(FIRST_PAUSE * (1 << retry));
+            sleep(pause.min(MAX_PAUSE)).await;
+        }
+        self.send_logged_in(url, body).await
+    }
+
+    async fn send_logged_in(&self, url: &Url, body: Option<&Value>) -> Result<Answer> {
+        let answer = self.send_once(url, body).await?;
         match (&self.login, answer.status.as_u16()) {
             (Login::OAuth(oauth), 401 | AUTHENTICATION_TIMEOUT) => {
                 *oauth.token.lock().await = None;
-                self.send_once(&url, body).await
+                self.send_once(url, body).await
             }
             _ => Ok(answer),
         }
@@ -146,8 +200,13 @@ impl Session {
             })
             .uri(url.as_str())
             .header(header::CONTENT_TYPE, "application/json")
-            .header("x-iceberg-access-delegation", "vended-credentials")
             .body(HttpRequestBody::from(bytes.clone()))?;
+        let headers = request.headers_mut();
+        if self.asks_for_credentials.load(Ordering::Relaxed) {
+            headers.insert(DELEGATION, HeaderValue::from_static("vended-credentials"));
+        }
+        let given = self.headers.iter().filter(|it| !it.1.is_empty());
+        headers.extend(given.map(|(name, value)| (name.clone(), value.clone())));
         let token = match &self.login {
             Login::None => None,
             Login::Token(file) => Some(bearer(files::read_password(file)?.expose_secret())?),
@@ -220,6 +279,17 @@ impl OAuth {
     }
 }
 
+/// The error does not repeat the text, which can be a secret.
+fn parse_header(text: &str) -> Result<(HeaderName, HeaderValue)> {
+    let parts = text
+        .split_once(':')
+        .and_then(|(name, value)| Some((name.trim().parse().ok()?, value.trim().parse().ok()?)));
+    let (name, mut value): (_, HeaderValue) =
+        parts.context("--catalog-header must be NAME:VALUE")?;
+    value.set_sensitive(true);
+    Ok((name, value))
+}
+
 fn bearer(token: &str) -> Result<HeaderValue> {
     let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
     let mut value = value.context("the token for the catalog has an invalid character")?;
@@ -239,5 +309,11 @@ async fn execute(http: &Client, request: Request) -> Result<Answer> {
         );
     }
     let status = response.status();
-    Ok(Answer { status, body })
+    let seconds = response.headers().get(header::RETRY_AFTER);
+    let seconds = seconds.and_then(|it| it.to_str().ok()?.trim().parse().ok());
+    Ok(Answer {
+        status,
+        body,
+        retry_after: seconds.map(Duration::from_secs),
+    })
 }

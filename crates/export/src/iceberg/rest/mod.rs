@@ -21,6 +21,7 @@ use super::{
 };
 use crate::{
     manifest::Place,
+    ownership,
     store::{Store, Write, plain_url},
 };
 
@@ -35,7 +36,7 @@ pub(super) struct Rest {
     warehouse: Option<String>,
     namespace: Vec<String>,
     name: String,
-    /// The location of a new table.
+    /// The location that a new table prefers.
     out: Option<Store>,
     /// The settings that the catalog gives to its clients.
     config: OnceCell<Properties>,
@@ -78,7 +79,7 @@ fn decode(text: &str) -> String {
 }
 
 impl Rest {
-    pub(super) fn new(url: &str, args: &ExportArgs, out: Option<Store>) -> Result<Self> {
+    pub(super) fn new(url: &str, args: &ExportArgs) -> Result<Self> {
         let (catalog, topic) = (
             &args.catalog,
             args.topic.to_lowercase().replace(['.', '-'], "_"),
@@ -96,6 +97,11 @@ impl Rest {
             !namespace.is_empty() && full_name.split('.').all(|it| !it.is_empty()),
             "{full_name:?} is not the name of a table: use --table NAMESPACE.NAME"
         );
+        let out = args
+            .out
+            .as_ref()
+            .map(|it| Store::open(it, &full_name.replace('.', "/")))
+            .transpose()?;
         let url = parse_url(url, "--catalog")?;
         // Guides of catalogs give their address with and without the version.
         let has_version = url.path().trim_end_matches('/').ends_with("/v1");
@@ -135,18 +141,22 @@ impl Rest {
     /// path.
     async fn send(&self, depth: usize, body: Option<&Value>) -> Result<Answer> {
         let config = self.config().await?;
-        let prefix = config.get("prefix").map_or("", String::as_str).split('/');
-        let prefix: Vec<_> = prefix.filter(|it| !it.is_empty()).map(decode).collect();
+        // The prefix is a part of a path already, with its escapes.
+        let prefix = config.get("prefix").map_or("", |it| it.trim_matches('/'));
+        let mut url = self.url.clone();
+        url.set_path(&format!(
+            "{}/{}",
+            self.url.path().trim_end_matches('/'),
+            prefix.replace('|', "%7C")
+        ));
         let separator = config
             .get("namespace-separator")
             .map_or(SEPARATOR, String::as_str);
         let namespace = self.namespace.join(&decode(separator));
         let path = ["namespaces", &namespace, "tables", &self.name];
-        let segments = prefix
-            .iter()
-            .map(String::as_str)
-            .chain(path.into_iter().take(depth + 1));
-        self.session.send(join(&self.url, segments), body).await
+        self.session
+            .send(join(&url, path.into_iter().take(depth + 1)), body)
+            .await
     }
 
     fn failed(&self, verb: &str) -> String {
@@ -206,11 +216,26 @@ impl Rest {
         }))
     }
 
-    pub(super) async fn create(&self, columns: &Columns, properties: Properties) -> Result<Write> {
+    pub(super) async fn create(
+        &self,
+        columns: &Columns,
+        mut properties: Properties,
+    ) -> Result<Write> {
+        // A catalog can have another default.
+        properties.insert("format-version".to_owned(), "2".to_owned());
         let mut table =
             json!({"name": self.name, "schema": columns.schema, "properties": properties});
         if let Some(out) = &self.out {
-            table["location"] = out.location()?.into();
+            ownership::check_surroundings(out).await?;
+            // A renamed or dropped table keeps its files. Without the right to list them, only a
+            // new name is known to be free.
+            let is_free = ownership::occupant(out).await.is_ok_and(|it| it.is_none());
+            let suffix = if is_free {
+                String::new()
+            } else {
+                format!("-{}", uuid::Uuid::new_v4().simple())
+            };
+            table["location"] = (out.location()? + &suffix).into();
         }
         let creating = async {
             // A user can lack the right to create a namespace that exists.
@@ -228,38 +253,42 @@ impl Rest {
         creating.await.with_context(|| self.failed("create"))
     }
 
-    pub(super) async fn commit(&self, base: &Metadata, change: Change<'_>) -> Result<Write> {
+    pub(super) async fn commit(&self, base: &Metadata, changes: &[Change<'_>]) -> Result<Write> {
         let mut requirements = vec![json!({"type": "assert-table-uuid", "uuid": base.table_uuid})];
-        let updates = match change {
-            Change::Schema(Columns {
-                schema, last_id, ..
-            }) => {
-                requirements.extend([
+        let mut updates = Vec::new();
+        for change in changes {
+            match *change {
+                Change::Schema(Columns {
+                    schema, last_id, ..
+                }) => {
+                    requirements.extend([
                     json!({"type": "assert-current-schema-id", "current-schema-id": base.current_schema_id}),
                     json!({"type": "assert-last-assigned-field-id", "last-assigned-field-id": base.last_column_id}),
                 ]);
-                json!([
-                    {"action": "add-schema", "schema": schema, "last-column-id": last_id},
-                    {"action": "set-current-schema", "schema-id": -1},
-                ])
-            }
-            Change::Snapshot(snapshot, properties) => {
-                let (id, parent) = (snapshot.snapshot_id, snapshot.parent_snapshot_id);
-                requirements.push(
+                    updates.extend([
+                    json!({"action": "add-schema", "schema": schema, "last-column-id": last_id}),
+                    json!({"action": "set-current-schema", "schema-id": -1}),
+                ]);
+                }
+                Change::Snapshot(snapshot, properties) => {
+                    let (id, parent) = (snapshot.snapshot_id, snapshot.parent_snapshot_id);
+                    requirements.push(
                     json!({"type": "assert-ref-snapshot-id", "ref": "main", "snapshot-id": parent}),
                 );
-                // The owner of the table can have set the retention of the branch.
-                let main = base.other.get("refs").and_then(|it| it["main"].as_object());
-                let mut branch = Value::Object(main.cloned().unwrap_or_default());
-                (branch["action"], branch["ref-name"]) = ("set-snapshot-ref".into(), "main".into());
-                (branch["type"], branch["snapshot-id"]) = ("branch".into(), id.into());
-                json!([
-                    {"action": "add-snapshot", "snapshot": snapshot},
-                    branch,
-                    {"action": "set-properties", "updates": properties},
-                ])
+                    // The owner of the table can have set the retention of the branch.
+                    let main = base.other.get("refs").and_then(|it| it["main"].as_object());
+                    let mut branch = Value::Object(main.cloned().unwrap_or_default());
+                    (branch["action"], branch["ref-name"]) =
+                        ("set-snapshot-ref".into(), "main".into());
+                    (branch["type"], branch["snapshot-id"]) = ("branch".into(), id.into());
+                    updates.extend([
+                        json!({"action": "add-snapshot", "snapshot": snapshot}),
+                        branch,
+                        json!({"action": "set-properties", "updates": properties}),
+                    ]);
+                }
             }
-        };
+        }
         let identifier = json!({"namespace": self.namespace, "name": self.name});
         let request =
             json!({"identifier": identifier, "requirements": requirements, "updates": updates});

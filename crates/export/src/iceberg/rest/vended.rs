@@ -10,7 +10,7 @@ use object_store::{
 use tokio::{sync::Mutex, time::Instant};
 
 use super::{Rest, login::parse_url};
-use crate::iceberg::metadata::{Properties, now_ms};
+use crate::{clock::now_ms, iceberg::metadata::Properties};
 
 /// Credentials whose lifetime is unknown serve the requests of one commit.
 const MIN_REUSE: Duration = Duration::from_secs(1);
