@@ -17,22 +17,27 @@ use super::{
     columns::Columns,
     commit::{MAX_ATTEMPTS, NewSnapshot},
     data_file::DataFileWriter,
+    days::DayFiles,
     loaded::Location,
     manifests::{DataFile, Entry},
-    metadata::{Ends, ends_property, now_ms},
+    metadata::{Ends, ends_property},
+    rollback::last_row_property,
     sweep::MAX_UNCOMMITTED_MS,
 };
 use crate::{
+    clock::now_ms,
+    history::Lane,
     report::Report,
-    rows::{self, RowWriter, Rows, Stop},
+    rows::{RowId, RowWriter, Rows, Stop},
     source::Source,
     store::Write,
     task::{Pass, Task},
     transient::{Transient, is_transient},
 };
 
-/// A backlog is committed after this many bytes or this time, so a kill repeats little.
+/// A backlog is committed after this many bytes or files or this time, so a kill repeats little.
 const COMMIT_BYTES: usize = 1 << 30;
+const COMMIT_FILES: usize = 1000;
 const COMMIT_TIME: Duration = Duration::from_secs(300);
 /// Fewer records share one job, and so one file.
 const RECORDS_PER_JOB: u64 = 100_000;
@@ -58,12 +63,22 @@ struct Written {
     /// The time before the first file was stored.
     since_ms: i64,
     report: Report,
+    last_row: Option<RowId>,
     /// The offsets at which the files end.
     reached: Ends,
     /// The partitions that cannot continue.
     stops: Vec<(u32, Stop)>,
     /// The failure of a file. The other files can be committed.
     error: Option<anyhow::Error>,
+}
+
+/// The outcome of one job.
+struct Filled {
+    files: Vec<DataFile>,
+    report: Report,
+    last_row: Option<RowId>,
+    /// What remains of each partition in the files.
+    parts: Vec<(Backlog, Stop)>,
 }
 
 impl Work {
@@ -93,7 +108,9 @@ impl Work {
             ..Written::default()
         };
         loop {
-            let is_due = written.report.bytes >= COMMIT_BYTES || began.elapsed() >= COMMIT_TIME;
+            let is_due = written.report.bytes >= COMMIT_BYTES
+                || written.files.len() >= COMMIT_FILES
+                || began.elapsed() >= COMMIT_TIME;
             while running.len() < jobs
                 && !is_due
                 && written.error.is_none()
@@ -105,8 +122,14 @@ impl Work {
             match running.next().await.map(Result::flatten) {
                 None => return written,
                 Some(Err(error)) => written.error = Some(error),
-                Some(Ok((file, report, parts))) => {
-                    written.files.extend(file);
+                Some(Ok(Filled {
+                    files,
+                    report,
+                    last_row,
+                    parts,
+                })) => {
+                    written.files.extend(files);
+                    written.last_row = last_row.or(written.last_row);
                     written.report += report;
                     for ((partition, rest), stop) in parts {
                         written.reached.insert(partition, rest.start);
@@ -121,13 +144,12 @@ impl Work {
         }
     }
 
-    /// Fills one file from the queue. Returns what remains of each partition in it.
-    async fn write_file(&self) -> Result<(Option<DataFile>, Report, Vec<(Backlog, Stop)>)> {
-        let mut writer = DataFileWriter::new(
-            &self.columns.fields,
+    /// Fills one file from the queue, or one for each day.
+    async fn write_file(&self) -> Result<Filled> {
+        let mut writer = DayFiles::new(
+            DataFileWriter::new(&self.columns.fields, &self.location)?,
             &self.location,
-            self.columns.schema.schema_id,
-        )?;
+        );
         let (mut rows, mut parts) = (Rows::new(&self.task, &self.source), Vec::new());
         while (parts.is_empty() || writer.size() < self.task.args.file_size)
             && let Some((partition, mut range)) = self.next()
@@ -135,11 +157,15 @@ impl Work {
             let stop = rows.copy(partition, &mut range, &mut writer).await?;
             parts.push(((partition, range), stop));
         }
-        let file = writer.store().await?;
-        let mut report = rows.report;
-        report.files = usize::from(file.is_some());
-        report.bytes = file.as_ref().map_or(0, |it| it.bytes as usize);
-        Ok((file, report, parts))
+        let (files, mut report) = (writer.store().await?, rows.report);
+        report.files = files.len();
+        report.bytes = files.iter().map(|it| it.bytes as usize).sum();
+        Ok(Filled {
+            files,
+            report,
+            last_row: rows.last_row,
+            parts,
+        })
     }
 }
 
@@ -158,8 +184,20 @@ impl Table {
             }
         }
         self.reload().await?;
+        task.check_manifest(self.manifest()?.as_ref())?;
+        if task.lane == Lane::MAIN {
+            self.check_files(task).await?;
+        }
+        let stored = self.ends(task)?;
+        for &(partition, _) in wanted.iter().filter(|it| stored[&it.0] > it.1) {
+            let checked = task
+                .check_not_ahead(source, partition, stored[&partition])
+                .await;
+            pass.errors
+                .extend(checked.err().map(|it| task.failure(partition, it)));
+        }
         loop {
-            let columns = self.fit(&rows::columns(&task.schema)).await?;
+            let columns = self.fit(task).await?;
             let before = self.ends(task)?;
             pass.ends.clone_from(&before);
             let backlogs = wanted
@@ -184,14 +222,14 @@ impl Table {
             if !written.reached.is_empty() && self.append(task, &before, &written).await? {
                 pass.report += written.report;
                 pass.ends.extend(&written.reached);
-                self.tidy(task).await;
+                self.tidy(task, &work.columns).await;
             }
             // Partitions take turns.
             wanted.sort_by_key(|it| written.reached.contains_key(&it.0));
             for (partition, stop) in written.stops {
                 wanted.retain(|it| it.0 != partition);
                 match stop {
-                    Stop::NeedsColumns(schema) => pass.needed.push(schema),
+                    Stop::Needs(amendment) => pass.needed.push(amendment),
                     Stop::Failed(error) => pass.errors.push(task.failure(partition, error)),
                     Stop::Done => {}
                 }
@@ -203,10 +241,10 @@ impl Table {
 
     /// Returns the first offset that the loaded table lacks, for each partition of the task.
     fn ends(&self, task: &Task) -> Result<Ends> {
-        let stored = self.loaded()?.metadata.ends()?;
+        let stored = self.loaded()?.metadata.ends(task.lane)?;
         let partitions = task.partitions.iter();
         Ok(partitions
-            .map(|(it, start)| (*it, stored.get(it).copied().unwrap_or(start.offset)))
+            .map(|(it, start)| (*it, stored.get(it).copied().unwrap_or(*start)))
             .collect())
     }
 
@@ -215,6 +253,7 @@ impl Table {
     async fn append(&mut self, task: &Task, before: &Ends, written: &Written) -> Result<bool> {
         self.reload().await?;
         for attempt in 1..=MAX_ATTEMPTS {
+            task.check_manifest(self.manifest()?.as_ref())?;
             let current = self.ends(task)?;
             if written
                 .reached
@@ -230,7 +269,7 @@ impl Table {
                 ));
             }
             let base = self.loaded()?;
-            let mut ends = base.metadata.ends()?;
+            let mut ends = base.metadata.ends(task.lane)?;
             for (partition, end) in &written.reached {
                 assert!(
                     current.get(partition) < Some(end),
@@ -240,7 +279,9 @@ impl Table {
             }
             let entries = written.files.iter().cloned().map(Entry::added).collect();
             let snapshot = NewSnapshot::append(entries, base.manifests().await?);
-            match self.commit(snapshot, ends_property(&ends)?).await {
+            let mut properties = ends_property(task.lane, &ends)?;
+            properties.extend(written.last_row.map(|it| last_row_property(Some(it))));
+            match self.commit(snapshot, properties).await {
                 Ok(Write::Done) => return Ok(true),
                 Ok(Write::Conflict) => {}
                 Err(error) if attempt == MAX_ATTEMPTS || !is_transient(&error) => {

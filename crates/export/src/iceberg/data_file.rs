@@ -1,25 +1,17 @@
 //! Builds a Parquet file of a table, with the bounds by which readers skip it.
 
-use anyhow::{Context, Result};
-use arrow_array::{
-    Array, RecordBatch,
-    cast::AsArray,
-    types::{Int32Type, Int64Type, TimestampMicrosecondType},
-};
-use arrow_schema::{DataType, Fields};
-use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
+use anyhow::Result;
+use arrow_array::RecordBatch;
+use arrow_schema::Fields;
+use parquet::file::properties::WriterProperties;
 
-use super::{
-    columns::{PARTITION, conform},
-    loaded::Location,
-    manifests::{ColumnBounds, DataFile},
-    names,
-};
+use super::{columns::conform, loaded::Location, manifests::DataFile, names, statistics};
 use crate::{file::FileWriter, rows::RowWriter, store::upload::Upload};
 
-const BOUNDED_COLUMNS: [&str; 3] = [PARTITION, "_offset", "_timestamp"];
 /// A job holds one row group in memory, and stores it before it begins the next one.
 const ROW_GROUP_BYTES: usize = 16 << 20;
+/// Each query reads the bounds of all files. Iceberg's libraries cut texts to this length too.
+const BOUND_BYTES: usize = 16;
 
 pub(super) struct DataFileWriter {
     writer: FileWriter,
@@ -27,36 +19,20 @@ pub(super) struct DataFileWriter {
     url: String,
     stored_bytes: usize,
     rows: i64,
-    /// Each with the position of its column.
-    bounds: Vec<(usize, ColumnBounds)>,
 }
 
 impl DataFileWriter {
-    pub(super) fn new(fields: &Fields, location: &Location, schema_id: i32) -> Result<Self> {
-        let path = names::data_file(schema_id);
-        let bounds = BOUNDED_COLUMNS.iter().map(|name| {
-            let (at, field) = fields.find(name)?;
-            let bounds = ColumnBounds {
-                id: field
-                    .metadata()
-                    .get(PARQUET_FIELD_ID_META_KEY)?
-                    .parse()
-                    .ok()?,
-                bytes: field.data_type().primitive_width()?,
-                nulls: 0,
-                range: None,
-            };
-            Some((at, bounds))
-        });
+    pub(super) fn new(fields: &Fields, location: &Location) -> Result<Self> {
+        let path = names::data_file(names::layout(fields));
+        let properties = WriterProperties::builder()
+            .set_max_row_group_bytes(Some(ROW_GROUP_BYTES))
+            .set_statistics_truncate_length(Some(BOUND_BYTES));
         Ok(Self {
-            writer: FileWriter::with_row_groups(fields.clone(), ROW_GROUP_BYTES)?,
+            writer: FileWriter::with(fields.clone(), properties)?,
             url: location.url_of(&path),
             upload: Upload::new(location.store.clone(), path),
             stored_bytes: 0,
             rows: 0,
-            bounds: bounds
-                .collect::<Option<_>>()
-                .context("a file lacks the columns of an export")?,
         })
     }
 
@@ -69,49 +45,29 @@ impl DataFileWriter {
         if self.rows == 0 {
             return Ok(None);
         }
-        let bytes = self.writer.close()?;
-        let length = (self.stored_bytes + bytes.len()) as i64;
-        self.upload.write(bytes).await?;
+        let columns = statistics::of_file(&self.writer.close()?);
+        self.pass_on().await?;
         self.upload.finish().await?;
-        let bounds: Vec<_> = self.bounds.into_iter().map(|it| it.1).collect();
-        Ok(Some(DataFile::new(self.url, self.rows, length, &bounds)))
+        Ok(Some(DataFile::new(
+            self.url,
+            self.rows,
+            self.stored_bytes as i64,
+            &columns,
+        )))
+    }
+
+    async fn pass_on(&mut self) -> Result<()> {
+        let written = self.writer.take_written();
+        self.stored_bytes += written.len();
+        self.upload.write(written).await
     }
 }
 
 impl RowWriter for DataFileWriter {
     async fn write(&mut self, batch: &RecordBatch) -> Result<()> {
-        let batch = conform(batch, &self.writer.columns)?;
         self.rows += batch.num_rows() as i64;
-        for (at, bounds) in &mut self.bounds {
-            let column = batch.column(*at);
-            bounds.nulls += column.null_count() as i64;
-            let widen = |number: i64| {
-                let (low, high) = bounds.range.unwrap_or((number, number));
-                bounds.range = Some((low.min(number), high.max(number)));
-            };
-            match column.data_type() {
-                DataType::Int32 => column
-                    .as_primitive::<Int32Type>()
-                    .iter()
-                    .flatten()
-                    .map(i64::from)
-                    .for_each(widen),
-                DataType::Int64 => column
-                    .as_primitive::<Int64Type>()
-                    .iter()
-                    .flatten()
-                    .for_each(widen),
-                _ => column
-                    .as_primitive::<TimestampMicrosecondType>()
-                    .iter()
-                    .flatten()
-                    .for_each(widen),
-            }
-        }
-        self.writer.add(&batch)?;
-        let written = self.writer.take_written();
-        self.stored_bytes += written.len();
-        self.upload.write(written).await
+        self.writer.add(&conform(batch, &self.writer.columns)?)?;
+        self.pass_on().await
     }
 
     fn size(&self) -> usize {

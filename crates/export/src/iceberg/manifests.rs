@@ -1,24 +1,19 @@
 //! Manifests and their lists, with the Avro schemas of Iceberg's Java library. Some warehouses read
 //! no others.
 
+use std::ops::RangeInclusive;
+
 use anyhow::{Context, Result};
 use apache_avro::{Codec, DeflateSettings, Reader, Schema, Writer, types::Value};
 use bytes::Bytes;
 use serde_json::{Value as Json, json};
 
-use super::metadata::{Metadata, Snapshot};
+use super::{
+    metadata::{Metadata, Snapshot},
+    statistics::ColumnStatistics,
+};
 
 const CONTENT_DATA: i64 = 0;
-
-/// The nulls and the range of a column of integers.
-#[derive(Debug)]
-pub(super) struct ColumnBounds {
-    pub(super) id: i32,
-    /// The size of a value.
-    pub(super) bytes: usize,
-    pub(super) nulls: i64,
-    pub(super) range: Option<(i64, i64)>,
-}
 
 #[derive(Clone, Debug)]
 pub(super) struct DataFile {
@@ -29,14 +24,12 @@ pub(super) struct DataFile {
 }
 
 impl DataFile {
-    pub(super) fn new(url: String, rows: i64, bytes: i64, columns: &[ColumnBounds]) -> Self {
-        let by_column = |value: &dyn Fn(&ColumnBounds) -> Option<Value>| {
-            let pair =
-                |it: &ColumnBounds| Some(record([("key", it.id.into()), ("value", value(it)?)]));
+    pub(super) fn new(url: String, rows: i64, bytes: i64, columns: &[ColumnStatistics]) -> Self {
+        let by_column = |value: &dyn Fn(&ColumnStatistics) -> Option<Value>| {
+            let pair = |it: &ColumnStatistics| {
+                Some(record([("key", it.id.into()), ("value", value(it)?)]))
+            };
             Value::Array(columns.iter().filter_map(pair).collect())
-        };
-        let bound = |column: &ColumnBounds, number: i64| {
-            Value::Bytes(number.to_le_bytes()[..column.bytes].into())
         };
         let record = record([
             ("content", Value::Int(0)),
@@ -45,15 +38,23 @@ impl DataFile {
             ("partition", record([])),
             ("record_count", rows.into()),
             ("file_size_in_bytes", bytes.into()),
-            ("value_counts", by_column(&|_| Some(rows.into()))),
-            ("null_value_counts", by_column(&|it| Some(it.nulls.into()))),
+            ("column_sizes", by_column(&|it| Some(it.bytes.into()))),
+            ("value_counts", by_column(&|it| Some(it.values.into()))),
+            (
+                "null_value_counts",
+                by_column(&|it| it.nulls.map(Value::Long)),
+            ),
+            (
+                "nan_value_counts",
+                by_column(&|it| it.nans.map(Value::Long)),
+            ),
             (
                 "lower_bounds",
-                by_column(&|it| Some(bound(it, it.range?.0))),
+                by_column(&|it| it.lower.clone().map(Value::Bytes)),
             ),
             (
                 "upper_bounds",
-                by_column(&|it| Some(bound(it, it.range?.1))),
+                by_column(&|it| it.upper.clone().map(Value::Bytes)),
             ),
         ]);
         Self {
@@ -62,6 +63,28 @@ impl DataFile {
             bytes,
             record,
         }
+    }
+
+    /// Returns the range of a column of integers or times, if the manifest has it.
+    pub(super) fn bounds(&self, column: Option<i32>) -> Option<RangeInclusive<i64>> {
+        let bound = |name| {
+            let Ok(Value::Array(pairs)) = field(&self.record, name) else {
+                return None;
+            };
+            let pair = pairs
+                .iter()
+                .find(|it| long(it, "key").ok() == column.map(i64::from))?;
+            let Ok(Value::Bytes(bytes)) = field(pair, "value") else {
+                return None;
+            };
+            let narrow = || Some(i32::from_le_bytes(bytes[..].try_into().ok()?).into());
+            bytes[..]
+                .try_into()
+                .ok()
+                .map(i64::from_le_bytes)
+                .or_else(narrow)
+        };
+        Some(bound("lower_bounds")?..=bound("upper_bounds")?)
     }
 }
 

@@ -7,15 +7,17 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 
 use super::{
     Table,
+    columns::Columns,
     commit::NewSnapshot,
     data_file::DataFileWriter,
+    days::DAY_MS,
     loaded::Location,
     manifests::{DataFile, Entry, ManifestFile, Status},
-    metadata::{Properties, now_ms},
+    metadata::Properties,
     names,
     sweep::MAX_UNCOMMITTED_MS,
 };
-use crate::{file::REOPEN_BATCH_ROWS, rows::RowWriter, store::Write, task::Task};
+use crate::{clock::now_ms, file::REOPEN_BATCH_ROWS, rows::RowWriter, store::Write, task::Task};
 
 /// This many new files cause a merge.
 const MERGE_AFTER_FILES: i64 = 16;
@@ -28,8 +30,8 @@ const SMALL_DIVISOR: usize = 4;
 
 impl Table {
     /// Follows a commit. A table with small files is still right, so a failure stops nothing.
-    pub(super) async fn tidy(&mut self, task: &Arc<Task>) {
-        if let Err(error) = self.merge(task).await {
+    pub(super) async fn tidy(&mut self, task: &Arc<Task>, columns: &Columns) {
+        if let Err(error) = self.merge(task, columns).await {
             eprintln!(
                 "warning: cannot merge the files of {}: {error:#}",
                 task.place
@@ -43,7 +45,7 @@ impl Table {
         }
     }
 
-    async fn merge(&mut self, task: &Arc<Task>) -> Result<()> {
+    async fn merge(&mut self, task: &Arc<Task>, columns: &Columns) -> Result<()> {
         let (base, began_ms) = (self.loaded()?, now_ms());
         let is_open = |it: &ManifestFile| {
             it.has_data && names::is_own(&it.url) && it.live_files < MAX_MANIFEST_FILES
@@ -57,15 +59,15 @@ impl Table {
             entries.extend(base.location.entries(manifest).await?);
         }
         // A delete file names rows by their files, and a merge would bring them back.
-        if kept.iter().all(|it| it.has_data) {
+        if kept.iter().all(|it| it.has_data) && task.args.merge_below > 0 {
             let full = task.args.file_size as i64;
-            for (schema_id, group) in choose(&entries, base.metadata.current_schema_id, full) {
+            for group in choose(&entries, columns, full) {
                 let files: Vec<_> = group.iter().map(|at| entries[*at].file.clone()).collect();
                 let location = base.location.clone();
                 let merged = task
                     .jobs
-                    .run(async move || merge_files(&location, schema_id, &files).await);
-                entries.push(Entry::added(merged.await??));
+                    .run(async move || merge_files(&location, &files).await);
+                entries.extend(merged.await??.into_iter().map(Entry::added));
                 group
                     .into_iter()
                     .for_each(|at| entries[at].status = Status::Deleted);
@@ -75,42 +77,56 @@ impl Table {
             now_ms() - began_ms <= MAX_UNCOMMITTED_MS,
             "it has taken too long"
         );
-        let operation = "replace";
         // After a conflict, the next commit causes another merge.
         let _: Write = self
-            .commit(
-                NewSnapshot {
-                    operation,
-                    entries,
-                    kept,
-                },
-                Properties::new(),
-            )
+            .commit(NewSnapshot::replace(entries, kept), Properties::new())
             .await?;
         Ok(())
     }
 }
 
-/// Returns the positions of the files that become one, with the id of their schema.
+/// What the files of one merge have in common.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Kind {
+    layout: u32,
+    /// `None` for files with the rows of more than two days.
+    last_day: Option<i64>,
+}
+
+impl Kind {
+    fn of(file: &DataFile, columns: &Columns) -> Option<Self> {
+        let day = |micros: &i64| micros.div_euclid(DAY_MS * 1000);
+        let times = file.bounds(columns.schema.id_of("_timestamp"));
+        let times = times.filter(|it| day(it.end()) - day(it.start()) <= 1);
+        Some(Self {
+            layout: names::layout_of(&file.url)?,
+            last_day: times.map(|it| day(it.end())),
+        })
+    }
+}
+
+/// Returns the positions of the files that become one.
 ///
 /// A large file joins only once the smaller ones together have its size, so a row is written again
 /// only a few times.
-fn choose(entries: &[Entry], current_schema: i32, full: i64) -> Vec<(i32, Vec<usize>)> {
+fn choose(entries: &[Entry], columns: &Columns, full: i64) -> Vec<Vec<usize>> {
     let bytes = |at: usize| entries[at].file.bytes;
-    let mut small = BTreeMap::<i32, Vec<usize>>::new();
+    let mut small = BTreeMap::<Kind, Vec<usize>>::new();
     for at in (0..entries.len()).filter(|at| bytes(*at) < full / SMALL_DIVISOR as i64) {
-        if let Some(schema_id) = names::schema_of(&entries[at].file.url) {
-            small.entry(schema_id).or_default().push(at);
+        if let Some(kind) = Kind::of(&entries[at].file, columns) {
+            small.entry(kind).or_default().push(at);
         }
     }
     let mut groups = Vec::new();
-    for (schema_id, mut files) in small {
+    let (layout, today) = (names::layout(&columns.fields), now_ms() / DAY_MS);
+    for (kind, mut files) in small {
         files.sort_by_key(|at| bytes(*at));
-        // No further files with older columns arrive.
-        let (needed, taken) = match schema_id == current_schema {
-            true => (MIN_MERGED_FILES, MIN_MERGED_FILES / 2),
-            false => (2, usize::MAX),
-        };
+        // Few further files with older columns or of earlier days arrive.
+        let (needed, taken) =
+            match kind.layout == layout && kind.last_day.is_none_or(|it| it >= today) {
+                true => (MIN_MERGED_FILES, MIN_MERGED_FILES / 2),
+                false => (2, usize::MAX),
+            };
         while files.len() >= needed {
             let (mut count, mut total) = (0, 0);
             while let Some(next) = files.get(count).map(|at| bytes(*at))
@@ -119,35 +135,39 @@ fn choose(entries: &[Entry], current_schema: i32, full: i64) -> Vec<(i32, Vec<us
             {
                 (count, total) = (count + 1, total + next);
             }
-            groups.push((schema_id, files.drain(..count).collect()));
+            groups.push(files.drain(..count).collect());
         }
     }
     groups
 }
 
-async fn merge_files(location: &Location, schema_id: i32, files: &[DataFile]) -> Result<DataFile> {
-    let mut writer: Option<DataFileWriter> = None;
+/// Returns one file for each set of columns. The names of an earlier release do not show them.
+async fn merge_files(location: &Location, files: &[DataFile]) -> Result<Vec<DataFile>> {
+    let mut writers: Vec<DataFileWriter> = Vec::new();
     for file in files {
         let invalid = || format!("{:?} is not a file of the export", file.url);
         let reader = ParquetRecordBatchReaderBuilder::try_new(location.read(&file.url).await?);
         let reader = reader.with_context(invalid)?;
         let columns = reader.schema().fields();
-        let writer = match &mut writer {
-            Some(writer) => writer,
-            none => none.insert(DataFileWriter::new(columns, location, schema_id)?),
-        };
-        ensure!(
-            writer.columns() == columns,
-            "{:?} has other columns than its name says",
-            file.url
-        );
+        let at = writers
+            .iter()
+            .position(|it| it.columns() == columns)
+            .unwrap_or(writers.len());
+        if at == writers.len() {
+            writers.push(DataFileWriter::new(columns, location)?);
+        }
         for batch in reader.with_batch_size(REOPEN_BATCH_ROWS).build()? {
-            writer.write(&batch.with_context(invalid)?).await?;
+            writers[at].write(&batch.with_context(invalid)?).await?;
         }
     }
-    let merged = writer.context("a merge has no files")?.store().await?;
-    let rows: i64 = files.iter().map(|it| it.rows).sum();
-    merged
-        .filter(|it| it.rows == rows)
-        .context("the files do not have the rows that their manifests count")
+    let mut merged = Vec::new();
+    for writer in writers {
+        merged.extend(writer.store().await?);
+    }
+    let rows = |files: &[DataFile]| files.iter().map(|it| it.rows).sum::<i64>();
+    ensure!(
+        rows(&merged) == rows(files),
+        "the files do not have the rows that their manifests count"
+    );
+    Ok(merged)
 }

@@ -1,5 +1,8 @@
 //! The names of a table's files. They have Iceberg's usual forms, which some stores require.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use arrow_schema::Fields;
 use uuid::Uuid;
 
 /// The start of each UUID in a name. Only files with it are merged or deleted.
@@ -17,13 +20,19 @@ pub(super) fn is_own(path: &str) -> bool {
     file_name(path).contains(MARK)
 }
 
-/// Files with the same number have the same columns.
-pub(super) fn data_file(schema_id: i32) -> String {
-    format!("data/{schema_id:05}-0-{}-00001.parquet", unique())
+/// Returns a number for the columns of a file. Files with the same one can likely be merged.
+pub(super) fn layout(fields: &Fields) -> u32 {
+    let mut hasher = DefaultHasher::new();
+    fields.hash(&mut hasher);
+    hasher.finish() as u32
+}
+
+pub(super) fn data_file(layout: u32) -> String {
+    format!("data/{layout:05}-0-{}-00001.parquet", unique())
 }
 
 /// Returns the number in the name of an own data file.
-pub(super) fn schema_of(path: &str) -> Option<i32> {
+pub(super) fn layout_of(path: &str) -> Option<u32> {
     let (number, _) = file_name(path).split_once('-').filter(|_| is_own(path))?;
     number.parse().ok()
 }
