@@ -1,18 +1,19 @@
 //! Commits snapshots and schemas.
 
+use std::borrow::Cow;
+
 use anyhow::{Context, Result, bail};
-use arrow_schema::Fields;
 use uuid::Uuid;
 
 use super::{
     Table,
     columns::Columns,
-    loaded::{Change, Loaded},
+    loaded::{Change, Location},
     manifests::{Entry, ManifestFile, Status, encode_list, encode_manifest},
-    metadata::{Properties, Snapshot, ends_property, now_ms},
+    metadata::{Metadata, Properties, Snapshot, all_ends, ends_property},
     names,
 };
-use crate::{store::Write, transient::Transient};
+use crate::{clock::now_ms, history::Lane, rows, store::Write, task::Task, transient::Transient};
 
 pub(super) const MAX_ATTEMPTS: u32 = 10;
 
@@ -23,25 +24,30 @@ pub(super) struct NewSnapshot {
     pub(super) entries: Vec<Entry>,
     /// The manifests that it takes from its parent.
     pub(super) kept: Vec<ManifestFile>,
+    /// The schema that becomes current with it.
+    pub(super) columns: Option<Columns>,
 }
 
 impl NewSnapshot {
     pub(super) fn append(entries: Vec<Entry>, kept: Vec<ManifestFile>) -> Self {
-        let operation = "append";
         Self {
-            operation,
+            operation: "append",
             entries,
             kept,
+            columns: None,
+        }
+    }
+
+    /// Returns a snapshot with the same rows in other files.
+    pub(super) fn replace(entries: Vec<Entry>, kept: Vec<ManifestFile>) -> Self {
+        Self {
+            operation: "replace",
+            ..Self::append(entries, kept)
         }
     }
 
     /// Writes the manifest and the manifest list.
-    async fn store(
-        self,
-        Loaded {
-            metadata, location, ..
-        }: &Loaded,
-    ) -> Result<Snapshot> {
+    async fn store(self, metadata: &Metadata, location: &Location) -> Result<Snapshot> {
         let (parent, (high, low)) = (metadata.current(), Uuid::new_v4().as_u64_pair());
         let mut snapshot = Snapshot {
             snapshot_id: ((high ^ low) >> 1).cast_signed(),
@@ -57,10 +63,14 @@ impl NewSnapshot {
         if !self.entries.is_empty() {
             let bytes = encode_manifest(&self.entries, metadata, snapshot.snapshot_id)?;
             let (length, url) = (bytes.len(), location.put(&names::manifest(), bytes).await?);
-            manifests.insert(
-                0,
-                ManifestFile::new(url, length, &self.entries, metadata.spec_id()?, &snapshot)?,
-            );
+            // A reader that keeps this order returns the older rows first.
+            manifests.push(ManifestFile::new(
+                url,
+                length,
+                &self.entries,
+                metadata.spec_id()?,
+                &snapshot,
+            )?);
         }
         let path = names::manifest_list(snapshot.snapshot_id);
         snapshot.manifest_list = location
@@ -122,27 +132,36 @@ impl Table {
     /// late request can still add it, unless another snapshot comes first.
     pub(super) async fn commit(
         &mut self,
-        content: NewSnapshot,
+        mut content: NewSnapshot,
         changed: Properties,
     ) -> Result<Write> {
         let base = self.loaded()?;
-        let snapshot = content.store(base).await?;
-        let mut properties = ends_property(&base.metadata.ends()?)?;
+        let (columns, mut metadata) = (content.columns.take(), Cow::Borrowed(&base.metadata));
+        if let Some(columns) = &columns {
+            metadata.to_mut().set_schema(columns);
+        }
+        let mut snapshot = content.store(&metadata, &base.location).await?;
+        let mut properties = ends_property(Lane::MAIN, &base.metadata.ends(Lane::MAIN)?)?;
+        properties.extend(all_ends(&base.metadata.properties));
         properties.extend(changed.into_iter().chain([snapshot.property()]));
-        let answer = self
-            .catalog
-            .commit(base, Change::Snapshot(&snapshot, &properties))
-            .await;
+        snapshot.summary.extend(all_ends(&properties));
+        let schema = columns.iter().map(Change::Schema);
+        let changes: Vec<_> = schema
+            .chain([Change::Snapshot(&snapshot, &properties)])
+            .collect();
+        let answer = self.catalog.commit(base, &changes).await;
         let reloaded = self.reload().await;
         match self.loaded()?.metadata.snapshot(snapshot.snapshot_id) {
-            Some(_) => Ok(Write::Done),
+            Some(_) => reloaded.map(|()| Write::Done),
             None => answer.and(reloaded).map(|()| Write::Conflict),
         }
     }
 
     /// Adds the columns of the rows that the loaded table lacks. Returns them with their ids.
-    pub(super) async fn fit(&mut self, rows: &Fields) -> Result<Columns> {
+    pub(super) async fn fit(&mut self, task: &Task) -> Result<Columns> {
+        let rows = &rows::columns(&task.schema);
         for _ in 0..MAX_ATTEMPTS {
+            task.check_manifest(self.manifest()?.as_ref())?;
             let base = self.loaded()?;
             let (metadata, schema) = (&base.metadata, base.metadata.schema()?);
             let columns = Columns::fit(schema, metadata.last_column_id, rows);
@@ -150,9 +169,11 @@ impl Table {
             if columns.schema == *schema {
                 return Ok(columns);
             }
-            let ids = metadata.schemas.iter().map(|it| it.schema_id);
-            columns.schema.schema_id = ids.max().unwrap_or_default() + 1;
-            let _: Write = self.catalog.commit(base, Change::Schema(&columns)).await?;
+            columns.schema.schema_id = metadata.next_schema_id();
+            let _: Write = self
+                .catalog
+                .commit(base, &[Change::Schema(&columns)])
+                .await?;
             self.reload().await?;
         }
         bail!(Transient(format!(

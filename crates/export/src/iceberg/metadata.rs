@@ -1,27 +1,25 @@
 //! The metadata of a table, and the properties in which an export keeps its state.
 
-use std::{
-    collections::{BTreeMap, HashMap},
-    time::{SystemTime, UNIX_EPOCH},
-};
+use std::collections::{BTreeMap, HashMap};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quipu_client::Offset;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::columns::Schema;
-use crate::manifest::Place;
+use super::columns::{Columns, Schema};
+use crate::{history::Lane, manifest::Place};
 
 /// The manifest of the export. Properties outlive the snapshots that other programs expire.
 pub(super) const EXPORT: &str = "quipu.export";
-/// The first offset of each partition that the table lacks.
-const END_OFFSETS: &str = "quipu.end-offsets";
+/// The first offset of each partition that the table lacks. The summary of each own snapshot has it
+/// too. That of a backfill has its number at the end.
+pub(super) const END_OFFSETS: &str = "quipu.end-offsets";
 /// The id and the sequence number of the last snapshot that an exporter has added.
-const SNAPSHOT: &str = "quipu.snapshot";
+pub(super) const SNAPSHOT: &str = "quipu.snapshot";
 
 pub(super) type Properties = BTreeMap<String, String>;
-pub(super) type Ends = BTreeMap<u32, Offset>;
+pub(crate) type Ends = BTreeMap<u32, Offset>;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -68,28 +66,33 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Returns the property that lets [`Metadata::check`] notice a rollback.
+    /// Returns the property that shows a rollback.
     pub(super) fn property(&self) -> (String, String) {
         let value = format!("{}/{}", self.snapshot_id, self.sequence_number);
         (SNAPSHOT.to_owned(), value)
     }
 }
 
-#[allow(
-    clippy::disallowed_methods,
-    reason = "other programs and stores share these times"
-)]
-pub(super) fn now_ms() -> i64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |it| it.as_millis() as i64)
+fn ends_name(lane: Lane) -> String {
+    match lane {
+        Lane::MAIN => END_OFFSETS.to_owned(),
+        Lane(number) => format!("{END_OFFSETS}.{number}"),
+    }
 }
 
-pub(super) fn ends_property(ends: &Ends) -> Result<Properties> {
+/// Returns the ends of all lanes among properties or in a summary.
+pub(super) fn all_ends(properties: &Properties) -> Properties {
+    let ends = properties.iter().filter(|it| it.0.starts_with(END_OFFSETS));
+    ends.map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
+}
+
+pub(super) fn ends_property(lane: Lane, ends: &Ends) -> Result<Properties> {
     let ends: BTreeMap<_, _> = ends
         .iter()
         .map(|(number, end)| (number, end.get()))
         .collect();
-    Ok([(END_OFFSETS.to_owned(), serde_json::to_string(&ends)?)].into())
+    Ok([(ends_name(lane), serde_json::to_string(&ends)?)].into())
 }
 
 impl Metadata {
@@ -120,10 +123,10 @@ impl Metadata {
     }
 
     /// A partition that is missing is still at its start.
-    pub(super) fn ends(&self) -> Result<Ends> {
+    pub(super) fn ends(&self, lane: Lane) -> Result<Ends> {
         let text = self
             .properties
-            .get(END_OFFSETS)
+            .get(&ends_name(lane))
             .map_or("{}", String::as_str);
         let ends: BTreeMap<u32, u64> = serde_json::from_str(text).with_context(|| {
             format!("the table's property {END_OFFSETS} is corrupt: restore it")
@@ -144,35 +147,34 @@ impl Metadata {
         );
         self.spec_id()
             .with_context(|| format!("cannot use {place}"))?;
-        let Some(recorded) = self.properties.get(SNAPSHOT) else {
-            return Ok(());
-        };
-        let parts = recorded.split_once('/');
-        let parts = parts.and_then(|(id, number)| Some((id.parse().ok()?, number.parse().ok()?)));
-        let Some((id, number)) = parts.filter(|_| self.properties.contains_key(END_OFFSETS)) else {
-            bail!(
-                "the properties of {place} that begin with quipu. were changed: restore them, or use another {option}"
-            );
-        };
-        ensure!(
-            !self.was_rolled_back(id, number),
-            "{place} was rolled back, so it lacks records that count as exported: make snapshot {id} current again, or use another {option}"
-        );
         Ok(())
     }
 
-    /// Properties do not roll back with the snapshots. Expired ancestors say nothing.
-    fn was_rolled_back(&self, id: i64, sequence_number: i64) -> bool {
+    /// Returns the current snapshot and those of its ancestors that have not expired.
+    pub(super) fn ancestors(&self) -> Vec<&Snapshot> {
         let by_id: HashMap<_, _> = self
             .snapshots
             .iter()
             .map(|it| (it.snapshot_id, it))
             .collect();
         let parent = |it: &&Snapshot| by_id.get(&it.parent_snapshot_id?).copied();
-        let mut ancestors = std::iter::successors(self.current(), parent).take(by_id.len());
-        match ancestors.find(|it| it.sequence_number <= sequence_number) {
-            Some(ancestor) => ancestor.snapshot_id != id,
-            None => self.current().is_none(),
-        }
+        std::iter::successors(self.current(), parent)
+            .take(by_id.len())
+            .collect()
+    }
+
+    /// Makes a schema the current one.
+    pub(super) fn set_schema(&mut self, columns: &Columns) {
+        (self.current_schema_id, self.last_column_id) = (columns.schema.schema_id, columns.last_id);
+        self.schemas.push(columns.schema.clone());
+    }
+
+    pub(super) fn next_schema_id(&self) -> i32 {
+        self.schemas
+            .iter()
+            .map(|it| it.schema_id)
+            .max()
+            .unwrap_or_default()
+            + 1
     }
 }

@@ -9,30 +9,42 @@ mod catalog;
 mod columns;
 mod commit;
 mod data_file;
+mod days;
 mod folder;
 mod loaded;
 mod manifests;
 mod merge;
 mod metadata;
 mod names;
+mod presence;
 mod rest;
+mod rewrite;
+mod rollback;
+mod sharing;
+mod statistics;
 mod sweep;
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context, Result, ensure};
+use quipu_columnar::Change;
 use quipu_options::ExportArgs;
 use tokio::time::Instant;
 
 pub(crate) use self::folder::is_table;
 use self::{
-    catalog::Catalog, commit::NewSnapshot, folder::Folder, loaded::Loaded, metadata::EXPORT,
+    catalog::Catalog,
+    commit::NewSnapshot,
+    folder::Folder,
+    loaded::Loaded,
+    metadata::{EXPORT, Ends, Properties},
+    presence::Presence,
     rest::Rest,
 };
 use crate::{
+    history::Lane,
     manifest::{Manifest, Place},
     rows,
     store::{Store, Write},
+    stored::StoredFile,
 };
 
 pub(crate) struct Table {
@@ -40,6 +52,9 @@ pub(crate) struct Table {
     /// The table when it was last read. `None` until it exists.
     loaded: Option<Loaded>,
     swept_at: Option<Instant>,
+    /// A snapshot whose rows have shown that it follows the last commit of an exporter.
+    proven: Option<i64>,
+    presence: Presence,
 }
 
 impl Table {
@@ -47,11 +62,8 @@ impl Table {
         Self::new(Catalog::Folder(Folder { store }))
     }
 
-    /// `store` is the location of a new table, unless the catalog chooses one.
-    pub(crate) fn in_catalog(url: &str, args: &ExportArgs, store: Option<Store>) -> Result<Self> {
-        Ok(Self::new(Catalog::Rest(
-            Rest::new(url, args, store)?.into(),
-        )))
+    pub(crate) fn in_catalog(url: &str, args: &ExportArgs) -> Result<Self> {
+        Ok(Self::new(Catalog::Rest(Rest::new(url, args)?.into())))
     }
 
     fn new(catalog: Catalog) -> Self {
@@ -59,6 +71,8 @@ impl Table {
             catalog,
             loaded: None,
             swept_at: None,
+            proven: None,
+            presence: Presence::default(),
         }
     }
 
@@ -66,11 +80,17 @@ impl Table {
         self.catalog.place()
     }
 
-    pub(crate) async fn check(&self) -> Result<()> {
-        match &self.catalog {
-            Catalog::Folder(folder) => folder.check().await,
-            Catalog::Rest(_) => Ok(()),
+    /// With `--resume`, this also takes up a table that was rolled back.
+    pub(crate) async fn check(&mut self, args: &ExportArgs) -> Result<()> {
+        if let Catalog::Folder(folder) = &self.catalog {
+            folder.check().await?;
         }
+        self.load().await?;
+        self.check_sharing().await?;
+        if args.resume {
+            self.resume_after_rollback().await?;
+        }
+        Ok(())
     }
 
     fn loaded(&self) -> Result<&Loaded> {
@@ -80,6 +100,11 @@ impl Table {
 
     /// Reads the table again, and fails if its offsets no longer describe its rows.
     async fn reload(&mut self) -> Result<()> {
+        self.load().await?;
+        self.check_rollback().await
+    }
+
+    async fn load(&mut self) -> Result<()> {
         let place = self.place();
         let found = self.catalog.load(self.loaded.as_ref()).await?;
         let id = |it: &Loaded| it.metadata.table_uuid.clone();
@@ -97,6 +122,10 @@ impl Table {
     /// Returns `None` for a table that does not exist, or that someone has created without rows.
     pub(crate) async fn read_manifest(&mut self) -> Result<Option<Manifest>> {
         self.reload().await?;
+        self.manifest()
+    }
+
+    fn manifest(&self) -> Result<Option<Manifest>> {
         let (place, Some(Loaded { metadata, .. })) = (self.place(), &self.loaded) else {
             return Ok(None);
         };
@@ -112,15 +141,43 @@ impl Table {
         Manifest::parse(text.as_bytes(), &name, place.option).map(Some)
     }
 
-    pub(crate) async fn write_manifest(&mut self, manifest: &Manifest) -> Result<Write> {
-        let properties = BTreeMap::from([(EXPORT.to_owned(), serde_json::to_string(manifest)?)]);
+    pub(crate) async fn write_manifest(
+        &mut self,
+        manifest: &Manifest,
+        changes: &[Change],
+    ) -> Result<Write> {
+        let properties = manifest_property(manifest)?;
         let Some(loaded) = &self.loaded else {
             let fields = rows::columns(&manifest.schema().unwrap_or_default());
             let schema = columns::Columns::fit(&columns::Schema::default(), 0, &fields)?;
-            return self.catalog.create(&schema, properties).await;
+            let written = self.catalog.create(&schema, properties).await?;
+            self.load().await?;
+            return self.check_sharing().await.map(|()| written);
         };
+        if changes.iter().any(|it| it.earlier_type().is_some()) {
+            return self.change_types(manifest, changes).await;
+        }
         // A catalog can only make a snapshot the condition for a change of properties.
         let snapshot = NewSnapshot::append(Vec::new(), loaded.manifests().await?);
         self.commit(snapshot, properties).await
     }
+
+    pub(crate) async fn files(&self) -> Result<Vec<StoredFile>> {
+        let table = self.loaded()?;
+        table
+            .entries()
+            .await?
+            .iter()
+            .rev()
+            .map(|it| table.location.file(&it.file.url))
+            .collect()
+    }
+
+    pub(crate) fn main_ends(&self) -> Result<Ends> {
+        self.loaded()?.metadata.ends(Lane::MAIN)
+    }
+}
+
+fn manifest_property(manifest: &Manifest) -> Result<Properties> {
+    Ok([(EXPORT.to_owned(), serde_json::to_string(manifest)?)].into())
 }
