@@ -41,15 +41,15 @@ fn the_sample_finds_values_between_many_tombstones() {
 }
 
 #[test]
-fn a_schema_file_can_add_columns_but_not_change_them() {
+fn a_schema_file_can_add_columns_but_not_remove_them() {
     let fixture = Fixture::new(1);
     fixture.produce(0, 0..2);
     let exporter = fixture.spawn("export t --out out --follow");
     exporter.await_line("exported 2 records");
     drop(exporter);
     fixture.produce_lines(0, br#"{"n": 2, "m": 7}"#);
-    fixture.write("changed", r#"{"n": "float"}"#);
-    fixture.fails("export t --out out --schema changed", "only add columns");
+    fixture.write("changed", r#"{"m": "integer"}"#);
+    fixture.fails("export t --out out --schema changed", "must keep it");
     fixture.write("added", r#"{"n": "integer", "m": "integer"}"#);
     fixture.ok("export t --out out --schema added");
     fixture.produce_lines(0, br#"{"n": 3, "m": 8}"#);

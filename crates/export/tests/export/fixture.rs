@@ -97,6 +97,18 @@ impl Fixture {
         output
     }
 
+    /// Runs a command that must fail, and then the command that its error names.
+    pub(crate) fn follows_advice(&self, arguments: &str, cause: &str) -> Output {
+        let error = stderr(&self.fails(arguments, cause));
+        self.ok(error
+            .split("`quipu ")
+            .nth(1)
+            .unwrap()
+            .split('`')
+            .next()
+            .unwrap())
+    }
+
     pub(crate) fn spawn(&self, arguments: &str) -> Process {
         let mut command = self.command(arguments);
         let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -72,7 +72,10 @@ fn each_range_has_the_same_rows_as_from_the_brokers_which_are_down() {
         ("--partition 0 --from 25 --to 150", 25..150),
         ("--from -7", 193..200),
         ("--to 1000", 10..200),
-        ("--from @2020-01-01 --to @2100-01-01T00:00:50Z", 10..50),
+        (
+            "--from @2020-01-01 --to @2100-01-01T00:00:50Z --skip-deleted",
+            10..50,
+        ),
         ("--from @2100-01-01T00:02:00Z --to @2101-01-01", 120..200),
         ("--from latest", 0..0),
     ];
@@ -106,7 +109,9 @@ fn files_end_and_start_within_the_blocks_of_several_objects() {
     }
     assert!(objects(&fixture).len() >= 3);
     fixture.kill_broker();
-    fixture.ok(&format!("{BUCKET} --to @2100-01-01T00:20:00Z"));
+    fixture.ok(&format!(
+        "{BUCKET} --to @2100-01-01T00:20:00Z --approximate-times"
+    ));
     assert_eq!(fixture.numbers(0), list(0..1200));
     fixture.ok(&format!("{BUCKET} --file-size 1"));
     assert_eq!(fixture.numbers(0), list(0..2000));

@@ -6,6 +6,8 @@
 )]
 
 mod cluster_registry;
+mod columns;
+mod completeness;
 mod decoding;
 mod exactly_once;
 mod fixture;

@@ -62,3 +62,13 @@ fn a_reader_that_stops_early_is_not_an_error() {
     drop(reader.unwrap());
     assert!(consumer.child.wait().unwrap().success());
 }
+
+#[test]
+fn a_stream_fails_at_a_value_that_its_sample_has_not_shown() {
+    let fixture = Fixture::new(1);
+    fixture.produce(0, 0..6000);
+    fixture.produce_lines(0, br#"{"n": 0.5}"#);
+    fixture.produce(0, 0..6000);
+    let output = fixture.fails("consume t --format arrow", r#"--schema: {"n":"float"}"#);
+    assert!(read(&output.stdout[..]).is_err());
+}

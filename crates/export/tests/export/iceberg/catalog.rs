@@ -128,3 +128,84 @@ fn a_table_with_other_rows_or_another_format_is_refused() {
         "NAMESPACE.NAME",
     );
 }
+
+#[test]
+fn a_catalog_can_demand_a_header_refuse_to_vend_and_throttle() {
+    let (fixture, catalog) = start();
+    catalog.state().is_strict = true;
+    fixture.fails(&catalog.export(), "400");
+    catalog.state().throttled = 3;
+    fixture.ok(&format!(
+        "{} --catalog-header x-project:p",
+        catalog.export()
+    ));
+    assert_eq!(catalog.table().numbers(), list(0..5));
+}
+
+#[test]
+fn a_rollback_is_noticed_after_an_expiry_and_resumed() {
+    for expires in [false, true] {
+        let (fixture, catalog) = start();
+        fixture.ok(&catalog.export());
+        fixture.produce(0, 5..9);
+        fixture.ok(&catalog.export());
+        let mut first = catalog.table().snapshots()[0].clone();
+        let mut state = catalog.state();
+        if expires {
+            // Two snapshots of another program follow the rollback, and only the last one stays.
+            (first["snapshot-id"], first["parent-snapshot-id"]) = (json!(8), json!(7));
+            (first["sequence-number"], first["summary"]) = (json!(4), json!({}));
+            (
+                state.metadata["snapshots"],
+                state.metadata["last-sequence-number"],
+            ) = (json!([first]), json!(4));
+        }
+        state.metadata["current-snapshot-id"] = first["snapshot-id"].clone();
+        drop(state);
+        fixture.produce(0, 9..12);
+        fixture.fails(&catalog.export(), "--resume");
+        fixture.ok(&format!("{} --resume", catalog.export()));
+        fixture.ok(&catalog.export());
+        assert_eq!(catalog.table().numbers(), list(0..12));
+    }
+}
+
+#[test]
+fn a_rollback_to_files_with_a_replaced_column_keeps_their_values() {
+    let (fixture, catalog) = start();
+    fixture.ok(&catalog.export());
+    fixture.produce_lines(0, br#"{"n": 0.5}"#);
+    fixture.ok(&catalog.export());
+    let first = catalog.table().snapshots()[0]["snapshot-id"].clone();
+    catalog.state().metadata["current-snapshot-id"] = first;
+    fixture.ok(&format!("{} --resume", catalog.export()));
+    let table = catalog.table();
+    assert_eq!(
+        crate::columns::total(&table.batches(table.current().unwrap())),
+        10.5
+    );
+}
+
+#[test]
+fn a_new_table_gets_a_location_of_its_own() {
+    let (fixture, catalog) = start();
+    fixture.ok("export t --out lake");
+    let (export, mut locations) = (format!("{} --out lake", catalog.export()), Vec::new());
+    fixture.fails(&format!("{export}/t"), "is inside of");
+    for _ in 0..2 {
+        fixture.ok(&export);
+        // The table is renamed.
+        locations.push(
+            catalog.state().metadata.take()["location"]
+                .as_str()
+                .unwrap()
+                .to_owned(),
+        );
+    }
+    assert!(
+        locations[0].ends_with("/lake/a/b/t") && locations[1].contains("/lake/a/b/t-"),
+        "{locations:?}"
+    );
+    fixture.ok("topic create a");
+    fixture.fails("export a --out lake", "another --out");
+}

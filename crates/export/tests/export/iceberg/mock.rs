@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::table::Table;
 use crate::fixture::{Fixture, serve};
 
-const TABLES: &str = "/v1/main|x/namespaces/a%1Fb/tables";
+const TABLES: &str = "/v1/main%7Cx/namespaces/a%1Fb/tables";
 /// The requests that a token serves.
 const TOKEN_USES: u32 = 3;
 
@@ -41,6 +41,10 @@ pub(super) struct State {
     pub(super) is_secured: bool,
     /// The numbers of the newest token and of the newest key.
     pub(super) issued: (u32, u32),
+    /// The number of the next reads of the table that get the status 429.
+    pub(super) throttled: u32,
+    /// Whether a request needs the header `x-project`, and must not ask for credentials.
+    pub(super) is_strict: bool,
     token_uses: u32,
     late: Option<Value>,
     directory: PathBuf,
@@ -117,8 +121,11 @@ impl State {
         body: &[u8],
     ) -> Response {
         let header = |name| headers.get(name).map_or("", |it| it.to_str().unwrap());
-        if let Some(key) = path.strip_prefix("/lake/") {
+        if let Some(key) = path.strip_prefix("/lake/").filter(|it| !it.is_empty()) {
             return self.store(method, key, header("authorization"), body);
+        }
+        if path.trim_end_matches('/') == "/lake" {
+            return self.list();
         }
         if path == "/v1/oauth/tokens" {
             if !body.ends_with(b"client_id=me&client_secret=a+secret") {
@@ -134,6 +141,15 @@ impl State {
         if self.is_secured && !is_valid {
             return StatusCode::UNAUTHORIZED.into_response();
         }
+        if self.is_strict
+            && (header("x-project") != "p" || !header("x-iceberg-access-delegation").is_empty())
+        {
+            return StatusCode::BAD_REQUEST.into_response();
+        }
+        if method == Method::GET && self.throttled > 0 {
+            self.throttled -= 1;
+            return (StatusCode::TOO_MANY_REQUESTS, [("retry-after", "0")]).into_response();
+        }
         let request: Value = serde_json::from_slice(body).unwrap_or_default();
         match (method.as_str(), path.strip_prefix(TABLES)) {
             _ if path == "/v1/config" => ok(&json!({"overrides": {"prefix": "main%7Cx"}})),
@@ -148,7 +164,15 @@ impl State {
 
     fn create(&mut self, mut request: Value) -> Response {
         renumber(&mut request["schema"]);
+        let version = request["properties"]
+            .as_object_mut()
+            .unwrap()
+            .remove("format-version");
+        assert_eq!(version.unwrap(), "2");
         let location = match self.is_secured {
+            _ if request["location"].is_string() => {
+                request["location"].as_str().unwrap().to_owned()
+            }
             true => "s3://lake/t".to_owned(),
             false => format!("file:{}/t", self.directory.display()),
         };
@@ -172,6 +196,21 @@ impl State {
         )
     }
 
+    /// Lists the data files, whatever the prefix is.
+    fn list(&self) -> Response {
+        let files = fs::read_dir(self.directory.join("t/data"))
+            .into_iter()
+            .flatten();
+        let entry = |name: &str| {
+            format!(
+                "<Contents><Key>t/data/{name}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"
+            )
+        };
+        let entries =
+            String::from_iter(files.map(|it| entry(it.unwrap().file_name().to_str().unwrap())));
+        format!("<ListBucketResult>{entries}</ListBucketResult>").into_response()
+    }
+
     /// Only the newest key is valid.
     fn store(&self, method: &Method, key: &str, authorization: &str, body: &[u8]) -> Response {
         if !authorization.contains(&format!("Credential=key{}/", self.issued.1)) {
@@ -187,7 +226,8 @@ impl State {
             return fs::write(path, body).map(|()| tag).unwrap().into_response();
         }
         assert_eq!(method, Method::GET);
-        (tag, fs::read(path).unwrap()).into_response()
+        let found = fs::read(path).map(|it| (tag, it));
+        found.map_err(|_| StatusCode::NOT_FOUND).into_response()
     }
 
     fn commit(&mut self, request: Value) -> StatusCode {

@@ -2,7 +2,7 @@
 
 mod catalog;
 mod mock;
-mod table;
+pub(crate) mod table;
 
 use std::{
     fs::{self, File},
@@ -94,8 +94,12 @@ fn a_table_has_microseconds_ids_and_bounds() {
     assert!(bounds.eq(&[
         json!(1_i32.to_le_bytes()),
         json!(0_i64.to_le_bytes()),
-        json!(micros.to_le_bytes())
+        json!(micros.to_le_bytes()),
+        json!([1]),
+        json!(0_i64.to_le_bytes()),
+        json!([0]),
     ]));
+    assert_eq!(file["null_value_counts"].as_array().unwrap().len(), 12);
     let properties = table.metadata["properties"].as_object().unwrap();
     assert!(properties.keys().all(|it| it.starts_with("quipu.")));
 }
@@ -133,12 +137,12 @@ fn many_commits_leave_few_files_and_manifests() {
     for snapshot in table.snapshots() {
         assert!(table.files(snapshot).len() < 24 && table.manifests(snapshot).len() <= 17);
     }
-    let versions = fixture.files_in("out/t/metadata").into_iter();
-    assert_eq!(
-        versions
-            .filter(|it| it.extension().is_some_and(|it| it == "json"))
-            .count(),
-        21
+    assert!(
+        fixture
+            .dir
+            .path()
+            .join("out/t/metadata/v2.metadata.json")
+            .exists()
     );
 }
 
@@ -185,6 +189,13 @@ fn only_old_files_that_no_snapshot_has_are_deleted() {
         [&first, &orphan, &foreign, &pending].map(|it| it.exists()),
         [false, false, true, true]
     );
+    assert!(
+        !fixture
+            .dir
+            .path()
+            .join("out/t/metadata/v1.metadata.json")
+            .exists()
+    );
 }
 
 #[test]
@@ -225,7 +236,7 @@ fn new_versions_of_a_schema_add_columns_at_any_depth() {
     );
     let batches = table.batches(table.current().unwrap());
     assert_eq!(
-        batches[0]["after"].as_struct()["email"]
+        batches[1]["after"].as_struct()["email"]
             .as_string::<i32>()
             .value(0),
         "a"

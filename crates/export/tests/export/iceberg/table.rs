@@ -12,15 +12,15 @@ use serde_json::Value;
 use crate::fixture::{Fixture, integers};
 
 /// One version of a table. Its files must exist.
-pub(super) struct Table {
-    pub(super) metadata: Value,
+pub(crate) struct Table {
+    pub(crate) metadata: Value,
     /// The directory that stands for the bucket `s3://lake`.
-    pub(super) bucket: PathBuf,
+    pub(crate) bucket: PathBuf,
 }
 
 impl Table {
     /// Reads the version of `out/TOPIC` that the hint names.
-    pub(super) fn of(fixture: &Fixture, topic: &str) -> Self {
+    pub(crate) fn of(fixture: &Fixture, topic: &str) -> Self {
         let metadata = serde_json::from_slice(&fs::read(metadata_file(fixture, topic)).unwrap());
         Self {
             metadata: metadata.unwrap(),
@@ -28,7 +28,7 @@ impl Table {
         }
     }
 
-    pub(super) fn path(&self, url: &Value) -> PathBuf {
+    pub(crate) fn path(&self, url: &Value) -> PathBuf {
         let url = url.as_str().unwrap();
         let key = url.strip_prefix("s3://lake/");
         key.map_or(url.trim_start_matches("file:").into(), |it| {
@@ -36,20 +36,20 @@ impl Table {
         })
     }
 
-    pub(super) fn snapshots(&self) -> &[Value] {
+    pub(crate) fn snapshots(&self) -> &[Value] {
         self.metadata["snapshots"].as_array().unwrap()
     }
 
-    pub(super) fn current(&self) -> Option<&Value> {
+    pub(crate) fn current(&self) -> Option<&Value> {
         let id = &self.metadata["current-snapshot-id"];
         self.snapshots().iter().find(|it| it["snapshot-id"] == *id)
     }
 
-    pub(super) fn manifests(&self, snapshot: &Value) -> Vec<Value> {
+    pub(crate) fn manifests(&self, snapshot: &Value) -> Vec<Value> {
         records(&self.path(&snapshot["manifest-list"]))
     }
 
-    pub(super) fn files(&self, snapshot: &Value) -> Vec<Value> {
+    pub(crate) fn files(&self, snapshot: &Value) -> Vec<Value> {
         let manifests = self
             .manifests(snapshot)
             .into_iter()
@@ -61,7 +61,7 @@ impl Table {
             .collect()
     }
 
-    pub(super) fn batches(&self, snapshot: &Value) -> Vec<RecordBatch> {
+    pub(crate) fn batches(&self, snapshot: &Value) -> Vec<RecordBatch> {
         let read = |file: &Value| {
             let opened = File::open(self.path(&file["file_path"])).unwrap();
             let reader = ParquetRecordBatchReaderBuilder::try_new(opened).unwrap();
@@ -75,7 +75,7 @@ impl Table {
     }
 
     /// Returns the sorted column `n`.
-    pub(super) fn numbers(&self) -> Vec<i64> {
+    pub(crate) fn numbers(&self) -> Vec<i64> {
         let Some(snapshot) = self.current() else {
             return Vec::new();
         };
@@ -85,7 +85,7 @@ impl Table {
     }
 
     /// Returns the type of a column of the current schema.
-    pub(super) fn column(&self, path: &[&str]) -> &Value {
+    pub(crate) fn column(&self, path: &[&str]) -> &Value {
         let mut schemas = self.metadata["schemas"].as_array().unwrap().iter();
         let schema = schemas.find(|it| it["schema-id"] == self.metadata["current-schema-id"]);
         path.iter().fold(schema.unwrap(), |parent, name| {
@@ -97,7 +97,7 @@ impl Table {
     }
 }
 
-pub(super) fn metadata_file(fixture: &Fixture, topic: &str) -> PathBuf {
+pub(crate) fn metadata_file(fixture: &Fixture, topic: &str) -> PathBuf {
     let directory = fixture.dir.path().join(format!("out/{topic}/metadata"));
     let version = fs::read_to_string(directory.join("version-hint.text")).unwrap();
     directory.join(format!("v{version}.metadata.json"))
