@@ -22,7 +22,7 @@ PYTHON = CACHE / "python/bin/python"
 START = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 PARTITIONS, PIECES, PIECE = 3, 6, 150
 VERSION_ROWS = PIECES * PIECE
-TOTALS = "count(*), sum(cents), count(buyer.email), sum(coalesce(weight__float, weight)), count(_rest) + count(_error)"
+TOTALS = "count(*), sum(cents), count(buyer.email), sum(weight), count(_rest) + count(_error)"
 FILTERS = {
     "true": lambda n: True,
     "_timestamp >= '2026-01-02T00:00:00+00:00' AND _timestamp < '2026-01-03T00:00:00+00:00'": lambda n: 1440 <= n < 2880,
@@ -30,12 +30,17 @@ FILTERS = {
 }
 
 
-def install():
-    """Returns the class path of the catalog, and the library for Spark."""
+def install_readers() -> None:
     with checks.installing:
         if not PYTHON.exists():
             sh(sys.executable, "-m", "venv", CACHE / "python")
         sh(PYTHON, "-m", "pip", "install", "-q", "--disable-pip-version-check", "--no-compile", "-r", PROJECT / "requirements.txt")
+
+
+def install():
+    """Returns the class path of the catalog, and the library for Spark."""
+    install_readers()
+    with checks.installing:
         sh("mvn", "-q", "-B", "-f", PROJECT / "pom.xml", "dependency:copy-dependencies", f"-DoutputDirectory={CACHE / 'lib'}", stdout=sys.stderr)
     (runtime,) = CACHE.glob("lib/iceberg-spark-runtime*")
     return os.pathsep.join(str(it) for it in CACHE.glob("lib/*") if it != runtime), runtime
@@ -130,7 +135,7 @@ class Lake:
             require(found == expected, f"{table} WHERE {condition}: {found} instead of {expected}")
 
     def manifest_schemas(self):
-        """Returns the Avro schemas of the current manifest list and of its newest manifest."""
+        """Returns the Avro schemas of the current manifest list and of its first manifest."""
         table = self.get("namespaces/shop/tables/sales")["metadata"]
         (snapshot,) = [it for it in table["snapshots"] if it["snapshot-id"] == table["current-snapshot-id"]]
         with open(snapshot["manifest-list"], "rb") as listed:
@@ -174,6 +179,9 @@ def maintain(lake):
         lake.query("spark", [f"CALL lake.system.rollback_to_snapshot('shop.sales', {before})"])
         exporter = lake.workspace.start("stopped", *lake.catalog)
         require(exporter.wait(TIMEOUT) == 1 and "rolled back" in lake.workspace.log(exporter), lake.workspace.log(exporter))
+    with check("--resume exports the records again that the rollback has removed"):
+        lake.workspace.run(*lake.catalog, "--resume")
+        lake.require_totals("duckdb", ["{catalog}"], is_deleted)
 
 
 def run(binary):
