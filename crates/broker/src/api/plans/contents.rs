@@ -135,3 +135,38 @@ impl PlanCalls<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quipu_model::{OffsetGap, TimestampMs};
+
+    use super::*;
+
+    #[test]
+    fn an_amount_leaves_out_gaps_and_names_the_partitions_that_it_lacks() {
+        let [start, gap_start, gap_end, end] = [2, 4, 100, 106].map(Offset::new);
+        let partition = |extent| Contents {
+            partition: PartitionId::new(0),
+            extent,
+            gaps: OffsetGaps::from_iter([OffsetGap {
+                start: gap_start,
+                end: gap_end,
+                at: TimestampMs::NONE,
+            }]),
+        };
+        let known = partition(Some(Extent {
+            log_start: start,
+            high_watermark: end,
+            size_bytes: 800,
+        }));
+        assert_eq!(known.before(gap_end).to_string(), "2 record(s) (200B)");
+        let (mut plan, all) = (Plan::default(), [known, partition(None)]);
+        let all: Amount = all.iter().map(Contents::all).sum();
+        assert!(
+            all.to_string()
+                .ends_with("(800B) and those of 1 partition(s) without an answer")
+        );
+        all.note_in(&mut plan);
+        assert_eq!((plan.records, plan.bytes), (None, None));
+    }
+}

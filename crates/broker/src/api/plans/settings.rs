@@ -112,7 +112,16 @@ impl PlanCalls<'_> {
         let expiring = stream::iter(counting).buffered(MAX_CONCURRENT_LOOKUPS);
         let expiring: Amount = (expiring.try_collect::<Vec<_>>().await?).into_iter().sum();
         if limits != ShorterRetention::default() && !expiring.is_nothing() {
-            let words = format!("retention deletes {} of topic {name}", figures(expiring));
+            let image = self.session.unrestricted().node.metadata.image();
+            let mut queues = image.group_configs.queues_of(topic.id);
+            let except = match queues.any(|it| image.group_configs.config(it).retains_unfinished) {
+                true => ", except those that its queues have not finished",
+                false => "",
+            };
+            let words = format!(
+                "retention deletes {} of topic {name}{except}",
+                figures(expiring)
+            );
             losses.words.push(words);
             losses.amount = expiring;
         }
