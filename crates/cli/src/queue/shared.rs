@@ -1,6 +1,6 @@
 //! The queues of a group share their settings. This module finds what a command must say about it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use quipu_broker::api::GroupConfig;
 use quipu_client::{Client, Queue, QueueConfig};
@@ -42,6 +42,7 @@ pub(crate) async fn warn_of_inherited(queue: &Queue, given: &Values) {
 #[derive(Debug, Default)]
 pub(crate) struct OtherQueues {
     topics: Vec<String>,
+    losses: Vec<&'static str>,
 }
 
 impl OtherQueues {
@@ -69,29 +70,33 @@ impl OtherQueues {
         after.extend(config.settings.clone());
         match after == known {
             true => Self::default(),
-            false => Self { topics: others },
+            false => Self {
+                topics: others,
+                losses: losses(&known, &after),
+            },
         }
     }
 
     pub(crate) fn warn(&self) {
+        let losses: String = self.losses.iter().flat_map(|it| ["; ", it]).collect();
         for topic in &self.topics {
             eprintln!(
-                "warning: the queue of topic {topic} has the same group, so its settings have changed too"
+                "warning: the queue of topic {topic} has the same group, so its settings have changed too{losses}"
             );
         }
     }
 }
 
+/// Returns the ways in which new settings discard messages that the old ones keep.
+pub(crate) fn losses(before: &Values, after: &Values) -> Vec<&'static str> {
+    let losses = before.iter();
+    let losses = losses.filter_map(|(name, value)| GroupConfig::loss(name, value, after));
+    BTreeSet::from_iter(losses).into_iter().collect()
+}
+
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use super::{GroupConfig, Values, default_settings};
-
-    fn losses(before: &Values, after: &Values) -> BTreeSet<&'static str> {
-        let loss = |(name, value): (&String, &String)| GroupConfig::loss(name, value, after);
-        before.iter().filter_map(loss).collect()
-    }
+    use super::{default_settings, losses};
 
     #[test]
     fn each_setting_that_discards_more_messages_is_a_loss() {
