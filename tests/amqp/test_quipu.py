@@ -236,7 +236,7 @@ def test_a_queue_with_a_schedule_is_not_empty_and_one_with_a_subscription_is_in_
     with client.refused(406, "it has schedules"):
         client.channel.queue_delete(queue, if_empty=True)
     with socket.create_server(("127.0.0.1", 0)) as endpoint:
-        quipu("push", "create", queue, f"--url=http://127.0.0.1:{endpoint.getsockname()[1]}/")
+        quipu("push", "create", queue, f"--url=http://127.0.0.1:{endpoint.getsockname()[1]}/", "--replace")
         with client.refused(406, "in use"):
             client.channel.queue_delete(queue, if_unused=True)
         client.channel.queue_delete(queue)

@@ -119,7 +119,7 @@ fn settings_that_lose_records_need_a_confirmation() -> Result<()> {
     shell.ok("topic create t --config retention.ms=30d --config segment.ms=1h")?;
     shell.ok("queue create q")?;
     for topic in ["t", "q"] {
-        broker.client_ok(&["produce", topic, "--key", "k"], b"a\n")?;
+        broker.client_ok(&["produce", topic, "--key-separator", ":"], b"k:a\n")?;
     }
     for (table, expected) in [
         (

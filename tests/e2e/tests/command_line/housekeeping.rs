@@ -107,7 +107,7 @@ fn unused_topics_are_found_and_deleted_together() -> Result<()> {
 
     assert_eq!(
         run(&broker, "topic delete --match test-* --dry-run")?
-            .lines()
+            .matches("would delete topic")
             .count(),
         2
     );

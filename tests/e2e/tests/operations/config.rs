@@ -33,7 +33,10 @@ fn settings_of_the_cluster_apply_at_once_and_survive_a_restart() {
 
     // Only the topic without its own retention is affected.
     let shorten = "cluster config --set log.retention.ms=60000";
-    refused(shorten, "  first\nerror: nothing was changed");
+    for topic in ["first", "second"] {
+        broker.client_ok(&["produce", topic], b"a\n").unwrap();
+    }
+    refused(shorten, "of topic first\nerror: nothing was changed");
     ok(&format!("{shorten} --dry-run"));
     assert!(!ok("topic describe first").contains("60000"));
     ok(&format!("{shorten} --yes"));

@@ -114,7 +114,7 @@ const CASES: [Case; 10] = [
         },
         loss: "goes with 1 partition(s), 3 record(s)",
         probe: "topic describe T",
-        after: "does not exist",
+        after: "unknown topic",
     },
     Case {
         name: "records",
@@ -213,7 +213,10 @@ async fn each_interface_shows_the_same_loss_and_applies_it_once() -> Result<()> 
             let topic = &format!("{}{index}", case.name);
             let run = |line: &&str| fronts.cli(&line.replace('T', topic)).map(drop);
             case.setup[0].iter().try_for_each(run)?;
-            fronts.pipe("a\nb\nc\n", &format!("produce {topic} --key k"))?;
+            fronts.pipe(
+                "k:a\nk:b\nk:c\n",
+                &format!("produce {topic} --key-separator :"),
+            )?;
             case.setup[1].iter().try_for_each(run)?;
             let probe = || result(fronts, &case.probe.replace('T', topic));
 

@@ -46,7 +46,9 @@ impl Node {
 
     /// Returns the secret if the command has generated one.
     fn subscribe(&self, url: &str, options: &str) -> Option<WebhookSecret> {
-        let created = self.json(&format!("push create {TOPIC} --url {url} {options}"));
+        let created = self.json(&format!(
+            "push create {TOPIC} --url {url} {options} --replace"
+        ));
         Some(created["secret"].as_str()?.parse().unwrap())
     }
 

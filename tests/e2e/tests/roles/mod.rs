@@ -31,16 +31,18 @@ impl Api {
     fn alter(self, fronts: &Fronts, topic: &str, name: &str, value: Option<&str>) -> Result<()> {
         match (self, value) {
             (Self::Grpc, Some(value)) => fronts
-                .cli(&format!("topic alter {topic} --config {name}={value}"))
+                .cli(&format!(
+                    "topic alter {topic} --config {name}={value} --yes"
+                ))
                 .map(drop),
             (Self::Grpc, None) => fronts
-                .cli(&format!("topic alter {topic} --reset {name}"))
+                .cli(&format!("topic alter {topic} --reset {name} --yes"))
                 .map(drop),
             (Self::Http, _) => {
-                let line = format!("PATCH /api/v1/topics/{topic}");
-                fronts
-                    .http(&line, &json!({"config": {name: value}}))
-                    .map(drop)
+                let line = format!("PATCH /api/v1/topics/{topic}?dry_run=true");
+                let planned = fronts.http(&line, &json!({"config": {name: value}}))?;
+                let confirmation = json!({"token": planned["plan"]["token"]});
+                fronts.http("POST /api/v1/plans", &confirmation).map(drop)
             }
             (kafka, _) => fronts.kafka_alter(kafka == Self::KafkaReplacing, topic, name, value),
         }
@@ -207,7 +209,7 @@ fn no_default_of_the_cluster_harms_an_owner() -> Result<()> {
     group.create(&fronts)?;
     assert_eq!(shared.take_all(&fronts)?, ["a", "b"]);
     fronts.cli(&format!(
-        "topic alter {} --config retention.ms=1 --config segment.ms=1",
+        "topic alter {} --config retention.ms=1 --config segment.ms=1 --yes",
         shared.topic
     ))?;
 

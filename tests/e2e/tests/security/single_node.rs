@@ -104,7 +104,8 @@ fn traces_dumps_and_the_history_contain_no_secrets() -> Result<()> {
             dumps += &site.run("", &format!("log dump --records {name}.{kind}"))?;
         }
     }
-    assert_eq!(dumps.matches("redacted").count(), 3, "{dumps}");
+    // Each of the three records is in its segment, and in the write-ahead log.
+    assert_eq!(dumps.matches("redacted").count(), 6, "{dumps}");
     text += &dumps;
 
     let (access_key, node_key) = (

@@ -74,11 +74,13 @@ pub(crate) async fn alter(node: &Node, name: &str, setting: (&str, &str)) {
         set: [(setting.0.to_owned(), setting.1.to_owned())].into(),
         reset: Vec::new(),
     };
-    node.admin()
-        .await
-        .alter_topic_config(request)
-        .await
-        .unwrap();
+    let change = v1::Change {
+        kind: Some(v1::change::Kind::AlterTopic(request)),
+        ..Default::default()
+    };
+    let mut plans = v1::plans_client::PlansClient::new(node.channel().await);
+    let plan = plans.prepare(change).await.unwrap().into_inner();
+    plans.apply(plan).await.unwrap();
 }
 
 pub(crate) async fn add_partitions(node: &Node, name: &str, partitions: u32) {

@@ -138,9 +138,10 @@ async fn worker_creates_dead_letters_that_an_operator_redrives() {
     })
     .await;
     worker.close().await.unwrap();
-    secure
-        .allow("operator", &[topic(Write), (Read, Group, progress)])
-        .await;
+    secure.allow("operator", &[topic(Write)]).await;
+    let mut on_prefix = super::fixture::acls("operator", &[(Read, Group, progress)]);
+    on_prefix[0].pattern_type = quipu_model::acl::PatternType::Prefixed;
+    secure.admin.access().create_acls(&on_prefix).await.unwrap();
     assert_eq!(letters.redrive(&all).await.unwrap().sent, 1);
     secure.stop().await;
 }

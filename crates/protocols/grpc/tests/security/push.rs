@@ -12,7 +12,7 @@ const URL: &str = "http://127.0.0.1:1/hook";
 async fn subscribe(client: &Client, url: &str) -> quipu_client::Result<()> {
     let config = SubscriptionConfig::new(url, WebhookSecret::generate());
     Subscriptions::new(client)
-        .create(TOPIC, GROUP, config)
+        .replace(TOPIC, GROUP, config)
         .await
 }
 

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use parquet::{file::reader::SerializedFileReader, record::Field};
 use quipu_client::{Assignment, Client, ConsumerConfig, EndOffset, StartOffset, TimestampMs};
 use quipu_proto::v1::{ReadRequest, read_request::Start, records_client::RecordsClient};
-use quipu_tests::{built, quipu, run, scratch};
+use quipu_tests::{quipu, run, scratch};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -179,15 +179,19 @@ impl Reader {
     }
 
     fn export(&mut self, target: &Target) -> Result<()> {
-        let mut command = Command::new(built("quipu-export")?);
+        let mut command = Command::new(quipu());
         command
-            .args([self.topic, "--out"])
+            .args(["export", self.topic, "--out"])
             .arg(self.directory.path());
         self.run(target, &mut command)?;
         self.offsets.clear();
         let files = self.directory.path().join(self.topic).join("partition=0");
         for file in fs::read_dir(files).into_iter().flatten() {
-            for row in SerializedFileReader::try_from(file?.path().as_path())? {
+            let path = file?.path();
+            if path.extension().is_none_or(|it| it != "parquet") {
+                continue;
+            }
+            for row in SerializedFileReader::try_from(path.as_path())? {
                 for (name, field) in row?.get_column_iter() {
                     if let ("_offset", Field::Long(offset)) = (name.as_str(), field) {
                         self.offsets.push(offset.unsigned_abs());
