@@ -6,7 +6,7 @@ import re
 from checks import check, require
 from installs import HERE
 from programs import ROOT, SMALL_JVM, java_project
-from workspace import Workspace
+from workspace import TIMEOUT, Workspace
 
 
 def interpreter(language, title, shown):
@@ -43,6 +43,42 @@ def schemas(binary):
         for title in ["From a schema to a query", "Change a schema", "Keep schemas in a file"]:
             with check(f'the section "{title}" of docs/schemas.md prints the output that it shows'):
                 follow(workspace, title, "schemas")
+
+
+def live_tail(binary):
+    """The program must count each record once after a new column, and with a topic that was created again."""
+    (program,) = [text for language, text in blocks("History and the live tail") if language == "python"]
+    with Workspace(binary) as workspace, check("the guide's live tail follows new columns and another topic"):
+
+        def quipu(command, lines=""):
+            workspace.run("quipu", *command.split(), input=lines.encode())
+
+        def sell(cents):
+            quipu("produce sales", f'{{"city": "Lima", "cents": {cents}}}\n')
+
+        def expect(totals):
+            printed = workspace.run("python", "-c", program).decode()
+            require(printed.splitlines()[0] == totals, f"expected {totals}, but it printed:\n{printed}")
+
+        quipu("topic create sales --partitions 1")
+        quipu("produce sales", '{"city": "Lima"}\n')
+        quipu("export sales --out lake")
+        sell(100)
+        quipu("export sales --out lake")
+        sell(10)
+        expect("Lima 3 110")
+
+        quipu("topic delete sales --yes")
+        quipu("topic create sales --partitions 1")
+        sell(1000)
+        refused = workspace.start("refused", "python", "-c", program)
+        require(refused.wait(TIMEOUT) == 1 and "--resume" in workspace.log(refused), workspace.log(refused))
+        quipu("export sales --out lake --resume --to 0")
+        expect("Lima 3 1100")
+        quipu("export sales --out lake")
+        for _ in range(3):
+            sell(1)
+        expect("Lima 6 1103")
 
 
 def run(binary, *titles):
