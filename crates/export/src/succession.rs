@@ -14,7 +14,7 @@ use crate::{
     manifest::Manifest,
     sample::Selection,
     source::{Part, Purpose, Source, Topic},
-    stored::Row,
+    stored::{Row, StoredFile},
 };
 
 /// The last positions of a partition.
@@ -52,7 +52,8 @@ pub(crate) async fn resume(
     if ahead.is_empty() {
         return Ok(());
     }
-    let overlaps = find_overlaps(destination, manifest, source, topic).await?;
+    let (files, lacks_files) = existing_files(destination, manifest).await?;
+    let overlaps = find_overlaps(&files, manifest, source, topic).await?;
     let is_restored = overlaps.values().any(|it| it.common.is_some());
     for (partition, next) in ahead {
         let (origin, end) = (manifest.history.origin(partition), ends[&partition]);
@@ -61,7 +62,8 @@ pub(crate) async fn resume(
             true => source.resolve(partition, selection.from).await?,
             false => Default::default(),
         };
-        if is_restored && overlap.common == overlap.row {
+        // The topic need not agree with the rows of a missing file.
+        if is_restored && !lacks_files && overlap.common == overlap.row {
             start.offset = next;
         } else if let Some(common) = overlap.common {
             start.offset = origin.offset_of(common.plus(1));
@@ -91,14 +93,30 @@ pub(crate) async fn resume(
     Ok(())
 }
 
-async fn find_overlaps(
+/// Also returns whether a table lacks files. The pass that follows stores their gaps.
+async fn existing_files(
     destination: &Destination,
+    manifest: &Manifest,
+) -> Result<(Vec<StoredFile>, bool)> {
+    let (mut existing, mut lacks_files) = (Vec::new(), false);
+    for file in destination.files(manifest).await? {
+        if matches!(destination, Destination::Files(_)) || file.store.exists(&file.path).await? {
+            existing.push(file);
+        } else {
+            lacks_files = true;
+        }
+    }
+    Ok((existing, lacks_files))
+}
+
+async fn find_overlaps(
+    files: &[StoredFile],
     manifest: &Manifest,
     source: &Source,
     topic: &Topic,
 ) -> Result<BTreeMap<u32, Overlap>> {
     let mut overlaps = BTreeMap::<u32, Overlap>::new();
-    for file in destination.files(manifest).await? {
+    for file in files {
         let mut rows = file.rows().await?;
         rows.sort_by_key(|it| (it.partition, it.position));
         for rows in rows.chunk_by(|one, other| one.partition == other.partition) {

@@ -141,6 +141,34 @@ fn an_export_continues_with_a_topic_that_was_created_again_or_restored() {
 }
 
 #[test]
+fn a_table_that_lacks_a_file_continues_with_another_topic() {
+    // A restored topic has the rows of the first file, and two of the missing one.
+    for common in [0, 7] {
+        let (fixture, format) = (Fixture::new(1), Format::Iceberg);
+        for start in [0, 5] {
+            produce_timed(&fixture, 0, start..start + 5, 1);
+            fixture.ok(&format.export(""));
+        }
+        let table = Table::of(&fixture, "t");
+        let newest = table.files(table.current().unwrap()).pop().unwrap();
+        fs::remove_file(table.path(&newest["file_path"])).unwrap();
+        fixture.ok("topic delete t --yes");
+        fixture.ok("topic create t --partitions 1");
+        produce_timed(&fixture, 0, (0..common).chain(10..25), 1);
+        fixture.fails(&format.export(""), "--resume");
+        fixture.ok(&format.export("--resume"));
+        assert_eq!(
+            format.column(&fixture, "n"),
+            [list(0..common.max(5)), list(10..25)].concat()
+        );
+        assert_eq!(
+            gaps(&fixture, format),
+            json!([["other_topic", 10, 10], ["missing_file", 5, 10]])
+        );
+    }
+}
+
+#[test]
 fn a_backfill_adds_each_older_record_once() {
     let second = |n: i64| format!("@{}", START_MS / 1000 + n);
     for format in FORMATS {
