@@ -67,6 +67,17 @@ pub(crate) async fn store(
         changed
             .iter()
             .for_each(|it| eprintln!("changed {it} in {place}"));
+        let [earlier, rules] = [stored, Some(&*manifest)]
+            .map(|it| it.and_then(Manifest::schema).unwrap_or_default().rules);
+        for Change { field, .. } in changed {
+            let was_fixed = earlier.pinned.contains(field) || args.decode.schema.is_some();
+            if was_fixed && (earlier.freezes(field) || !rules.widening.contains(field)) {
+                eprintln!(
+                    "warning: the values of {field:?} that did not fit its earlier type stay in _rest of their rows: export to another {} to have them in the column",
+                    place.option
+                );
+            }
+        }
         for gap in &manifest.history.gaps[stored.map_or(0, |it| it.history.gaps.len())..] {
             let partition = gap
                 .partition
@@ -118,7 +129,7 @@ async fn choose_types(
             .iter()
             .find(|it| it.column == unfit.column)
             .unwrap_or(&converted[0]);
-        let is_chosen = args.decode.schema.is_some() || schema.rules.pinned.contains(&change.field);
+        let is_chosen = args.decode.schema.is_some() || schema.rules.freezes(&change.field);
         if is_chosen || !schema.keep_digits(change) {
             return Err(unfit).context(refusal(change, args));
         }

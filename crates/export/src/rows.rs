@@ -199,9 +199,7 @@ impl<'a> Rows<'a> {
 
     fn refusal(&self, conflict: &Conflict, position: Offset) -> anyhow::Error {
         let command = command_with(&self.task.args, &["--column", &conflict.field]);
-        anyhow!(
-            "at offset {position}, {conflict}: to keep that type and put such values in _rest, {command}"
-        )
+        anyhow!("at offset {position}, {conflict}: to put such values in _rest, {command}")
     }
 
     /// Returns `None` if the export can do without these positions.

@@ -5,7 +5,7 @@ use std::fs;
 use arrow_array::{RecordBatch, cast::AsArray, types::Float64Type};
 
 use crate::{
-    fixture::{Fixture, integers},
+    fixture::{Fixture, integers, stderr},
     iceberg::table::Table,
 };
 
@@ -106,6 +106,31 @@ fn a_value_without_a_wider_type_names_the_command_that_continues() {
         fixture.ok(&format.export(""));
         assert_eq!(format.column(&fixture, "n"), [9, 10]);
         assert_eq!(format.column(&fixture, "_offset"), [0, 1, 2, 3]);
+    }
+}
+
+#[test]
+fn a_column_that_is_pinned_without_a_type_widens_for_numbers() {
+    for format in FORMATS {
+        let fixture = Fixture::new(1);
+        fixture.produce_lines(0, b"{\"n\": 1}\n{\"n\": 2}\n{\"n\": \"n/a\"}");
+        fixture.follows_advice(&format.export(""), "--column n`");
+        fixture.produce_lines(0, b"{\"n\": 2.5}\n{\"n\": [1]}\n{\"n\": 3.5}");
+        let printed = stderr(&fixture.ok(&format.export("")));
+        assert!(!printed.contains("stay in _rest"), "{printed}");
+        assert_eq!(total(&format.batches(&fixture)), 9.0);
+    }
+}
+
+#[test]
+fn another_type_for_a_pinned_column_warns_about_the_earlier_values() {
+    for format in FORMATS {
+        let fixture = Fixture::new(1);
+        fixture.produce_lines(0, b"{\"n\": 1}\n{\"n\": 2.5}");
+        fixture.ok(&format.export("--column n=integer"));
+        let printed = stderr(&fixture.ok(&format.export("--column n=float")));
+        assert!(printed.contains("stay in _rest"), "{printed}");
+        assert_eq!(total(&format.batches(&fixture)), 1.0);
     }
 }
 

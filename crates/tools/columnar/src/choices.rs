@@ -71,7 +71,7 @@ impl Rules {
 
 impl Schema {
     /// Fixes the type of a column. `choice` is `PATH` or `PATH=TYPE`. The type of a list is that of
-    /// its items.
+    /// its items. Without a type, a column of numbers still widens for other numbers.
     ///
     /// # Errors
     /// Returns an error if there is no such type, or no such column and no object for it.
@@ -88,6 +88,8 @@ impl Schema {
                 "the field {path:?} has no column: see --print-schema"
             ))
         };
+        let widens = wanted.is_none()
+            && matches!(self.column_mut(path), Some(Type::Scalar(it)) if it.is_number());
         match (self.column_mut(path), wanted) {
             (Some(column), Some(wanted)) => *column = wanted,
             (Some(_), None) => {}
@@ -101,6 +103,10 @@ impl Schema {
             },
         }
         self.rules.pinned.insert(path.to_owned());
+        match widens {
+            true => self.rules.widening.insert(path.to_owned()),
+            false => self.rules.widening.remove(path),
+        };
         Ok(())
     }
 

@@ -74,7 +74,9 @@ impl Walk<'_> {
                 .lineage
                 .column(record, field, self.version.id, columns);
             let path = path_of(parent, &name);
+            // Only its values widen a pinned column, because a declared type need not be a number.
             if !self.rules.fixes(&path)
+                && !self.rules.pinned.contains(&path)
                 && let Some(at) = self.room.position(columns, &name)
             {
                 self.value(&mut columns[at].1, &field.outline, &path, depth);

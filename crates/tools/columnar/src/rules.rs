@@ -9,8 +9,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Rules {
-    /// The paths of the columns that never change. Other values go to `_rest`.
+    /// The paths of the columns that keep their types. Other values go to `_rest`.
     pub pinned: BTreeSet<String>,
+    /// The pinned columns of numbers that still widen for other numbers.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub widening: BTreeSet<String>,
     /// The paths of the fields that no row has.
     pub omitted: BTreeSet<String>,
     /// Whether JSON with only `schema` and `payload` is read as Kafka Connect means it.
@@ -23,8 +26,13 @@ impl Rules {
         *self == Self::default()
     }
 
+    /// Returns whether the column of a field keeps its type for all values.
+    pub fn freezes(&self, path: &str) -> bool {
+        self.pinned.contains(path) && !self.widening.contains(path)
+    }
+
     /// Returns whether the column of a field neither appears nor changes.
     pub(crate) fn fixes(&self, path: &str) -> bool {
-        self.pinned.contains(path) || self.omitted.contains(path)
+        self.freezes(path) || self.omitted.contains(path)
     }
 }

@@ -88,7 +88,10 @@ impl Walk<'_> {
                 && !self.rules.fixes(&path)
                 && let Some(at) = self.room.position(columns, &name)
             {
+                let earlier = self.conflict.take();
                 self.value(&mut columns[at].1, value, &path, depth)?;
+                let is_pinned = self.rules.pinned.contains(&path);
+                self.conflict = earlier.or(self.conflict.take().filter(|_| !is_pinned));
             }
             next = json.next_key()?;
         }
