@@ -15,7 +15,7 @@ use crate::{
     source::Topic,
     store::{Object, Store},
     times::Times,
-    values::{Encoding, Values},
+    values::{Encoding, Values, is_field},
 };
 
 /// Query engines skip a name that begins with an underscore.
@@ -257,20 +257,35 @@ impl Manifest {
         (schema.lineage, schema.rules) = (stored.lineage.clone(), stored.rules.clone());
         for field in &args.omit {
             ensure!(
-                self.encoding != Encoding::Raw || ["_key", "_headers"].contains(&field.as_str()),
+                self.encoding != Encoding::Raw || !is_field(field),
                 "the export in {place} does not decode its values, so it cannot omit {field:?}: name their encoding"
             );
-            if schema.rules.omitted.insert(field.clone()) && has_rows {
+            if !schema.rules.omitted.insert(field.clone()) || !has_rows {
+                continue;
+            }
+            if is_field(field) && !stored.may_have(field) {
+                say_once(format!(
+                    "warning: the export in {place} has no column for the field {field:?}: check the name in --omit; earlier rows keep what they have in _rest and _value"
+                ));
+            } else {
                 say_once(format!(
                     "warning: the earlier rows of {place} keep the field {field:?}: export to another {} to be rid of it",
                     place.option
                 ));
             }
         }
+        let unpinned = schema.clone();
         for choice in &args.column {
             schema
                 .pin(choice)
                 .with_context(|| format!("cannot use --column {choice}"))?;
+        }
+        let changes = schema.changes_since(&unpinned);
+        for change in changes.iter().filter(|it| it.earlier_type().is_none()) {
+            say_once(format!(
+                "warning: the export in {place} has found no field {:?} so far, so its column can stay empty: check the name in --column",
+                change.field
+            ));
         }
         let mut without_omitted = schema.clone();
         without_omitted.drop_omitted();

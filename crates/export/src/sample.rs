@@ -7,8 +7,9 @@ use quipu_client::{Offset, StartOffset};
 use quipu_columnar::{DecodeError, Decoder, Inference, Schema};
 
 use crate::{
+    report::say_once,
     source::{Part, Purpose, Source},
-    values::{Encoding, Values},
+    values::{Encoding, Values, is_field},
 };
 
 const SAMPLE_RECORDS: u64 = 10_000;
@@ -51,7 +52,7 @@ pub(crate) async fn find_schema(
     let (topic, count) = (selection.topic, sample.values);
     match sample.error.filter(|_| sample.decoded == 0) {
         None => {
-            let inferred = (count > 0).then(|| sample.inference.finish());
+            let inferred = (count > 0).then(|| infer(topic, sample.inference));
             let Some(mut given) = values.schema.clone() else {
                 return Ok(inferred);
             };
@@ -73,6 +74,16 @@ pub(crate) async fn find_schema(
             "cannot decode any of {count} records of topic {topic:?}: {error}: check the options, or use --decode raw"
         ),
     }
+}
+
+fn infer(topic: &str, inference: Inference) -> Schema {
+    let (schema, absent) = inference.finish_with_absent();
+    for field in absent.iter().filter(|it| is_field(it)) {
+        say_once(format!(
+            "warning: no record in the sample of topic {topic:?} has the field {field:?}: check the name in --omit"
+        ));
+    }
+    schema
 }
 
 fn is_not_json(error: &DecodeError) -> bool {

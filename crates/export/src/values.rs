@@ -35,6 +35,11 @@ impl fmt::Display for Encoding {
     }
 }
 
+/// Returns whether a name in `--omit` needs decoded records.
+pub(crate) fn is_field(name: &str) -> bool {
+    !["_key", "_headers"].contains(&name)
+}
+
 /// The user's description of the values.
 #[derive(Clone, Debug)]
 pub(crate) struct Values {

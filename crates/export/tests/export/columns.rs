@@ -153,3 +153,23 @@ fn an_omitted_field_stays_omitted() {
         assert_eq!(format.column(&fixture, "n"), [1, 1]);
     }
 }
+
+#[test]
+fn a_name_that_no_record_has_causes_a_warning() {
+    let fixture = Fixture::new(1);
+    let line = r#"{"price": 1, "email": "a", "buyers": [{"email": "b", "id": 1}]}"#;
+    fixture.produce_lines(0, line.as_bytes());
+    let export = |options: &str| stderr(&fixture.ok(&format!("export t {options}")));
+    let right = "--omit email --omit buyers.email --omit _key --column price=float";
+    for _ in 0..2 {
+        let printed = export(&format!("--out right {right}"));
+        assert!(!printed.contains("warning"), "{printed}");
+    }
+    for place in ["new", "right"] {
+        let printed = export(&format!("--out {place} --omit emial --column prize=float"));
+        for (field, option) in [("\"emial\"", "--omit"), ("\"prize\"", "--column")] {
+            let warns = |it: &str| it.contains(field) && it.contains(option);
+            assert!(printed.lines().any(warns), "{printed}");
+        }
+    }
+}

@@ -10,7 +10,7 @@ use crate::{
     names::path_of,
     object::{key, next_text},
     rules::Rules,
-    schema::{Fields, Schema, Type},
+    schema::{Fields, Scalar, Schema, Type},
 };
 
 /// The error of [`Schema::pin`].
@@ -110,6 +110,11 @@ impl Schema {
         Ok(())
     }
 
+    /// Returns whether a field has a column, or can be inside of a column of JSON text.
+    pub fn may_have(&self, path: &str) -> bool {
+        may_have(&self.fields, path)
+    }
+
     /// Removes the columns of the omitted fields.
     pub fn drop_omitted(&mut self) {
         prune(&mut self.fields, "", &self.rules.omitted);
@@ -151,6 +156,22 @@ impl Schema {
                 }
             }
         }
+    }
+}
+
+fn may_have(fields: &Fields, path: &str) -> bool {
+    fields.iter().any(|(name, column)| {
+        let rest = path.strip_prefix(name.as_str());
+        let inner = rest.and_then(|it| it.strip_prefix('.'));
+        rest == Some("") || inner.is_some_and(|it| may_contain(column, it))
+    })
+}
+
+fn may_contain(column: &Type, path: &str) -> bool {
+    match column {
+        Type::List(item) => may_contain(item, path),
+        Type::Struct(fields) => may_have(fields, path),
+        Type::Scalar(scalar) => *scalar == Scalar::Json,
     }
 }
 

@@ -138,7 +138,13 @@ impl Inference {
     }
 
     /// Returns a schema with a column for each field of the sample, within the limits of a schema.
-    pub fn finish(mut self) -> Schema {
+    pub fn finish(self) -> Schema {
+        self.finish_with_absent().0
+    }
+
+    /// Also returns the omitted fields that the sample has under none of their names.
+    pub fn finish_with_absent(mut self) -> (Schema, Vec<String>) {
+        let mut absent = Vec::from_iter(self.rules.omitted.iter().cloned());
         self.descriptions.sort_by_key(|it| it.0 == Part::Key);
         let mut oldest_first: Vec<_> = self.descriptions.iter().map(|it| &it.1).collect();
         oldest_first.sort_by_key(|it| it.id.map(SchemaId::get));
@@ -146,7 +152,7 @@ impl Inference {
             rules: self.rules,
             ..Schema::default()
         };
-        for description in oldest_first {
+        for description in &oldest_first {
             schema.learn(description);
         }
         for (_, description) in &self.descriptions {
@@ -162,8 +168,14 @@ impl Inference {
         for (_, description) in &self.descriptions {
             schema.follow_writer(description);
         }
+        absent.retain(|path| {
+            let mut alone = Schema::default();
+            alone.rules.omitted.insert(path.clone());
+            oldest_first.iter().for_each(|it| alone.learn(it));
+            !alone.rules.omitted.iter().any(|it| schema.may_have(it))
+        });
         schema.drop_omitted();
-        schema
+        (schema, absent)
     }
 }
 
