@@ -6,7 +6,10 @@ use quipu_broker::{
     BrokerError, Reason,
     api::{Fetch, GroupId, Session},
 };
-use quipu_model::{Isolation, Offset, PartitionId, RecordBatch, batch::split_batches};
+use quipu_model::{
+    Isolation, Offset, PartitionId, RecordBatch,
+    batch::{RetainResult, split_batches},
+};
 use quipu_proto::v1::MirroredTopicStatus;
 
 use super::source::Log;
@@ -77,6 +80,15 @@ pub(super) async fn positions(session: Session, group: &str) -> Result<[i64; 2],
     Ok(positions)
 }
 
+/// Erasure takes the deleted records out of the batch in which a log starts.
+fn place(batch: &RecordBatch, start: Offset) -> Place {
+    let header = match batch.retain(|it| it.offset >= start) {
+        Ok(RetainResult::Some(rest, _)) => *rest.header(),
+        _ => *batch.header(),
+    };
+    (header.base_offset, header.crc)
+}
+
 pub(super) fn compare(
     topic: &MirroredTopicStatus,
     (stored, position): (&Stored, i64),
@@ -85,11 +97,11 @@ pub(super) fn compare(
     let name = &topic.name;
     // A failover adds markers of its own, with the next epoch.
     let places = |batches: &[RecordBatch]| -> Vec<Place> {
-        let headers = batches.iter().map(RecordBatch::header);
-        let copied = headers.filter(|it| {
+        let copied = batches.iter().filter(|batch| {
+            let it = batch.header();
             it.record_count > 0 && it.producer_epoch.get() < 1 && it.next_offset() > stored.start
         });
-        copied.map(|it| (it.base_offset, it.crc)).collect()
+        copied.map(|it| place(it, stored.start)).collect()
     };
     let [own, present, replaced] =
         [&stored.batches, &log.batches, &log.replaced].map(|it| places(it));
