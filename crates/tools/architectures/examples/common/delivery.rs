@@ -67,7 +67,8 @@ where
         .setting("share.record.lock.duration.ms", milliseconds(LOCK))
         .setting("quipu.share.backoff.ms", milliseconds(RETRY_BACKOFF))
         .setting("share.delivery.count.limit", "-1");
-    client.subscriptions().create(topic, topic, config).await?;
+    // The server has another port after each start.
+    client.subscriptions().replace(topic, topic, config).await?;
 
     let receive = move |headers: HeaderMap, body: Bytes| async move {
         if secret.verify(&headers, &body).is_err() {
