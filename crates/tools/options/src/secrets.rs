@@ -21,7 +21,8 @@ pub(crate) fn refusal(arguments: &[OsString]) -> Option<String> {
             "--registry" if has_password(value) => {
                 "put the URL into QUIPU_REGISTRY, or give a client --registry-password-file"
             }
-            "--from" if has_password(value) => {
+            // The option of a read takes a cursor, which also has colons and an `@`.
+            "--from" if value.contains("://") && has_password(value) => {
                 "put the URL into QUIPU_REGISTRY, or use --from-password-file"
             }
             _ => return None,
