@@ -106,7 +106,7 @@ const CASES: [Case; 10] = [
         requests: |t| {
             vec![
                 Command(format!("topic delete {t}")),
-                Apply(format!("[prune]\ntopics = '{t}'")),
+                Apply(format!("[[topic]]\nname = 'kept'\n[prune]\ntopics = '{t}'")),
                 Form(format!("action=delete-topic&topic={t}")),
                 http("DELETE", &format!("topics/{t}"), Value::Null),
                 Rust(Change::delete_topic(t)),
@@ -374,5 +374,30 @@ fn the_form_of_a_record_stores_it_once() -> Result<()> {
         assert!(page.contains("at offset 0."), "{page}");
     }
     assert_eq!(fronts.cli("consume t --format raw")?, "a\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_plan_is_refused_when_its_values_are_back() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    let plans = Client::connect(fronts.broker.grpc()).await?.plans();
+    fronts.cli("topic create t --partitions 1")?;
+    fronts.pipe("a\nb\n", "produce t")?;
+    fronts.cli("consume t --group g")?;
+    let rewind = Change::reset_offsets("g", &[GroupOffset::new("t", 0, Offset::ZERO)]);
+    let rewind = plans.prepare(&rewind).await?;
+    plans.apply(&rewind).await?;
+    assert_eq!(fronts.cli("consume t --group g --format raw")?, "a\nb\n");
+    assert_fails(plans.apply(&rewind).await, "more than its plan has shown");
+
+    let set = HashMap::from([("retention.ms".to_owned(), "30000".to_owned())]);
+    let shorten = plans
+        .prepare(&Change::alter_topic("t", set, Vec::new()))
+        .await?;
+    plans.apply(&shorten).await?;
+    fronts.cli("topic alter t --reset retention.ms")?;
+    fronts.pipe(&"c\n".repeat(100), "produce t")?;
+    assert_fails(plans.apply(&shorten).await, "more than its plan has shown");
     Ok(())
 }

@@ -90,7 +90,7 @@ impl PlanCalls<'_> {
         all.note_in(&mut plan);
         plan.partitions = known_ends(&contents);
         plan.losses = vec![format!(
-            "topic {name} goes with {} partition(s), {all}, and the offsets of its groups",
+            "topic {name} goes with {} partition(s), {all}, its schedules, and the offsets of its groups",
             contents.len()
         )];
         if RemoteConfig::is_enabled(&topic.settings) {

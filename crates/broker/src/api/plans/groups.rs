@@ -143,7 +143,12 @@ impl PlanCalls<'_> {
                 groups.check_not_past_end(*key, offset).await?;
             }
         }
-        match (groups.replace_offsets(group, Committer::NonMember, expected, wanted)).await? {
+        // The group can be back at the plan's offsets, because it has read the records again.
+        let replaced = match self.prepare_again(plan).await?.committed == plan.committed {
+            true => (groups.replace_offsets(group, Committer::NonMember, expected, wanted)).await?,
+            false => None,
+        };
+        match replaced {
             Some(rejected) => match rejected.into_iter().next() {
                 Some((_, error)) => Err(error.into()),
                 None => Ok(applied(plan.records(), 0)),
@@ -183,6 +188,7 @@ fn position(partition: u32, stored: Option<&CommittedOffset>) -> PartitionOffset
         partition,
         offset: offset.unwrap_or(0),
         metadata: stored.map(|it| it.metadata.to_string()).unwrap_or_default(),
+        committed_at_ms: stored.map_or(0, |it| it.committed_at.get()),
         ..PartitionOffset::default()
     }
 }

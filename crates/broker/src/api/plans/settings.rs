@@ -1,7 +1,7 @@
 //! Plans of changes that last: settings, partitions, replicas and maintenance.
 //!
 //! Such a change also applies to later records. So its plan stays valid while the values that it
-//! has shown do, and not only while its figures do.
+//! has shown do, and while its loss has not grown much.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -33,6 +33,8 @@ use crate::api::session::Resource;
 
 /// A record that retention takes within this time counts as one that the change deletes.
 const IMMINENT: Duration = Duration::from_secs(60);
+/// The loss of a busy topic grows while a person reads its plan, but not by more than this factor.
+const MAX_GROWTH: u64 = 2;
 const MAX_LISTED_TOPICS: usize = 20;
 
 /// What new settings take from one topic.
@@ -277,8 +279,13 @@ impl PlanCalls<'_> {
     /// Fails if the change has a loss that the plan has not shown.
     async fn check_shown(self, plan: &Plan) -> Result<Applied, BrokerError> {
         let present = self.prepare_again(plan).await?;
+        let is_open = (plan.change.as_ref()).is_some_and(|it| it.includes_new_records);
         let is_shown = !plan.losses.is_empty()
             && present.details == plan.details
+            && (is_open
+                || plan
+                    .records
+                    .is_none_or(|it| present.records() / MAX_GROWTH <= it))
             && present
                 .topic_ids
                 .keys()
