@@ -21,19 +21,23 @@ impl Params {
     /// Refuses fields that are empty or not in `names`. Otherwise, a request with a mistyped
     /// `dry_run` would make a real change.
     pub(crate) fn accept_only(&self, names: &[&str]) -> Result<()> {
-        for (name, value) in &self.0 {
-            if !names.contains(&name.as_str()) {
-                return Err(Error::invalid(format_args!(
-                    "this request has no parameter {name:?}: remove it"
-                )));
-            }
-            if value.is_empty() {
-                return Err(Error::invalid(format_args!(
-                    "{name} is empty: give it a value"
-                )));
-            }
+        self.accept_names(names)?;
+        match self.0.iter().find(|(_, value)| value.is_empty()) {
+            Some((name, _)) => Err(Error::invalid(format_args!(
+                "{name} is empty: give it a value"
+            ))),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// Refuses fields that are not in `names`. A mistyped bound would widen a read.
+    pub(crate) fn accept_names(&self, names: &[&str]) -> Result<()> {
+        match self.0.iter().find(|it| !names.contains(&it.0.as_str())) {
+            Some((name, _)) => Err(Error::invalid(format_args!(
+                "this request has no parameter {name:?}: remove it"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn all(&self, name: &str) -> impl Iterator<Item = &str> {

@@ -32,8 +32,28 @@ const ENCODING_PARAMETERS: [&str; 7] = [
     "key_schema_id",
     "key_message",
 ];
+const SEARCH_PARAMETERS: [&str; 8] = [
+    "where",
+    "field",
+    "text",
+    "regex",
+    "in",
+    "partition",
+    "from",
+    "before",
+];
 
 pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
+    let names = [
+        "cursor",
+        "topic_id",
+        "group",
+        "from",
+        "partition",
+        "limit",
+        "wait",
+    ];
+    (visit.params).accept_names(&[&names[..], &records::RANGE_PARAMETERS].concat())?;
     let admin = visit.admin();
     let id = records::Cursor::topic_id(&admin, &topic, visit.params.get("topic_id")).await?;
     let (records, cursor) = records::consume(&visit, &topic).await?;
@@ -41,6 +61,12 @@ pub(super) async fn consume(visit: Visit, TopicPath(topic): TopicPath<String>) -
 }
 
 pub(super) async fn search(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
+    let names = [
+        &["cursor", "after"][..],
+        &SEARCH_PARAMETERS,
+        &records::RANGE_PARAMETERS,
+    ];
+    visit.params.accept_names(&names.concat())?;
     let step = records::search(&visit, &topic, records::consumer_config(&visit.params)?).await?;
     let found = step.found.iter();
     let found = found.map(|found| {
@@ -62,19 +88,11 @@ pub(super) async fn download_matches(
 ) -> Result<Response> {
     // A misspelled condition would give a file with all records.
     let names = [
-        "format",
-        "where",
-        "field",
-        "text",
-        "regex",
-        "in",
-        "partition",
-        "from",
-        "before",
+        &["format"][..],
+        &SEARCH_PARAMETERS,
+        &records::RANGE_PARAMETERS,
     ];
-    visit
-        .params
-        .accept_only(&[&names[..], &records::RANGE_PARAMETERS].concat())?;
+    visit.params.accept_only(&names.concat())?;
     let (is_csv, kind, extension) = match visit.params.get("format") {
         None | Some("json") => (false, "application/x-ndjson", "jsonl"),
         Some("csv") => (true, "text/csv; charset=utf-8", "csv"),
