@@ -170,3 +170,48 @@ fn an_exact_hour_of_an_ordered_month_fetches_no_more_than_its_offsets() -> Resul
     assert!(exact > 0.0 && exact <= 1.2 * approximate);
     Ok(())
 }
+
+#[test]
+fn a_group_reports_the_deleted_records_of_an_added_partition() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    fronts.cli("topic create t --partitions 1")?;
+    fronts.pipe("1\n", "produce t")?;
+    let groups = ["first --from earliest", "last --from latest", "web"];
+    let consume = |group: &str| fronts.cli(&format!("consume t --format raw --group {group}"));
+    groups.iter().try_for_each(|it| consume(it).map(drop))?;
+    fronts.cli("topic alter t --partitions 2")?;
+    fronts.pipe("2\n3\n", "produce t --partition 1")?;
+    assert_eq!(
+        values(&get(&fronts, "records?group=web&from=latest")?),
+        [2, 3]
+    );
+
+    fronts.cli("topic delete-records t --partition 1 --before 1")?;
+    assert_fails(get(&fronts, "records?group=web"), &["skip_deleted"]);
+    for group in &groups[..2] {
+        assert_fails(consume(group), &["--shift-by 0"]);
+    }
+    fronts.cli("group reset-offsets first --topic t --shift-by 0")?;
+    assert_eq!(consume(groups[0])?, "3\n");
+    assert_eq!(consume("last --from latest --skip-deleted")?, "3\n");
+    assert_eq!(consume("new")?.lines().count(), 2);
+    Ok(())
+}
+
+#[test]
+fn a_read_refuses_a_bound_that_it_would_ignore() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = Fronts::start(dir.path())?;
+    fronts.cli("topic create t --partitions 1")?;
+    assert_fails(
+        get(&fronts, "records?before=1"),
+        &["no parameter", "before"],
+    );
+    assert_fails(get(&fronts, "search?to=1"), &["no parameter", "to"]);
+    assert_fails(
+        get(&fronts, "download?from=@-1h&before=@-2h"),
+        &["later than"],
+    );
+    Ok(())
+}

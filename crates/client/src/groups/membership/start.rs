@@ -4,7 +4,7 @@
 //! it. The commits of partition 0 carry their number, so that every later member knows which
 //! partitions were added.
 
-use quipu_model::{Baseline, Cursor, Offset};
+use quipu_model::{Baseline, Cursor, Offset, TimestampMs};
 use quipu_proto::v1::GroupMember;
 
 use crate::{
@@ -109,13 +109,26 @@ pub(super) async fn start_offset(
         Some(given) => renewed(lookup, given).await?,
         None => resolve(start).await?,
     };
+    let mut is_oldest = start.is_oldest();
+    let can_have_lost = matches!(start, StartOffset::Earliest) && cursor.offset > Offset::ZERO;
     if is_recreated {
         cursor = resolve(StartOffset::Earliest).await?;
-    } else if is_relative && let Some(first) = commit_of_first(progress, topic).await? {
+    } else if (is_relative || can_have_lost)
+        && let Some(first) = commit_of_first(progress, topic).await?
+    {
         let time = first.committed_at;
-        if first_partitions(&first).is_some_and(|count| *partition >= count) {
+        let is_older = time.get() > 0 && time < began;
+        let is_added = match is_relative {
+            true => first_partitions(&first).is_some_and(|count| *partition >= count),
+            false => is_older && has_lost_since(lookup, time).await?,
+        };
+        if is_added {
             cursor = resolve(StartOffset::Earliest).await?;
-        } else if time.get() > 0 && time < began {
+            if !config.consumer.skips_losses() && cursor.offset > Offset::ZERO {
+                // The first fetch then reports the deleted records, as for any other offset.
+                (cursor.offset, is_oldest) = (Offset::ZERO, false);
+            }
+        } else if is_relative && is_older {
             // Another client has made the commit, or the group stopped during its first start.
             let since = lookup.start(StartOffset::Timestamp(time), false).await?;
             cursor.offset = cursor.offset.min(since.offset);
@@ -127,7 +140,15 @@ pub(super) async fn start_offset(
         let offsets = [progress.group_offset(topic, *partition, cursor.offset)];
         commit_offsets(cluster, group, coordinator, Some(member), None, &offsets).await?;
     }
-    Ok(Start::at(cursor, start.is_oldest()))
+    Ok(Start::at(cursor, is_oldest))
+}
+
+/// Returns whether a partition can have lost a record from `time` on.
+async fn has_lost_since(lookup: Lookup<'_>, time: TimestampMs) -> Result<bool> {
+    match lookup.start(StartOffset::Timestamp(time), true).await {
+        Err(error) if is_refusal(&error) => Ok(true),
+        found => found.map(|_| false),
+    }
 }
 
 /// Gives a reader at offset 0 the baseline that the broker will, so that its commits have it.

@@ -126,16 +126,8 @@ async fn starting_bookmark(
     let admin = visit.admin();
     let mut bookmark: Bookmark = visit.params.parse("cursor")?.unwrap_or_default();
     let from = visit.params.parse("from")?.unwrap_or(StartOffset::Earliest);
-    // A cursor from a response has each partition that the topic had at that time.
-    let last = bookmark.topic_id.and(bookmark.places.last_key_value());
-    if let Some((&last, &place)) = last.filter(|_| visit.params.get("partition").is_none()) {
-        let first = quipu_client::Cursor {
-            not_before: place.not_before,
-            ..quipu_client::Cursor::default()
-        };
-        let added = partitions.iter().filter(|it| **it > last);
-        bookmark.places.extend(added.map(|it| (*it, first)));
-    }
+    // A response's cursor and a group have each partition that the topic had at their time.
+    let mut is_whole = bookmark.topic_id.is_some();
     bookmark.topic_id = bookmark
         .topic_id
         .or(from.cursor().and_then(|it| it.topic_id));
@@ -148,7 +140,17 @@ async fn starting_bookmark(
         };
         for it in committed.iter().filter(|offset| offset.topic == topic) {
             bookmark.places.entry(it.partition).or_insert(it.cursor());
+            is_whole = true;
         }
+    }
+    let last = bookmark.places.last_key_value().filter(|_| is_whole);
+    if let Some((&last, &place)) = last.filter(|_| visit.params.get("partition").is_none()) {
+        let first = quipu_client::Cursor {
+            not_before: place.not_before,
+            ..quipu_client::Cursor::default()
+        };
+        let added = partitions.iter().filter(|it| **it > last);
+        bookmark.places.extend(added.map(|it| (*it, first)));
     }
     bookmark
         .places
