@@ -36,7 +36,9 @@ async fn owner_of_a_group_cannot_redirect_or_extend_its_push_subscription() {
     assert!(refused.to_string().contains("reserved"), "{refused}");
     let other = Queue::with_group(&owner, "other", GROUP);
     other.create(QueueConfig::default()).await.unwrap();
-    assert_eq!(listed(&owner).await, [[TOPIC, URL]]);
+    assert_eq!(listed(&secure.admin).await, [[TOPIC, URL]]);
+    let hidden = "http://127.0.0.1:1/(hidden)";
+    assert_eq!(listed(&owner).await, [[TOPIC, hidden]]);
 
     let reader = secure.user("reader", &[group(Read), topic(Read)]).await;
     assert!(listed(&reader).await.is_empty());

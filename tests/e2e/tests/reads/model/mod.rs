@@ -258,6 +258,8 @@ async fn start(seed: u64, directory: &std::path::Path) -> Result<World> {
     };
     let table = topic("table")
         .config("cleanup.policy", "compact")
+        // After a crash before its first checkpoint, a log's open segment has the default size.
+        .config("segment.ms", 1000)
         .config("min.cleanable.dirty.ratio", 0)
         .config("delete.retention.ms", 0);
     for topic in [topic("events"), table] {
