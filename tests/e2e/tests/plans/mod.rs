@@ -159,7 +159,7 @@ const CASES: [Case; 10] = [
         },
         loss: "goes with 3 unfinished message(s)",
         probe: "queue describe T",
-        after: "error",
+        after: "has no queue",
     },
     Case {
         name: "reset",
@@ -195,7 +195,7 @@ const CASES: [Case; 10] = [
         },
         loss: "loses its offsets in 1 partition(s)",
         probe: "group describe T",
-        after: "error",
+        after: "does not exist",
     },
 ];
 
