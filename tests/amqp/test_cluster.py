@@ -162,6 +162,17 @@ def test_the_clients_of_a_dead_node_release_everything(broker, on):
     survivor.queue(exclusive)
 
 
+def test_an_orderly_stop_returns_the_messages_of_its_clients_without_a_failure(broker, on):
+    queue = on(1).filled(3, queue_type="quorum", delivery_limit=0)
+    stopping, staying = others(broker.settled_leader(queue))
+    leaving, survivor = on(stopping), on(staying)
+    leaving.receive(leaving.consume(queue), 1)
+    process = broker.cluster.nodes[stopping].process
+    process.terminate()
+    assert process.wait(RELEASE_TIMEOUT) == 0
+    assert survivor.drain(queue) == ["0", "1", "2"]
+
+
 def test_a_restart_of_all_nodes_keeps_the_durable_state(broker, on):
     before = on(1)
     exchange, queue, exclusive = before.exchange("topic", durable=True), before.queue(), on(2, volatile=True).queue()

@@ -200,9 +200,9 @@ impl BrokerApi {
         self.services.access.as_ref()?.config.max_session
     }
 
-    /// Returns the phase before [`Self::stopping`] in which Redis clients finish their commands.
-    pub fn redis_drain(&self) -> &redis::Drain {
-        &self.services.keys.drain
+    /// Returns the phase before [`Self::stopping`] in which connections return what they hold.
+    pub fn drain(&self) -> &quipu_node::Drain {
+        &self.services.node.drain
     }
 
     /// Returns the jobs that a Redis client has popped and not received. This needs no session,

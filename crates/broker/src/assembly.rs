@@ -288,7 +288,7 @@ impl Parts {
             node, queues, keys, ..
         } = &*self.services;
         // A leader whose transfer has failed could not finish the commands of its own clients.
-        keys.drain_clients(limit).await;
+        node.drain.run(keys.is_needed_by_peers(), limit).await;
         // This precedes the transfers. Otherwise, other nodes return leadership to this one if it
         // is the preferred leader.
         self.host.replicator.drain();
@@ -334,6 +334,7 @@ fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapC
 }
 
 fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig) -> Node {
+    let stop = CancellationToken::new();
     Node {
         id: host.node,
         clock: Arc::clone(&host.clock),
@@ -353,7 +354,8 @@ fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig)
         ready: watch::Sender::new(false),
         unconfirmed: watch::Sender::new(None),
         removed: watch::Sender::new(false),
-        stop: CancellationToken::new(),
+        drain: quipu_node::Drain::new(&stop),
+        stop,
         tasks: host.replicator.tasks().clone(),
         timing: Arc::clone(host.replicator.timing()),
         started: Instant::now(),

@@ -72,7 +72,8 @@ impl Port {
         self.address
     }
 
-    /// Passes connections to a front until `closing` resolves, and then waits for them to end.
+    /// Passes connections to a front until `closing` resolves, and then waits for them to end and
+    /// for the node to stop.
     pub fn serve(
         self,
         api: BrokerApi,
@@ -100,6 +101,8 @@ impl Port {
             }
             drop(self);
             while connections.join_next().await.is_some() {}
+            // The node takes an earlier end of a server for a failure.
+            door.api.stopping().await;
         })
     }
 }

@@ -13,7 +13,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-pub use quipu_keys::{Delivery, Drain, Interest, KeyClient, Popped, SubscriptionCount, keyspace};
+pub use quipu_keys::{Delivery, Interest, KeyClient, Popped, SubscriptionCount, keyspace};
 use quipu_metadata::{BrokerError, Outcome, Provision, Reason, Topic, Traffic, redis_stream};
 use quipu_model::{REDIS_STREAM, TimestampType, TopicId, TopicName, acl::Operation as Right};
 use quipu_node::Records;

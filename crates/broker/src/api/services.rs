@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt;
 use quipu_exchanges::Exchanges;
 use quipu_health::{
     Observer,
@@ -54,11 +53,11 @@ pub(crate) struct Services {
 }
 
 impl Services {
-    /// Returns the reason with which `/readyz` fails. The Redis port closes first in a shutdown.
+    /// Returns the reason with which `/readyz` fails. The ports that drain close first.
     pub(crate) fn not_ready_reason(&self) -> Option<String> {
-        match self.keys.drain.begun().now_or_never() {
-            Some(()) => Some("shutting down".to_owned()),
-            None => not_ready_reason(&self.health),
+        match self.node.drain.has_begun() {
+            true => Some("shutting down".to_owned()),
+            false => not_ready_reason(&self.health),
         }
     }
 

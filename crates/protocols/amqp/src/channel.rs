@@ -114,10 +114,17 @@ impl Channel {
         {
             link.fail(error.clone());
         }
-        Box::pin(
-            channel.release(matches!(end, End::ConnectionEnded) && link.is_lost.load(Relaxed)),
-        )
-        .await;
+        let is_excused = match &end {
+            End::Closed => false,
+            End::ConnectionEnded => link.is_excused.load(Relaxed),
+            End::Failed(error) => error.code.is_brokers_fault(),
+        };
+        // A worker whose handler fails often closes in an orderly way.
+        let verdict = match is_excused {
+            true => Verdict::Requeue,
+            false => Verdict::Retry,
+        };
+        Box::pin(channel.release(verdict)).await;
         let mut is_asked = matches!(end, End::Closed);
         if let End::Failed(error) = end
             && error.closes_only_channel()
@@ -309,7 +316,7 @@ impl Channel {
 
     /// Returns the open deliveries to their queues, and waits until the messages are stored. The
     /// consumers end last, so that a successor finds the messages in their order.
-    async fn release(mut self, is_lost: bool) {
+    async fn release(mut self, verdict: Verdict) {
         let consumers: Vec<_> = self.consumers.drain().map(|it| it.1).collect();
         let mut registrations = Vec::new();
         consumers.iter().for_each(Consumer::request_stop);
@@ -318,13 +325,7 @@ impl Channel {
         }
         self.return_undelivered();
         self.deliveries.roll_back();
-        self.deliveries
-            .return_all(if is_lost {
-                Verdict::Retry
-            } else {
-                Verdict::Requeue
-            })
-            .await;
+        self.deliveries.return_all(verdict).await;
         let calls = self.link.calls();
         futures::future::join_all(registrations.iter().map(|it| calls.end_consumer(it))).await;
         // The channel ends in any case, so a failure has no further effect.

@@ -15,7 +15,7 @@ use tokio::{
     io::{AsyncReadExt, ReadHalf},
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{
@@ -57,7 +57,7 @@ pub(crate) async fn serve(
     };
     let opened = tokio::select! {
         opened = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake.run(&shared, origin, &mut slot))) => opened.unwrap_or(Err(End::Lost)),
-        () = shared.api.stopping() => Err(End::Lost),
+        () = shared.api.drain().begun() => Err(End::Lost),
     };
     let closing = async {
         match opened {
@@ -102,47 +102,57 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
         tasks: JoinSet::new(),
         incomplete_bytes: 0,
     };
-    let mut is_forced = false;
+    let api = &link.shared.api;
+    let (hold, mut is_dismissed) = (api.drain().hold(), false);
     let end = tokio::select! {
         Err(end) = async { link.metered(pin!(reader.read())).await } => end,
         // The client may have sent its last messages before it went away.
         _ = &mut writing => timeout(LINGER_TIMEOUT, reader.read()).await.map_or(End::Lost, |Err(end)| end),
         error = link.failed() => End::Failed(error),
-        () = link.shared.api.stopping() => {
-            is_forced = true;
+        () = api.drain().begun() => {
             Code::ConnectionForced.error("the broker is shutting down: connect to another node").into()
         }
-        reason = link.shared.api.dismissal() => {
-            is_forced = true;
+        reason = api.dismissal() => {
+            is_dismissed = true;
             Code::ConnectionForced.error(reason).into()
         }
     };
-    link.is_lost
-        .store(!is_forced && !matches!(end, End::Closed), Relaxed);
-    if let End::Failed(error) = &end {
-        link.outbox.end_with(Reply::CLOSE, |it| it.error(error));
+    let is_excused = matches!(&end, End::Failed(error) if error.code.is_brokers_fault());
+    link.is_excused.store(is_excused, Relaxed);
+    let say_farewell = || match &end {
+        End::Failed(error) => link.outbox.end_with(Reply::CLOSE, |it| it.error(error)),
+        _ => link.outbox.end_with(Reply::CLOSE_OK, |it| it),
+    };
+    // In a drain, the last confirms come first. A client would publish those messages again.
+    if matches!(end, End::Failed(_)) && !api.drain().has_begun() {
+        say_farewell();
     }
     let mut ending = pin!(reader.end_channels());
-    let limit = if is_forced {
-        LINGER_TIMEOUT
-    } else {
-        CLIENT_TIMEOUT
-    };
     let ending_while_writing = async {
         tokio::select! {
             socket = &mut ending => socket,
             _ = &mut writing => ending.await,
         }
     };
-    let socket = timeout(limit, ending_while_writing).await;
+    let giving_up = async {
+        if !is_dismissed {
+            let _ = timeout(CLIENT_TIMEOUT, api.stopping()).await;
+        }
+        sleep(LINGER_TIMEOUT).await;
+    };
+    let socket = tokio::select! {
+        socket = ending_while_writing => Some(socket),
+        () = giving_up => None,
+    };
     delete_exclusive_queues(&link).await;
-    link.outbox.end_with(Reply::CLOSE_OK, |it| it);
+    drop(hold);
+    say_farewell();
     let lingering = async {
         if !futures::future::FusedFuture::is_terminated(&*writing) {
             writing.await.ok()?;
         }
         // The reply to `connection.close`, or the end of the stream.
-        socket.ok()?.read(&mut vec![0; READ_BYTES]).await.ok()
+        socket?.read(&mut vec![0; READ_BYTES]).await.ok()
     };
     if !matches!(end, End::Lost) {
         let _ = timeout(LINGER_TIMEOUT, lingering).await;

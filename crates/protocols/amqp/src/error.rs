@@ -35,6 +35,11 @@ pub struct Error {
 }
 
 impl Code {
+    /// Returns whether the client has done nothing to cause the error.
+    pub(crate) fn is_brokers_fault(self) -> bool {
+        matches!(self, Self::ConnectionForced | Self::InternalError)
+    }
+
     pub(crate) fn error(self, message: impl Into<String>) -> Error {
         Error {
             code: self,

@@ -80,8 +80,9 @@ pub(crate) struct Link {
     pub(crate) id: u64,
     pub(crate) outbox: Outbox,
     pub(crate) exclusive_queues: Mutex<HashMap<u64, Arc<Queue>>>,
-    /// Whether the connection has broken. Its open deliveries then count as failed.
-    pub(crate) is_lost: AtomicBool,
+    /// Whether the broker ends the connection for a cause of its own. Otherwise, the open
+    /// deliveries of a channel that ends count as failed.
+    pub(crate) is_excused: AtomicBool,
     failure: OnceLock<Error>,
     has_failed: CancellationToken,
 }
@@ -95,7 +96,7 @@ impl Link {
             id: rand::random::<u64>().max(1),
             outbox: Outbox::default(),
             exclusive_queues: Mutex::default(),
-            is_lost: AtomicBool::new(false),
+            is_excused: AtomicBool::new(false),
             failure: OnceLock::new(),
             has_failed: CancellationToken::new(),
         }

@@ -11,8 +11,8 @@ use crate::{connection, link::Shared};
 /// Serves AMQP clients until the node stops. One address may use half of the connections.
 pub fn serve(port: Port, api: BrokerApi, max_connections: usize) -> BoxFuture<'static, ()> {
     let shared = Arc::new(Shared::new(api.clone(), max_connections));
-    let stopping = Box::pin(api.stopping());
-    port.serve(api, shared, stopping)
+    let draining = Box::pin(api.drain().begun());
+    port.serve(api, shared, draining)
 }
 
 impl Front for Shared {

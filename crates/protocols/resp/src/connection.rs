@@ -62,11 +62,11 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         ending_since: None,
     };
     api.redis_metrics().connections.inc();
-    let hold = api.redis_drain().hold();
+    let hold = api.drain().hold();
     let result = {
         let ending = async {
             tokio::select! {
-                () = api.redis_drain().begun() => {}
+                () = api.drain().begun() => {}
                 // A command that has begun ends with an error that names the missing nodes.
                 _ = api.dismissal() => {}
             }

@@ -11,13 +11,8 @@ use crate::{client::Shared, connection};
 /// Serves Redis clients until the node stops. One address may use half of the connections.
 pub fn serve(port: Port, api: BrokerApi, max_connections: usize) -> BoxFuture<'static, ()> {
     let shared = Arc::new(Shared::new(api.clone(), max_connections));
-    let draining = Box::pin(api.redis_drain().begun());
-    let serving = port.serve(api.clone(), shared, draining);
-    Box::pin(async move {
-        serving.await;
-        // The node takes an earlier end of a server for a failure.
-        api.stopping().await;
-    })
+    let draining = Box::pin(api.drain().begun());
+    port.serve(api, shared, draining)
 }
 
 impl Front for Shared {

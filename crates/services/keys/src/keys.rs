@@ -3,7 +3,6 @@
 use std::{
     fmt,
     sync::{Arc, Weak},
-    time::Duration,
 };
 
 use parking_lot::RwLock;
@@ -13,12 +12,9 @@ use quipu_model::{PartitionId, PartitionKey};
 use quipu_node::Node;
 use quipu_storage::{Store, io::Disk};
 
-use crate::{
-    drain::Drain,
-    state::{
-        numbers::Numbers, replica::KeysReplica, room::Room, subscriptions::Subscriptions,
-        withdrawals::Withdrawals,
-    },
+use crate::state::{
+    numbers::Numbers, replica::KeysReplica, room::Room, subscriptions::Subscriptions,
+    withdrawals::Withdrawals,
 };
 
 /// The partition that stores the keyspace.
@@ -29,7 +25,6 @@ pub const KEYS: PartitionKey = PartitionKey {
 
 /// Performs commands at the leader of the keyspace. It allocates nothing until a client uses it.
 pub struct Keys {
-    pub drain: Drain,
     pub(crate) node: Arc<Node>,
     /// The upkeep of the replica owns it.
     pub(crate) replica: RwLock<Weak<KeysReplica>>,
@@ -55,7 +50,6 @@ impl Keys {
         disk: Arc<dyn Disk>,
     ) -> Arc<Self> {
         Arc::new(Self {
-            drain: Drain::new(&node.stop),
             replica: RwLock::default(),
             numbers: Numbers::new(session_of(node.id.get(), rand::random())),
             withdrawals: Withdrawals::new(Room::new(store, disk)),
@@ -65,13 +59,12 @@ impl Keys {
         })
     }
 
-    /// Lets the clients finish their commands, for at most `limit`.
-    pub async fn drain_clients(&self, limit: Duration) {
+    /// Returns whether other nodes may need the vote of this one to finish their commands.
+    pub fn is_needed_by_peers(&self) -> bool {
         let replica = self.replica.read().upgrade();
-        let is_needed = replica.is_some_and(|it| {
+        replica.is_some_and(|it| {
             let partition = &it.machine.running.partition;
             !partition.is_asleep() && partition.members().borrow().voters.len() > 1
-        });
-        self.drain.run(is_needed, limit).await;
+        })
     }
 }

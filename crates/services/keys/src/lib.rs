@@ -4,7 +4,6 @@
 #![forbid(unsafe_code)]
 
 mod attempts;
-mod drain;
 mod execute;
 mod feed;
 mod flight;
@@ -22,7 +21,6 @@ pub use quipu_keyspace as keyspace;
 pub use quipu_proto::peer::v1::SubscriptionCount;
 
 pub use self::{
-    drain::Drain,
     keys::{KEYS, Keys},
     service::KeysService,
     state::{

@@ -47,7 +47,7 @@ impl Keys {
     ) -> BoxFuture<'a, Result<(), StorageFailure>> {
         Box::pin(async move {
             // The last connections end within a second of the stop, and can add withdrawals.
-            self.drain.finished().await;
+            self.node.drain.finished().await;
             self.withdrawals.save(store).await
         })
     }
@@ -150,7 +150,7 @@ fn spawn(keys: &Keys, work: BoxFuture<'static, ()>) {
     if node.stop.is_cancelled() {
         return;
     }
-    let (hold, stop) = (keys.drain.hold(), node.stop.clone());
+    let (hold, stop) = (keys.node.drain.hold(), node.stop.clone());
     let withdrawing = async move {
         let _hold = hold;
         stop.run_until_cancelled(work).await;
@@ -164,7 +164,7 @@ async fn resume(keys: Arc<Keys>, store: Arc<Store>, entries: Vec<Entry>) {
     join_all(entries.into_iter().map(|it| finish(&keys, it))).await;
     if !keys.node.stop.is_cancelled() {
         // A stored push would run again after a crash, once the leader has forgotten its session.
-        while let Err(error) = Withdrawals::clear_file(&store, keys.drain.hold()).await {
+        while let Err(error) = Withdrawals::clear_file(&store, keys.node.drain.hold()).await {
             tracing::warn!(%error, "the file `withdrawals` cannot be emptied yet: free some space on its disk");
             sleep(CLEAR_BACKOFF).await;
         }

@@ -7,6 +7,7 @@
 
 mod catalogs;
 mod coordinators;
+mod drain;
 mod earlier_losses;
 mod fetch;
 mod groups;
@@ -38,6 +39,7 @@ pub use catalogs::{
 pub use coordinators::{
     CoordinatorHandle, Machine, NotificationHandler, Runtime, StandaloneRuntime,
 };
+pub use drain::Drain;
 pub use fetch::{
     Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop,
     losses::{decode_baseline, encode_baseline, encode_gaps},

@@ -41,7 +41,6 @@ struct Open {
     receipt: Receipt,
     delivered_at: Instant,
     locked_at: Instant,
-    has_timed_out: bool,
     /// The verdict in the open transaction.
     pending: Option<Verdict>,
 }
@@ -102,7 +101,6 @@ impl Deliveries {
                     receipt,
                     delivered_at: now,
                     locked_at: now,
-                    has_timed_out: false,
                     pending: None,
                 },
             )),
@@ -210,17 +208,12 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
             .extract_if(.., |_, it| it.pending.is_none())
             .collect();
         for (_, open) in undecided {
-            let verdict = if open.has_timed_out {
-                Verdict::Retry
-            } else {
-                verdict
-            };
             self.settle(&open.holder, open.receipt, verdict);
         }
         self.finish().await;
     }
 
-    /// Fails if a delivery is open for longer than its queue allows. Its attempt has failed then.
+    /// Fails if a delivery is open for longer than its queue allows.
     /// `pause` is the delay of this check, in which the channel could take no acknowledgement.
     pub(super) fn check_timeouts(&mut self, pause: Duration) -> Result<()> {
         let now = Instant::now();
@@ -234,10 +227,9 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
                 .consumer_timeout
                 .is_some_and(|limit| now - it.delivered_at > limit)
         };
-        let Some((tag, late)) = self.open.iter_mut().find(|it| is_late(it.1)) else {
+        let Some((tag, late)) = self.open.iter().find(|it| is_late(it.1)) else {
             return Ok(());
         };
-        late.has_timed_out = true;
         Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {} timed out: acknowledge sooner, or raise x-consumer-timeout", late.holder.queue)))
     }
 

@@ -66,6 +66,7 @@ pub struct Node {
     pub unconfirmed: watch::Sender<Option<String>>,
     /// Whether the node was removed from the cluster.
     pub removed: watch::Sender<bool>,
+    pub drain: crate::Drain,
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
     pub tasks: TaskOwner,

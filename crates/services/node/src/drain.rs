@@ -1,6 +1,8 @@
-//! Lets the Redis clients of a node finish before it stops.
+//! Lets the clients of a node return what they hold before it stops.
 //!
-//! A popped job exists only in its reply, and some clients do not repeat the rest of a pipeline.
+//! A job that a Redis client has popped exists only in its reply, and the deliveries of an AMQP
+//! channel would stay locked. The locks of other protocols outlive a connection, so their clients
+//! settle them through another node.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ pub struct Drain {
 }
 
 impl Drain {
-    pub(crate) fn new(stop: &CancellationToken) -> Self {
+    pub fn new(stop: &CancellationToken) -> Self {
         Self {
             begun: stop.child_token(),
             unfinished: TaskTracker::new(),
@@ -34,25 +36,29 @@ impl Drain {
         self.begun.clone().cancelled_owned()
     }
 
+    pub fn has_begun(&self) -> bool {
+        self.begun.is_cancelled()
+    }
+
     /// Returns a token for whose drop the drain waits.
     pub fn hold(&self) -> TaskTrackerToken {
         self.unfinished.token()
     }
 
     /// Resolves when the drain has begun, and nothing holds it.
-    pub(crate) async fn finished(&self) {
+    pub async fn finished(&self) {
         self.unfinished.wait().await;
     }
 
     /// Begins the drain, and waits for its end or for `limit`.
-    pub(crate) async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
+    pub async fn run(&self, is_needed_by_peers: bool, limit: Duration) {
         let start = Instant::now();
         self.begun.cancel();
         self.unfinished.close();
         if timeout(limit, self.finished()).await.is_err() {
             tracing::warn!(
                 clients = self.unfinished.len(),
-                "Redis clients had unfinished commands after {limit:?}: their connections are closed"
+                "clients had unfinished commands or deliveries after {limit:?}: their connections are closed"
             );
         }
         if is_needed_by_peers {
