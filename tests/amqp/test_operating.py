@@ -108,6 +108,8 @@ def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
         declare(client)
         assert client.get("jobs").body == b"a"
         client.wait_for_count("jobs", 2)
+        client.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+        client.publish("", "held", exchange="later", headers={"x-delay": 600_000})
         assert quipu(node, "remote", "save").returncode == 0
     with started(tmp_path / "new") as (node, port):
         done = quipu(node, "cluster", "restore", "--from", bucket)
@@ -116,9 +118,10 @@ def test_a_restored_cluster_has_the_topology_and_the_open_messages(tmp_path):
             client.channel.confirm_delivery()
             client.publish("eu.paid", "d", exchange="<orders>")
             assert client.drain("jobs") == ["b", "c", "d"]
+        assert json.loads(quipu(node, "queue", "describe", "amq.delayed.later", "--json").stdout)["delayed"] == 1
 
 
-def test_an_import_refuses_misspelled_fields_and_names_a_queue_that_is_not_durable(tmp_path):
+def test_an_import_refuses_misspelled_fields(tmp_path):
     def imported(**definitions):
         (tmp_path / "definitions.json").write_text(json.dumps(definitions))
         return quipu(node, "amqp", "import", tmp_path / "definitions.json")
@@ -134,7 +137,7 @@ def test_an_import_refuses_misspelled_fields_and_names_a_queue_that_is_not_durab
             assert done.returncode == 1 and f'write "{right}"' in done.stderr
         assert listed(node, "queues") == []
         done = imported(rabbit_version="4.2.5", queues=[queue | {"durable": True, "auto_delete": True, "arguments": {"x-max-length-bytes": 9}}])
-        assert done.returncode == 0 and 'durable of queue "jobs"' in done.stderr
+        assert done.returncode == 0 and [it["topic"] for it in listed(node, "queues")] == ["jobs"]
 
 
 def test_a_durable_auto_delete_queue_keeps_its_backlog_until_a_client_leaves(tmp_path):
@@ -159,22 +162,17 @@ def test_volatile_queues_appear_beside_the_other_groups(tmp_path):
         secret, _ = client.temporary(), client.queue("idle")
         client.publish(secret, *range(3))
         client.queue("full")
-        publisher = client.channel.connection.channel()
-        with pytest.raises(pika.exceptions.ChannelClosedByBroker, match="no memory"):
-            for _ in range(100):
-                publisher.basic_publish("", "full", "x" * 100_000)
-                publisher.queue_declare("full", passive=True)
-        kept = client.status("full").message_count
-        expected = [("amq.gen", 3, 0), ("full", kept, 1)]
+        client.publish("full", *["x" * 100_000] * 100)
+        expected = [("amq.gen", 3, 0), ("full", 0, 100)]
 
         def rows(found):
             return sorted((it["group"], it["lag"], it["lost"]) for it in found)
 
         client.wait(lambda: rows(json.loads(quipu(node, "group", "list", "--json").stdout)) == expected, "the list differs")
-        assert kept < 100 and rows(json.loads(read(node, "/api/v1/queues"))["items"]) == expected
+        assert rows(json.loads(read(node, "/api/v1/queues"))["items"]) == expected
         assert "volatile" in read(node, "/queues") and "full" in quipu(node, "top", "--once").stdout
         metrics = read(node, "/metrics")
-        assert 'quipu_messages_lost_total{topic="full",group="full"} 1\n' in metrics and secret not in metrics
+        assert 'quipu_messages_lost_total{topic="full",group="full"} 100\n' in metrics and secret not in metrics
 
 
 def test_each_end_of_a_replicated_queue_counts_its_messages(tmp_path):
@@ -271,22 +269,22 @@ def test_each_discarded_message_is_counted_with_its_reason(tmp_path, volatile):
         assert (tmp_path / "log").read_text().count("AMQP messages are discarded") == len(expected)
 
 
-def test_a_full_volatile_queue_leaves_room_for_replies(tmp_path):
-    with started(tmp_path, "--memory", "128MiB") as (node, port), Client(port) as client:
-        full = client.temporary()
+def test_a_stalled_subscriber_ends_and_fails_nobody_else(tmp_path):
+    with started(tmp_path, "--memory", "128MiB") as (node, port), Client(port) as client, Client(port) as stalled:
+        exchange, orders = client.exchange("fanout"), client.queue(queue_type="quorum")
+        client.channel.queue_bind(orders, exchange)
+        full, reply = stalled.temporary(exchange), client.temporary()
+        stalled.channel.basic_qos(prefetch_count=1)
+        stalled.consume(full)
         client.channel.confirm_delivery()
-        for body in ["x" * 100_000] * 200 + ["x"] * 499:
-            with contextlib.suppress(pika.exceptions.NackError):
-                client.publish(full, body)
-        client.channel = client.connection.channel()
-        with client.refused(406, "no memory for the message"):
-            client.publish(full, "x" * 100_000)
-            # This waits for the outcomes of the earlier messages.
-            client.channel.confirm_delivery()
-        reply = client.temporary()
         client.publish(reply, "r" * 100_000)
+        client.publish("", *["x" * 100_000] * 200, exchange=exchange, mandatory=True)
+        assert client.status(orders).message_count == 200
         assert len(client.get(reply).body) == 100_000
-        assert discarded(node)["memory"] == 700 - client.status(full).message_count > 0
+        with stalled.refused(406, "--memory"):
+            stalled.wait(lambda: False, "the subscriber continues")
+        assert not stalled.has_queue(full)
+        assert discarded(node)["memory"] > 100
         log = (tmp_path / "log").read_text()
         assert log.count("AMQP messages are lost") == 1 and full not in log
 

@@ -19,27 +19,6 @@ def quipu(*arguments, lines=""):
     return subprocess.check_output([os.environ["QUIPU"], *arguments], input=lines, text=True, timeout=TIMEOUT)
 
 
-def test_a_delayed_exchange_holds_back_messages(each):
-    exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "topic"}), each.queue()
-    each.channel.queue_bind(queue, exchange, "a.*")
-    inbox, started = each.consume(queue), time.monotonic()
-    for body, key, headers in [("late", "a.b", {"x-delay": 1000}), ("unrouted", "b", None), ("at once", "a.b", None)]:
-        each.publish(key, body, exchange=exchange, headers=headers)
-    assert bodies(each.receive(inbox, 2)) == ["at once", "late"]
-    assert time.monotonic() - started >= 0.999
-
-
-def test_a_delayed_exchange_needs_a_type(client):
-    with client.refused(406):
-        client.exchange("x-delayed-message")
-
-
-def test_other_exchanges_ignore_the_delay(each):
-    queue = each.queue()
-    each.publish(queue, "at once", headers={"x-delay": 600_000})
-    assert each.drain(queue) == ["at once"]
-
-
 def test_the_topic_of_a_queue_has_its_messages(client):
     exchange, queue = client.exchange("fanout"), client.queue()
     client.channel.queue_bind(queue, exchange)
@@ -175,12 +154,11 @@ def test_an_import_applies_its_policies_when_all_its_entries_exist(client, tmp_p
     assert client.drain(queue) == ["b", "c"]
 
 
-def test_a_queue_with_a_delayed_message_is_not_empty(each):
-    exchange, queue = each.exchange("x-delayed-message", arguments={"x-delayed-type": "fanout"}), each.queue()
-    each.channel.queue_bind(queue, exchange)
-    each.publish("", "late", exchange=exchange, headers={"x-delay": 600_000})
-    with each.refused(406):
-        each.channel.queue_delete(queue, if_empty=True)
+def test_a_queue_with_a_delayed_message_is_not_empty(client):
+    queue = client.queue()
+    client.publish(queue, "late", headers={"quipu-deliver-at-ms": int(time.time() * 1000) + 600_000})
+    with client.refused(406):
+        client.channel.queue_delete(queue, if_empty=True)
 
 
 def test_if_empty_deletes_no_record_that_another_protocol_has_stored(client):

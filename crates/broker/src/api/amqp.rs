@@ -94,9 +94,13 @@ impl<'a> AmqpCalls<'a> {
                 self.audit("created", "exchange", &new.name);
                 Ok(())
             };
-            self.exchanges()
+            let (exchanges, author) = (self.exchanges(), self.session.author());
+            exchanges
                 .topology
                 .declare_exchange(self.vhost, new.clone(), &authorize)
+                .await?;
+            exchanges
+                .provide_delay_queue(self.vhost, &new, author)
                 .await
         })
     }

@@ -104,6 +104,7 @@ impl Pump {
             },
             end = Box::pin(self.registration.ended()) => match end {
                 ConsumerEnd::QueueDeleted => EventKind::QueueDeleted,
+                ConsumerEnd::Overrun => EventKind::Failed(self.holder.queue.overrun().into()),
                 ConsumerEnd::Forgotten => EventKind::Failed(Code::ConnectionForced.error("the cluster has not reached this node for some time, and has ended its consumers: connect again")),
             },
         };

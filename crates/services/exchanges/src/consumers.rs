@@ -39,6 +39,8 @@ pub struct NewConsumer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerEnd {
     QueueDeleted,
+    /// The volatile queue has exceeded its memory.
+    Overrun,
     /// The other nodes have not reached this one for some time.
     Forgotten,
 }
@@ -129,6 +131,9 @@ impl Consumers {
                 )
                 .await?;
             return match reply {
+                VolatileReply {
+                    lacks_memory: true, ..
+                } => Err(queue.overrun()),
                 VolatileReply {
                     is_missing: true, ..
                 } => Err(queue.missing()),
@@ -259,6 +264,7 @@ impl Registration {
         loop {
             sleep(LEASE / 6).await;
             match self.renew().await {
+                Ok(reply) if reply.lacks_memory => return ConsumerEnd::Overrun,
                 Ok(reply) if reply.is_missing => return ConsumerEnd::QueueDeleted,
                 Ok(reply) if reply.is_refused => return ConsumerEnd::Forgotten,
                 Ok(_) => renewed_at = Instant::now(),
@@ -282,7 +288,7 @@ impl Registration {
                 let _ = topology.touch(queue).await;
                 let key = consumer_key(&queue.vhost, self.id);
                 // The clients of a node that stops return through another one.
-                let removal = match topology.node.stop.is_cancelled() {
+                let removal = match topology.node.drain.has_begun() {
                     true => remove(key, None),
                     false => cancel(key, None),
                 };

@@ -11,7 +11,7 @@ use crate::{
     json::{self, members},
     lifecycle::Declaration,
     names::predefined,
-    options::{CONSUMER_TIMEOUT, KNOWN_ARGUMENTS, SHARED_TOPIC},
+    options::{CONSUMER_TIMEOUT, KNOWN_ARGUMENTS, LETTER_STRATEGY, SHARED_TOPIC},
     routing::ALTERNATE,
     table::Table,
 };
@@ -268,34 +268,6 @@ impl Definitions {
                 arguments: fields.arguments()?,
             }),
         };
-        let has_byte_limit = |arguments: &Table| {
-            arguments.get("x-max-length-bytes").is_some()
-                && arguments
-                    .get("x-queue-type")
-                    .is_none_or(|it| it.as_text() != Some("stream"))
-        };
-        let unused = match &definition {
-            Definition::Policy(it) if has_byte_limit(&Table::stored(&it.arguments)) => {
-                Some(&it.name)
-            }
-            Definition::Queue(it) if has_byte_limit(&it.arguments) && !it.auto_delete => {
-                Some(&it.name)
-            }
-            _ => None,
-        };
-        self.skipped.extend(unused.map(|name| {
-            format!("max-length-bytes of {name:?}: it limits only streams and volatile queues")
-        }));
-        if let Definition::Queue(it) = &definition
-            && it.durable
-            && it.auto_delete
-            && has_byte_limit(&it.arguments)
-        {
-            self.skipped.push(format!(
-                "durable of queue {:?}: an auto-delete queue with max-length-bytes ends with its node, so let its program declare it",
-                it.name
-            ));
-        }
         self.entries.push((vhost, definition));
         Ok(())
     }
@@ -305,7 +277,9 @@ impl Definitions {
         for (key, value) in fields.object("definition")? {
             match format!("x-{key}") {
                 _ if key == ALTERNATE => drop(arguments.insert(key, value)),
-                argument if argument == CONSUMER_TIMEOUT => drop(arguments.insert(argument, value)),
+                argument if [CONSUMER_TIMEOUT, LETTER_STRATEGY].contains(&&*argument) => {
+                    drop(arguments.insert(argument, value))
+                }
                 argument if KNOWN_ARGUMENTS.contains(&&*argument) && argument != SHARED_TOPIC => {
                     drop(arguments.insert(argument, value))
                 }

@@ -7,7 +7,7 @@ use quipu_coordinator::{
     group::GroupId,
     queue::{DropReason, Outgoing},
 };
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::batch::Record;
 use quipu_queues::{Discarded, Grouping, LetterRouter, RoutedLetters};
 use tokio::sync::oneshot;
@@ -17,6 +17,7 @@ use crate::{
     discards::Discard,
     message::Message,
     parcel::Parcel,
+    queue::Queue,
     router::{Router, Target},
 };
 
@@ -28,6 +29,13 @@ fn is_same(a: &[Target], b: &[Target]) -> bool {
     a.iter()
         .map(|it| it.queue.name())
         .eq(b.iter().map(|it| it.queue.name()))
+}
+
+fn no_route(queue: &Queue) -> BrokerError {
+    let message = format!(
+        "the dead letters of {queue} match no queue, and wait for one: bind a queue to its dead-letter exchange"
+    );
+    BrokerError::new(Reason::UnknownTopic, message)
 }
 
 impl LetterRouter for DeadLetters {
@@ -46,6 +54,10 @@ impl LetterRouter for DeadLetters {
                 (all.count, all.unroutable) = (letters.len(), (0..letters.len()).collect());
                 return Ok(all);
             };
+            // A deletion waits for the letters of its queue.
+            let keeps_letters = queue.options.keeps_letters
+                && queue.is_live()
+                && !queue.is_closing(&router.topology.node.metadata.image());
             let mut topics = BTreeMap::<_, (Vec<usize>, Vec<Parcel>)>::new();
             let (mut nodes, mut first) = (BTreeMap::<_, Vec<Parcel>>::new(), None);
             for (index, (record, failed)) in letters.iter().enumerate() {
@@ -55,6 +67,15 @@ impl LetterRouter for DeadLetters {
                 );
                 let (mut routed, mut is_unroutable) =
                     router.route_dead_letter(&queue, &message, death).await?;
+                match grouping {
+                    _ if !(is_unroutable && keeps_letters) => {}
+                    Grouping::Repeated if first.is_some() => {}
+                    Grouping::Repeated => return Err(no_route(&queue)),
+                    Grouping::Mixed | Grouping::Alike => {
+                        all.waiting.push(index);
+                        continue;
+                    }
+                }
                 let first = first.get_or_insert_with(|| (routed.targets.clone(), is_unroutable));
                 match grouping {
                     _ if is_same(&first.0, &routed.targets) && first.1 == is_unroutable => {}
@@ -62,13 +83,17 @@ impl LetterRouter for DeadLetters {
                     Grouping::Alike => break,
                     Grouping::Repeated => (routed.targets, is_unroutable) = first.clone(),
                 }
-                all.count += 1;
+                all.count = index + 1;
                 if routed.targets.is_empty() && !is_unroutable {
                     router
                         .owners
                         .local
                         .discards
                         .note(Discard::Cycle, queue.name(), 1);
+                }
+                if let Some(exchange) = queue.delays_for().filter(|_| is_unroutable) {
+                    let discards = &router.owners.local.discards;
+                    discards.note(Discard::Unroutable, exchange, 1);
                 }
                 all.unroutable.extend(is_unroutable.then_some(index));
                 for Target { queue, key } in &routed.targets {
@@ -82,6 +107,9 @@ impl LetterRouter for DeadLetters {
                     part.0.push(index);
                     part.1.push(parcel);
                 }
+            }
+            if first.is_none() && !all.waiting.is_empty() {
+                return Err(no_route(&queue));
             }
             for (topic, (indexes, parcels)) in topics {
                 all.parts.push((topic, indexes, Box::new(parcels)));

@@ -8,6 +8,7 @@ mod catalog;
 mod consumers;
 mod death;
 mod definitions;
+mod delays;
 mod describe;
 mod discards;
 mod entries;

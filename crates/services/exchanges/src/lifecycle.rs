@@ -75,6 +75,15 @@ fn check_equivalent(new: &Queue, known: &Queue) -> Result<(), ExchangeError> {
         .try_for_each(|name| check_same(subject, name, argument(new, name), argument(known, name)))
 }
 
+fn check_not_delay_queue(name: &str) -> Result<(), ExchangeError> {
+    match names::is_delay_queue(name) {
+        true => Err(Refusal::AccessRefused.error(format!(
+            "queue name '{name}' is reserved for the messages of a delayed exchange: use another one"
+        ))),
+        false => Ok(()),
+    }
+}
+
 impl Exchanges {
     /// Returns the current state of a queue, which may be one that is being created or deleted.
     pub async fn look_up(
@@ -93,6 +102,7 @@ impl Exchanges {
     /// # Errors
     /// Returns an error if the queue does not exist.
     pub async fn find_queue(&self, vhost: &str, name: &str) -> Result<Arc<Queue>, ExchangeError> {
+        check_not_delay_queue(name)?;
         self.topology.ensure_current().await?;
         let known = self
             .topology
@@ -133,10 +143,7 @@ impl Exchanges {
         };
         let mut queue = self.with_policy(&Queue::new(vhost, stored, 0)?)?;
         let is_plain = queue.options.kind == Kind::Classic && queue.options.shared_topic.is_none();
-        // A replicated queue would ignore a limit in bytes.
-        let may_replicate_auto_delete = durable && is_plain && queue.options.max_bytes.is_none();
-        if !(exclusive || auto_delete && !may_replicate_auto_delete || declaration.name.is_empty())
-        {
+        if !(exclusive || auto_delete && !(durable && is_plain) || declaration.name.is_empty()) {
             queue.stored.set_state(State::Creating);
             queue.stored.user_key = new_key();
             queue.stored.owns_topic = self
@@ -180,9 +187,21 @@ impl Exchanges {
         authorize: Authorize<'_>,
         author: Author<'_>,
     ) -> Result<Arc<Queue>, ExchangeError> {
+        check_not_delay_queue(&declaration.name)?;
+        self.declare(vhost, declaration, authorize, author).await
+    }
+
+    pub(crate) async fn declare(
+        &self,
+        vhost: &str,
+        declaration: &Declaration,
+        authorize: Authorize<'_>,
+        author: Author<'_>,
+    ) -> Result<Arc<Queue>, ExchangeError> {
         let name = &declaration.name;
         if name.is_empty() {
             let new = self.new_queue(vhost, declaration, names::generate(self.node.id, false))?;
+            new.check_effects()?;
             authorize(&new)?;
             return self.volatile.insert(new);
         }
@@ -202,7 +221,8 @@ impl Exchanges {
                 }
                 Some(known)
                     if known.stored.state() == State::Deleting
-                        || known.volatile_on().is_none() && self.is_closing(&known) =>
+                        || known.volatile_on().is_none()
+                            && known.is_closing(&self.node.metadata.image()) =>
                 {
                     sleep(RETRY_BACKOFF).await;
                     continue;
@@ -223,7 +243,10 @@ impl Exchanges {
                     }
                 }
             };
-            check_unreserved("queue", name)?;
+            if new.delays_for().is_none() {
+                check_unreserved("queue", name)?;
+            }
+            new.check_effects()?;
             if new.volatile_on().is_none() {
                 // An old image can still have the topic of the previous queue with this name.
                 self.node.controller()?.catch_up().await?;
@@ -269,7 +292,7 @@ impl Exchanges {
         if queue.is_live() && !self.is_stored(queue) {
             self.node.controller()?.catch_up().await?;
             // The entry routes the dead letters that a deletion still forwards.
-            return Ok(!self.is_stored(queue) && !self.is_closing(queue));
+            return Ok(!self.is_stored(queue) && !queue.is_closing(&self.node.metadata.image()));
         }
         Ok(false)
     }

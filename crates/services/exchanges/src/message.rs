@@ -8,7 +8,9 @@ use quipu_model::headers::{DELIVER_AT, EXPIRES_AT, PRIORITY};
 
 use crate::{
     error::{ExchangeError, Refusal},
+    json,
     properties::{Properties, Property},
+    table::Table,
 };
 
 /// The maximum time to live and delay: ten years, as in RabbitMQ.
@@ -34,10 +36,12 @@ pub struct Delivery {
 impl Message {
     /// The maximum size of a body, as in RabbitMQ.
     pub const MAX_BODY_BYTES: usize = 16 << 20;
+    pub(crate) const OVERHEAD_BYTES: usize = 512;
 
     /// Returns the approximate memory of the message on its way to a queue.
     pub fn size(&self) -> usize {
-        512 + self.exchange.len()
+        Self::OVERHEAD_BYTES
+            + self.exchange.len()
             + self.routing_key.len()
             + self.properties.bytes().len()
             + self.body.len()
@@ -58,6 +62,14 @@ impl Message {
         let text = str::from_utf8(self.properties.get(Property::Expiration)?).ok()?;
         let milliseconds = text.parse().ok().filter(|it| *it <= MAX_DURATION_MS);
         milliseconds.map(Duration::from_millis)
+    }
+
+    /// Returns the time for which a delayed exchange holds the message. It may have a fraction.
+    pub(crate) fn delay(headers: &Table) -> Duration {
+        let given = headers.get("x-delay").map(|it| json::of_value(&it));
+        let number = given.and_then(|it| it.as_f64().or_else(|| it.as_str()?.parse().ok()));
+        // The cast makes a negative number zero.
+        Duration::from_millis((number.unwrap_or(0.0).ceil() as u64).min(MAX_DURATION_MS))
     }
 
     /// # Errors

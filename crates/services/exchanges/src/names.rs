@@ -12,6 +12,7 @@ pub const DEFAULT_VHOST: &str = "/";
 pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 const REPLY_PREFIX: &str = "amq.rabbitmq.reply-to.";
 const GENERATED_PREFIX: &str = "amq.gen-";
+const DELAY_PREFIX: &str = "amq.delayed.";
 const VHOST_PREFIX: &str = "vh-";
 /// Separates the readable part of a name from its hash.
 const HASH_MARK: &str = "_._";
@@ -43,6 +44,15 @@ pub fn is_server_named(name: &str) -> bool {
 
 pub(crate) fn is_reply_address(name: &str) -> bool {
     name.starts_with(REPLY_PREFIX)
+}
+
+/// Returns the name of the queue in which a delayed exchange holds its messages.
+pub(crate) fn delay_queue(exchange: &str) -> String {
+    format!("{DELAY_PREFIX}{exchange}")
+}
+
+pub(crate) fn is_delay_queue(name: &str) -> bool {
+    name.starts_with(DELAY_PREFIX)
 }
 
 /// Returns the type of an exchange that each vhost has.

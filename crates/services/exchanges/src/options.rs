@@ -19,6 +19,8 @@ const DEFAULT_DELIVERY_LIMIT: u64 = 20;
 /// Makes a queue a further group on an existing topic. A policy cannot set it.
 pub(crate) const SHARED_TOPIC: &str = "x-quipu-topic";
 pub(crate) const CONSUMER_TIMEOUT: &str = "x-consumer-timeout";
+pub(crate) const LETTER_STRATEGY: &str = "x-dead-letter-strategy";
+const STRATEGIES: [(&str, bool); 2] = [("at-most-once", false), ("at-least-once", true)];
 /// A redeclaration must repeat these arguments.
 pub(crate) const KNOWN_ARGUMENTS: [&str; 12] = [
     "x-max-age",
@@ -64,6 +66,8 @@ pub struct Options {
     pub(crate) overflow: Overflow,
     pub dead_letter_exchange: Option<String>,
     pub dead_letter_key: Option<String>,
+    /// Whether a dead letter that matches no queue waits for one.
+    pub(crate) keeps_letters: bool,
     pub(crate) max_priority: u8,
     /// Negative for no limit.
     delivery_limit: Option<i64>,
@@ -134,10 +138,10 @@ impl Reader<'_> {
         })
     }
 
-    fn word<T: Copy + Default>(
+    fn word<T: Copy + Default, const N: usize>(
         &self,
         name: &str,
-        words: [(&str, T); 3],
+        words: [(&str, T); N],
     ) -> Result<T, ExchangeError> {
         let expected = words.map(|it| it.0).join(" or ");
         let read = |value: &Value| {
@@ -206,6 +210,7 @@ impl Options {
             expires: given.duration("x-expires", 1)?,
             // Stored queues can have any value, and must stay readable.
             consumer_timeout: given.duration(CONSUMER_TIMEOUT, 1).unwrap_or_default(),
+            keeps_letters: given.word(LETTER_STRATEGY, STRATEGIES).unwrap_or_default(),
             max_length: count("x-max-length")?,
             max_bytes: count("x-max-length-bytes")?,
             max_age: given.first(
@@ -239,6 +244,17 @@ impl Options {
         Ok(options)
     }
 
+    /// Checks the arguments that [`Self::parse`] forgives in a stored queue or policy.
+    pub(crate) fn check_values(arguments: &Table, subject: &str) -> Result<(), ExchangeError> {
+        let given = Reader {
+            arguments,
+            policy: &Table::default(),
+            subject,
+        };
+        given.duration(CONSUMER_TIMEOUT, 1)?;
+        given.word(LETTER_STRATEGY, STRATEGIES).map(drop)
+    }
+
     /// Returns the number of failed deliveries that a message may survive.
     pub(crate) fn delivery_limit(&self) -> Option<u64> {
         match self.delivery_limit {
@@ -252,10 +268,9 @@ impl Options {
         self.delivery_limit.is_some_and(|it| it >= 0)
     }
 
-    /// Returns the limit that refuses further messages.
-    pub(crate) fn refuses_beyond(&self) -> Option<u64> {
-        self.max_length
-            .filter(|_| self.overflow != Overflow::DropHead)
+    /// Returns whether a limit refuses further messages.
+    pub(crate) fn refuses_overflow(&self) -> bool {
+        self.overflow != Overflow::DropHead && self.max_length.or(self.max_bytes).is_some()
     }
 
     /// Returns the priority of a message, if the queue has priorities.

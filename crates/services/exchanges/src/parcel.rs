@@ -6,13 +6,7 @@ use quipu_model::{TimestampMs, batch::BatchBuilder};
 use quipu_node::Records;
 use quipu_proto::peer::v1::{VolatileCall, VolatileMessage, volatile_call::Operation};
 
-use crate::{
-    error::{ExchangeError, Refusal},
-    message::Message,
-    queue::Queue,
-    router::Routed,
-    volatile::call_of,
-};
+use crate::{message::Message, queue::Queue, router::Routed, volatile::call_of};
 
 #[derive(Debug)]
 pub(crate) struct Parcel {
@@ -24,20 +18,16 @@ pub(crate) struct Parcel {
 
 impl Parcel {
     pub(crate) fn new(routed: &Routed, queue: &Arc<Queue>) -> Self {
+        let held = routed
+            .held
+            .as_ref()
+            .filter(|_| queue.delays_for().is_some());
         Self {
-            message: Arc::clone(&routed.message),
+            message: Arc::clone(held.map_or(&routed.message, |it| &it.message)),
             queue: Arc::clone(queue),
-            is_mandatory: routed.is_mandatory,
-            delay: routed.delay,
-        }
-    }
-
-    /// Returns the outcome if the queue was deleted during the publish. The message then counts as
-    /// published after that. It is too late to return a mandatory one, so it is refused.
-    pub(crate) fn without_queue(&self) -> Result<(), ExchangeError> {
-        match self.is_mandatory {
-            true => Err(Refusal::Full.error(format!("{} was deleted", self.queue))),
-            false => Ok(()),
+            // Its exchange would lose the message if an empty delay queue ended just then.
+            is_mandatory: routed.is_mandatory || held.is_some(),
+            delay: held.map_or(routed.delay, |it| it.delay),
         }
     }
 

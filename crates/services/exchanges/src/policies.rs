@@ -28,6 +28,7 @@ impl Exchanges {
             .topology
             .read()
             .vhost(&queue.vhost)
+            .filter(|_| queue.delays_for().is_none())
             .map(|it| it.policy_for(kind, queue.name()));
         let policy = Bytes::clone(policy.unwrap_or_default().bytes());
         Queue::new(
@@ -64,6 +65,7 @@ impl Exchanges {
             &Table::stored(&policy.arguments),
             &subject,
         )?;
+        Options::check_values(&Table::stored(&policy.arguments), &subject)?;
         if NamePattern::new(&policy.pattern).is_none() {
             return Err(Refusal::Precondition.error(format!("the pattern of {subject} is not a regular expression, or has back-references or look-around other than a leading ^(?!…)")));
         }

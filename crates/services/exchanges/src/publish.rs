@@ -61,17 +61,16 @@ impl Publisher {
                 (None, Some(node)) => {
                     self.router
                         .owners
-                        .enqueue(node, parcel.to_call(), move |reply| {
-                            share.end(match reply {
-                                Ok(reply) if reply.lacks_memory => Err(out_of_memory()),
-                                Ok(reply) if reply.is_refused => Err(full(&parcel.queue).into()),
-                                Ok(reply) if reply.is_missing => parcel.without_queue(),
-                                Ok(_) => Ok(()),
-                                Err(error) => Err(Refusal::NotFound.error(error.message)),
-                            });
+                        .enqueue(node, parcel.to_call(), move |reply| match reply {
+                            Ok(reply) if reply.is_refused => {
+                                share.end(Err(full(&parcel.queue).into()))
+                            }
+                            Ok(reply) if reply.is_missing => share.end_without_queue(&parcel),
+                            Ok(_) => share.end(Ok(())),
+                            Err(error) => share.end(Err(Refusal::NotFound.error(error.message))),
                         })
                 }
-                (None, None) => share.end(parcel.without_queue()),
+                (None, None) => share.end_without_queue(&parcel),
             }
         }
     }
@@ -125,9 +124,10 @@ impl Publisher {
         self.lanes.stalled.subscribe()
     }
 
-    /// Returns the free places of a queue that refuses messages. Other nodes can take the same
-    /// places at the same time. Messages for which a consumer has credit get time to leave.
-    async fn room(&self, queue: &Queue, max: u64) -> Result<usize, BrokerError> {
+    /// Returns how many bodies of these sizes a queue that refuses messages takes. Other nodes can
+    /// take the same room at the same time. Messages for which a consumer has credit get time to
+    /// leave.
+    async fn room(&self, queue: &Queue, sizes: Vec<u64>) -> Result<usize, BrokerError> {
         let deadline = Instant::now() + DEMAND_TIMEOUT;
         loop {
             let length = match self.queues.queue_length(&queue.resource).await {
@@ -139,8 +139,15 @@ impl Publisher {
                 }
                 length => length?,
             };
-            if length.waiting < max {
-                return Ok((max - length.waiting) as usize);
+            let free = |max: Option<u64>, used| max.unwrap_or(u64::MAX).saturating_sub(used);
+            let places = free(queue.options.max_length, length.waiting);
+            let bytes = free(queue.options.max_bytes, length.waiting_bytes);
+            let fitting = sizes.iter().scan(bytes, |left, size| {
+                *left = left.checked_sub(*size)?;
+                Some(())
+            });
+            if let room @ 1.. = places.min(fitting.count() as u64) {
+                return Ok(room as usize);
             }
             let limit = |prefetch| if prefetch == 0 { u32::MAX } else { prefetch };
             let credit: u64 = self
@@ -160,14 +167,6 @@ impl Publisher {
 
 fn full(queue: &Queue) -> BrokerError {
     BrokerError::new(Reason::QueueFull, format!("{queue} is full"))
-}
-
-/// No program has asked for this limit, so a publisher without confirms must get an error too. The
-/// text omits the queue, whose name can be a secret.
-fn out_of_memory() -> ExchangeError {
-    Refusal::Precondition.error(
-        "a temporary queue has no memory for the message: consume it faster, give it an x-max-length, or raise --memory",
-    )
 }
 
 /// A message for a replicated queue, with the part of that queue in its ticket.
@@ -199,11 +198,16 @@ impl WriteSource for Publisher {
         self.queues.append(batch)
     }
 
-    async fn admit(&self, first: &Published) -> Result<usize, BrokerError> {
-        match first.0.queue.options.refuses_beyond() {
-            Some(max) => Box::pin(self.room(&first.0.queue, max)).await,
-            None => Ok(usize::MAX),
+    async fn admit<'a>(
+        &self,
+        first: &Published,
+        all: impl Iterator<Item = &'a Published> + Send,
+    ) -> Result<usize, BrokerError> {
+        if !first.0.queue.options.refuses_overflow() {
+            return Ok(usize::MAX);
         }
+        let sizes = all.map(|it| it.0.message.body.len() as u64).collect();
+        Box::pin(self.room(&first.0.queue, sizes)).await
     }
 
     fn end(self: &Arc<Self>, Published(parcel, share): Published, stored: Stored<Offset>) {
@@ -217,16 +221,16 @@ impl WriteSource for Publisher {
         let topology = &self.router.topology;
         match failure {
             Some(error) if error.refusal != Refusal::NotFound => share.end(Err(error)),
-            Some(_) => share.end(parcel.without_queue()),
+            Some(_) => share.end_without_queue(&parcel),
             None if !parcel.is_mandatory || topology.is_open(&parcel.queue) => share.end(Ok(())),
             None => {
                 let topology = Arc::clone(topology);
                 let confirming = async move {
-                    share.end(match topology.stays(&parcel.queue).await {
-                        Ok(true) => Ok(()),
-                        Ok(false) => parcel.without_queue(),
-                        Err(error) => Err(error.into()),
-                    });
+                    match topology.stays(&parcel.queue).await {
+                        Ok(true) => share.end(Ok(())),
+                        Ok(false) => share.end_without_queue(&parcel),
+                        Err(error) => share.end(Err(error.into())),
+                    }
                 };
                 let tasks = &self.queues.node.tasks;
                 tasks.spawn("confirm of a message", Box::pin(confirming));

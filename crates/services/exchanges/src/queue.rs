@@ -1,14 +1,14 @@
 //! A queue, as its declaration describes it.
 
-use quipu_metadata::{BrokerError, Ownership, Role};
+use quipu_metadata::{BrokerError, MetadataImage, Ownership, Role};
 use quipu_model::NodeId;
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
 use quipu_queues::QueueName;
 
 use crate::{
     error::{ExchangeError, Refusal},
-    names::{queue_alias, queue_resource},
-    options::{Kind, Options},
+    names::{is_delay_queue, queue_alias, queue_resource},
+    options::{Kind, LETTER_STRATEGY, Options},
     table::Table,
 };
 
@@ -89,8 +89,28 @@ impl Queue {
         self.stored.state() == State::Live
     }
 
+    /// Returns whether the queue is being deleted through another protocol.
+    pub(crate) fn is_closing(&self, image: &MetadataImage) -> bool {
+        let topic = image.topic(&self.resource.topic);
+        let deletion =
+            topic.and_then(|it| image.group_configs.deletion(it.id, &self.resource.group));
+        deletion.is_some()
+    }
+
     pub fn missing(&self) -> ExchangeError {
         ExchangeError::missing("queue", &self.vhost, self.name())
+    }
+
+    /// Is the error for the readers of a volatile queue that has exceeded its memory. The name
+    /// comes last, because AMQP cuts the text.
+    pub fn overrun(&self) -> ExchangeError {
+        Refusal::Precondition.error(format!("a temporary queue exceeded its share of the broker's --memory, and was deleted with its messages: consume faster, or declare it with x-max-length or as durable: {self}"))
+    }
+
+    /// Returns the exchange whose delayed messages this queue holds.
+    pub(crate) fn delays_for(&self) -> Option<&str> {
+        let exchange = self.options.dead_letter_exchange.as_deref();
+        exchange.filter(|_| is_delay_queue(self.name()))
     }
 
     /// Converts an error of the topic or the group.
@@ -107,6 +127,37 @@ impl Queue {
         match self.is_exclusive() && self.stored.connection != connection {
             true => Err(self.locked()),
             false => Ok(()),
+        }
+    }
+
+    /// Refuses the arguments of a new queue that would have no effect on it.
+    pub(crate) fn check_effects(&self) -> Result<(), ExchangeError> {
+        let arguments = Table::stored(&self.stored.arguments);
+        Options::check_values(&arguments, &self.to_string())?;
+        let (kind, idle): (&str, &[&str]) = match self.options.kind {
+            Kind::Stream => (
+                "a stream",
+                &[
+                    "x-message-ttl",
+                    "x-max-length",
+                    "x-overflow",
+                    "x-dead-letter-exchange",
+                    "x-max-priority",
+                    "x-delivery-limit",
+                    LETTER_STRATEGY,
+                ],
+            ),
+            _ if self.volatile_on().is_some() => (
+                "a temporary queue",
+                &["x-max-age", "x-delivery-limit", LETTER_STRATEGY],
+            ),
+            _ => ("a queue that is no stream", &["x-max-age"]),
+        };
+        match idle.iter().find(|it| arguments.get(it).is_some()) {
+            Some(name) => Err(Refusal::Precondition.error(format!(
+                "invalid arg '{name}' for {self}: it has no effect on {kind}, so leave it out"
+            ))),
+            None => Ok(()),
         }
     }
 

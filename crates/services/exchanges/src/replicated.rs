@@ -6,9 +6,10 @@
 use std::{collections::HashMap, sync::Arc};
 
 use quipu_metadata::{
-    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
-    AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, Author, BrokerError,
-    DeletionScope, MetadataImage, Outcome, Ownership, Provision, Reason, Role,
+    AMQP_BYTES_LABEL, AMQP_DELAYS_LABEL, AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL,
+    AMQP_LENGTH_LABEL, AMQP_NAME_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
+    AMQP_TTL_LABEL, Author, BrokerError, DeletionScope, MetadataImage, Outcome, Ownership,
+    Provision, Reason, Role,
 };
 use quipu_proto::internal::v1::{AmqpQueue, amqp_queue::State};
 use quipu_queues::NewQueue;
@@ -36,11 +37,16 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
     let Options {
         ttl,
         max_length,
+        max_bytes,
         overflow,
         dead_letter_exchange,
         ..
     } = &queue.options;
     let max_length = max_length.filter(|_| *overflow == Overflow::DropHead);
+    let max_bytes = max_bytes.map(|it| match overflow {
+        Overflow::DropHead => it.to_string(),
+        _ => "reject".to_owned(),
+    });
     let max_failures = queue
         .options
         .delivery_limit()
@@ -76,8 +82,12 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
             AMQP_EXCHANGE_LABEL,
             dead_letter_exchange.is_some().to_string(),
         ),
+        (AMQP_BYTES_LABEL, max_bytes.unwrap_or_default()),
         ("errors.deadletterqueue.topic.name", dead_letters.to_owned()),
     ]);
+    if queue.delays_for().is_some() {
+        all.insert(AMQP_DELAYS_LABEL.to_owned(), true.to_string());
+    }
     let name = queue.ownership().name;
     if name != queue.resource.group.as_str() {
         all.insert(AMQP_NAME_LABEL.to_owned(), name);
@@ -138,18 +148,6 @@ impl Exchanges {
         let label = image.group_configs.setting(group, AMQP_QUEUE_LABEL);
         let is_other = |it: &str| it.parse().ok() != Some(queue.id());
         !self.is_stored(queue) || queue.owns_topic() && label.is_some_and(is_other)
-    }
-
-    /// Returns whether the queue is being deleted through another protocol.
-    pub(crate) fn is_closing(&self, queue: &Queue) -> bool {
-        let (image, resource) = (self.node.metadata.image(), &queue.resource);
-        let topic = image.topic(&resource.topic);
-        topic.is_some_and(|it| {
-            image
-                .group_configs
-                .deletion(it.id, &resource.group)
-                .is_some()
-        })
     }
 
     /// Returns the metadata of a queue, with the label that a change must find. The entry still

@@ -18,7 +18,7 @@ use quipu_proto::{
 use crate::{
     death::Death,
     error::{ExchangeError, Refusal},
-    message::{MAX_DURATION_MS, Message},
+    message::Message,
     names,
     properties::Property,
     queue::{Queue, subject},
@@ -40,7 +40,24 @@ pub struct Routed {
     /// Whether the publisher must learn that no queue has the message.
     pub is_mandatory: bool,
     pub(crate) targets: Vec<Target>,
+    /// The time for which the queues hold the message back, in place of a delay queue.
     pub(crate) delay: Duration,
+    pub(crate) held: Option<Held>,
+}
+
+/// A message for delay queues. It still has the keys in `BCC`.
+#[derive(Clone, Debug)]
+pub(crate) struct Held {
+    pub(crate) message: Arc<Message>,
+    pub(crate) delay: Duration,
+}
+
+/// The place at which the routing of a message begins.
+#[derive(Clone, Copy)]
+enum Start<'a> {
+    Published,
+    /// The delayed exchange that has held the message until now.
+    Due(&'a str),
 }
 
 impl Routed {
@@ -53,6 +70,8 @@ impl Routed {
 struct Reach {
     targets: Vec<Target>,
     delay: Duration,
+    /// Whether the queues themselves must wait for the delay.
+    delays_in_queues: bool,
     /// The number of the newest entry whose topic the metadata of this node may lack.
     unconfirmed: Option<u64>,
 }
@@ -64,12 +83,25 @@ impl Reach {
     }
 
     fn with(self, mut message: Message) -> Routed {
+        let is_held = self
+            .targets
+            .iter()
+            .any(|it| it.queue.delays_for().is_some());
+        let held = is_held.then(|| Held {
+            message: Arc::new(message.clone()),
+            delay: self.delay,
+        });
         message.hide_blind_copies();
         Routed {
             message: Arc::new(message),
             is_mandatory: false,
             targets: self.targets,
-            delay: self.delay,
+            delay: if self.delays_in_queues {
+                self.delay
+            } else {
+                Duration::ZERO
+            },
+            held,
         }
     }
 }
@@ -119,18 +151,24 @@ impl Router {
                 subject("exchange", vhost, name)
             )));
         }
-        Ok(self.confirmed_reach(vhost, &message).await?.with(message))
+        let reach = self.confirmed_reach(vhost, &message, Start::Published);
+        Ok(reach.await?.with(message))
     }
 
-    /// Returns a dead letter with its queues, and whether it matches none.
+    /// Returns a dead letter with its queues, and whether it matches none. The message of a delay
+    /// queue has not died, and stays as it is.
     pub(crate) async fn route_dead_letter(
         &self,
         queue: &Queue,
         message: &Message,
         death: Death,
     ) -> Result<(Routed, bool), BrokerError> {
-        let letter = message.died(queue, death, self.topology.node.now());
-        let reach = self.confirmed_reach(&queue.vhost, &letter).await?;
+        let start = queue.delays_for().map_or(Start::Published, Start::Due);
+        let letter = match start {
+            Start::Published => message.died(queue, death, self.topology.node.now()),
+            Start::Due(_) => message.clone(),
+        };
+        let reach = self.confirmed_reach(&queue.vhost, &letter, start).await?;
         let is_unroutable = reach.targets.is_empty();
         Ok((reach.with_letter(letter), is_unroutable))
     }
@@ -143,15 +181,20 @@ impl Router {
         death: Death,
     ) -> (Routed, bool) {
         let letter = message.died(queue, death, self.topology.node.now());
-        let reach = self.reach(&queue.vhost, &letter);
+        let reach = self.reach(&queue.vhost, &letter, Start::Published);
         let is_unroutable = reach.targets.is_empty();
         (reach.with_letter(letter), is_unroutable)
     }
 
     /// Stores the entries of the queues that other protocols have created, because only an entry
     /// keeps the key that signs a user id.
-    async fn store_keys(&self, vhost: &str, message: &Message) -> Result<(), BrokerError> {
-        for Target { queue, .. } in self.reach(vhost, message).targets {
+    async fn store_keys(
+        &self,
+        vhost: &str,
+        message: &Message,
+        start: Start<'_>,
+    ) -> Result<(), BrokerError> {
+        for Target { queue, .. } in self.reach(vhost, message, start).targets {
             if queue.number == 0 && queue.volatile_on().is_none() {
                 self.topology.ensure_entry(&queue).await?;
                 self.topology.propagate().await;
@@ -160,12 +203,17 @@ impl Router {
         Ok(())
     }
 
-    async fn confirmed_reach(&self, vhost: &str, message: &Message) -> Result<Reach, BrokerError> {
+    async fn confirmed_reach(
+        &self,
+        vhost: &str,
+        message: &Message,
+        start: Start<'_>,
+    ) -> Result<Reach, BrokerError> {
         if message.properties.get(Property::UserId).is_some() {
-            Box::pin(self.store_keys(vhost, message)).await?;
+            Box::pin(self.store_keys(vhost, message, start)).await?;
         }
         loop {
-            let reach = self.reach(vhost, message);
+            let reach = self.reach(vhost, message, start);
             let Some(number) = reach.unconfirmed else {
                 return Ok(reach);
             };
@@ -174,27 +222,29 @@ impl Router {
         }
     }
 
-    fn reach(&self, vhost: &str, message: &Message) -> Reach {
+    fn reach(&self, vhost: &str, message: &Message, start: Start<'_>) -> Reach {
         // A queue that is live after the image was read has no successor in that image.
         let confirmed = self.confirmed.load(Ordering::Acquire);
         let image = self.topology.node.metadata.image();
         let (keys, headers) = (message.routing_keys(), message.properties.headers());
+        let (first, delay) = match start {
+            Start::Published => (&*message.exchange, Message::delay(&headers)),
+            Start::Due(exchange) => (exchange, Duration::ZERO),
+        };
         let reached = self
             .topology
             .read()
             .vhost(vhost)
-            .map(|it| it.route(&message.exchange, &keys, &headers));
+            .map(|it| it.route(first, &keys, &headers, !delay.is_zero()));
         let reached = reached.unwrap_or_default();
         let mut queues = reached.queues;
         if reached.default_exchange {
-            queues.extend(keys.iter().filter_map(|name| self.queue_named(vhost, name)));
+            let names = keys.iter().filter(|it| !names::is_delay_queue(it));
+            queues.extend(names.filter_map(|name| self.queue_named(vhost, name)));
         }
         queues.retain(|it| it.is_live() && it.options.shared_topic.is_none());
         queues.sort_unstable_by(|a, b| a.name().cmp(b.name()));
         queues.dedup_by(|a, b| a.name() == b.name());
-        let delay = headers.get("x-delay").filter(|_| reached.delayed_exchange);
-        let delay = delay.and_then(|it| it.as_integer().or_else(|| it.as_text()?.parse().ok()));
-        let delay = delay.and_then(|it| u64::try_from(it).ok()).unwrap_or(0);
         let replicated = queues.iter().filter(|it| it.volatile_on().is_none());
         let target = |queue: Arc<Queue>| Target {
             key: self.partition_of(&image, &queue),
@@ -206,7 +256,8 @@ impl Router {
                 .max()
                 .filter(|it| *it > confirmed),
             targets: queues.into_iter().map(target).collect(),
-            delay: Duration::from_millis(delay.min(MAX_DURATION_MS)),
+            delay,
+            delays_in_queues: reached.delayed_exchange,
         }
     }
 

@@ -4,7 +4,7 @@ use std::{borrow::Cow, collections::HashSet, sync::Arc};
 
 use quipu_proto::internal::v1::{AmqpBinding, AmqpExchange};
 
-use crate::{queue::Queue, table::Table, topology::Vhost};
+use crate::{names::delay_queue, queue::Queue, table::Table, topology::Vhost};
 
 pub(crate) const DELAYED: &str = "x-delayed-message";
 pub(crate) const DELAYED_TYPE: &str = "x-delayed-type";
@@ -19,22 +19,32 @@ pub(crate) struct Reached {
     pub(crate) queues: Vec<Arc<Queue>>,
     /// Whether the keys also name queues directly.
     pub(crate) default_exchange: bool,
+    /// Whether the message has passed a delayed exchange that has no delay queue yet.
     pub(crate) delayed_exchange: bool,
 }
 
 impl Vhost {
-    /// Visits each exchange once, so a cycle of bindings ends.
+    /// Visits each exchange once, so a cycle of bindings ends. A message that `is_early` stops
+    /// at a delayed exchange, and reaches its delay queue.
     pub(crate) fn route<'a>(
         &'a self,
         first: &'a str,
         keys: &[Cow<'_, str>],
         headers: &Table,
+        is_early: bool,
     ) -> Reached {
         let (mut reached, mut seen, mut open) = (Reached::default(), HashSet::new(), Vec::new());
         let mut next = self.exchanges.get(first);
         while let Some(exchange) = next.take().or_else(|| open.pop()) {
             reached.default_exchange |= exchange.name.is_empty();
-            reached.delayed_exchange |= exchange.r#type == DELAYED;
+            if is_early && exchange.r#type == DELAYED {
+                let queue = self.queues.get(&delay_queue(&exchange.name));
+                if let Some(queue) = queue.filter(|it| it.is_live()) {
+                    reached.queues.push(Arc::clone(queue));
+                    continue;
+                }
+                reached.delayed_exchange = true;
+            }
             let mut visit = |name: &str| {
                 let further = self
                     .exchanges

@@ -11,9 +11,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     catalog::TOPOLOGY_KEY,
+    delays::is_orphan,
     entries::{cancel, owner_of, remove},
     error::ExchangeError,
     exchanges::Exchanges,
+    names::delay_queue,
     queue::Queue,
     queue_entries::TOUCHES_PER_EXPIRY,
     seal::SEAL_TIMEOUT,
@@ -98,9 +100,14 @@ impl Exchanges {
                                 is_missing = true;
                                 Some(INTERVAL)
                             }
+                            () if is_orphan(&topology, &queue) => Some(TAKEOVER_DELAY),
                             () if topology.count_consumers(&queue) > 0 => None,
                             () => queue.options.expires.map(|it| it + it / TOUCHES_PER_EXPIRY),
                         }),
+                    (None, Some(Kind::Exchange(it))) if self.needs_delay_queue(it) => {
+                        let queue = topology.queue(&entry.vhost, &delay_queue(&it.name));
+                        queue.is_none().then_some(INTERVAL)
+                    }
                     _ => None,
                 };
             if patience.is_some() || owner_of(entry).is_some() {
@@ -151,7 +158,7 @@ impl Exchanges {
     ) -> Result<(), ExchangeError> {
         let removal = match owner_of(&entry) {
             // The consumers of another process have ended with their node.
-            Some((owner, _)) if owner == self.owner && !self.node.stop.is_cancelled() => {
+            Some((owner, _)) if owner == self.owner && !self.node.drain.has_begun() => {
                 cancel(key, Some(entry.number))
             }
             _ => remove(key, Some(entry.number)),
@@ -159,6 +166,9 @@ impl Exchanges {
         let queue = match entry.kind {
             Some(Kind::Queue(it)) if it.owner.is_none() => {
                 Arc::new(Queue::new(&entry.vhost, it, entry.number)?)
+            }
+            Some(Kind::Exchange(it)) => {
+                return self.provide_delay_queue(&entry.vhost, &it, None).await;
             }
             _ => return Ok(self.topology.change(removal).await.map(drop)?),
         };
@@ -182,6 +192,9 @@ impl Exchanges {
                 if self.is_abandoned(&queue).await? {
                     self.topology.change(removal).await?;
                 }
+            }
+            State::Live if is_orphan(&self.topology.read(), &queue) => {
+                self.end_orphan(&queue).await?
             }
             State::Live => {
                 // The condition of the change protects a queue that was used a moment ago.

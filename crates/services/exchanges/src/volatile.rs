@@ -210,10 +210,11 @@ impl QueueOwners {
         queue: &Queue,
         operation: Operation,
     ) -> Result<VolatileReply, ExchangeError> {
-        let reply = self.on_owner(queue, operation).await.ok();
-        reply
-            .filter(|it| !it.is_missing)
-            .ok_or_else(|| queue.missing())
+        match self.on_owner(queue, operation).await {
+            Ok(reply) if reply.lacks_memory => Err(queue.overrun()),
+            Ok(reply) if !reply.is_missing => Ok(reply),
+            _ => Err(queue.missing()),
+        }
     }
 
     pub(crate) async fn count_volatile(

@@ -11,7 +11,9 @@ use std::{
 use parking_lot::Mutex;
 use quipu_coordinator::BudgetUse;
 use quipu_model::TimestampMs;
-use quipu_proto::peer::v1::{VolatileCall, VolatileReply, volatile_call::Operation};
+use quipu_proto::peer::v1::{
+    VolatileCall, VolatileMessage, VolatileReply, volatile_call::Operation,
+};
 use quipu_queues::QueueFigures;
 use tokio::{
     sync::{Notify, watch},
@@ -19,11 +21,12 @@ use tokio::{
 };
 
 pub(crate) use self::state::{LEASE, message_of};
-use self::state::{Lack, Letter, MAX_SHARE, State};
+use self::state::{Letter, MAX_SHARE, State};
 use crate::{
     discards::{Discard, Discards},
     entries::queue_key,
     error::{ExchangeError, Refusal},
+    message::Message,
     queue::Queue,
     topology::Topology,
 };
@@ -100,6 +103,19 @@ impl All {
         }
     }
 
+    /// Makes room for a message. The largest queue gives way, so a small one never suffers for it.
+    fn make_room(&mut self, id: u64, bytes: usize, max_bytes: usize, now: Instant) {
+        while let Some(Slot { state, .. }) = self.slots.get(&id).map(Box::as_ref)
+            && !state.is_overrun()
+            && !state.fits(bytes, max_bytes.saturating_sub(self.bytes))
+        {
+            let others = self.slots.iter().filter(|it| it.1.state.messages() > 0);
+            let larger = others.filter(|it| it.1.state.bytes > state.bytes + bytes);
+            let largest = larger.max_by_key(|it| (it.1.state.bytes, it.0));
+            self.update(largest.map_or(id, |it| *it.0), now, State::overrun);
+        }
+    }
+
     /// Applies an event to a queue. Returns `None` if the queue does not exist afterwards.
     fn update<T>(
         &mut self,
@@ -120,7 +136,7 @@ impl All {
             self.remove(id, Discard::Deleted);
             return None;
         }
-        if was_empty && !slot.state.is_empty() {
+        if was_empty && !slot.state.is_empty() || slot.state.is_overrun() {
             slot.changes.send_replace(());
         }
         // An earlier deadline stays. Its tick then finds the later one.
@@ -210,19 +226,28 @@ impl VolatileQueues {
         let slot = all
             .slots
             .get(&all.id_of(call))
-            .filter(|it| it.state.is_empty());
+            .filter(|it| it.state.is_empty() && !it.state.is_overrun());
         slot.map(|it| it.changes.subscribe())
     }
 
     pub(crate) fn call(&self, call: VolatileCall) -> VolatileReply {
         let (now, mut all) = (Instant::now(), self.all.lock());
-        let (id, room, first) = (
-            all.id_of(&call),
-            self.max_bytes.saturating_sub(all.bytes),
-            all.deadlines.first().copied(),
-        );
+        let (id, first) = (all.id_of(&call), all.deadlines.first().copied());
+        if let Some(Operation::Publish(message)) = &call.operation {
+            all.make_room(id, size_of_message(message), self.max_bytes, now);
+        }
         let deletes = matches!(call.operation, Some(Operation::Delete(_)));
-        let reply = all.update(id, now, |state| perform(state, call.operation, room, now));
+        let is_read = matches!(
+            call.operation,
+            Some(Operation::Describe(true) | Operation::Take(_) | Operation::Consume(_))
+                | Some(Operation::Wait(_))
+        );
+        let mut lacks_memory = false;
+        let reply = all.update(id, now, |state| {
+            lacks_memory = is_read && state.report_overrun();
+            (!lacks_memory).then(|| perform(state, call.operation, now))
+        });
+        let reply = reply.flatten();
         if deletes && reply.as_ref().is_some_and(|it| !it.is_refused) {
             all.remove(id, Discard::Deleted);
         }
@@ -236,6 +261,7 @@ impl VolatileQueues {
         }
         reply.unwrap_or_else(|| VolatileReply {
             is_missing: true,
+            lacks_memory,
             ..VolatileReply::default()
         })
     }
@@ -286,12 +312,12 @@ impl VolatileQueues {
     }
 }
 
-fn perform(
-    state: &mut State,
-    operation: Option<Operation>,
-    room: usize,
-    now: Instant,
-) -> VolatileReply {
+fn size_of_message(given: &VolatileMessage) -> usize {
+    let texts = given.exchange.len() + given.routing_key.len();
+    Message::OVERHEAD_BYTES + texts + given.properties.len() + given.body.len()
+}
+
+fn perform(state: &mut State, operation: Option<Operation>, now: Instant) -> VolatileReply {
     let (mut is_accepted, mut messages, mut queue) = (true, Vec::new(), None);
     match operation {
         Some(Operation::Describe(is_use)) => {
@@ -302,14 +328,7 @@ fn perform(
             }
             queue = Some(state.queue.stored.clone());
         }
-        Some(Operation::Publish(message)) => {
-            let lack = state.publish(message, room, now).err();
-            return VolatileReply {
-                is_refused: lack.is_some(),
-                lacks_memory: lack == Some(Lack::Memory),
-                ..state.describe()
-            };
-        }
+        Some(Operation::Publish(message)) => is_accepted = state.publish(message, now),
         Some(Operation::Take(max)) => messages = state.take(max, now),
         Some(Operation::Settle(settle)) => state.settle(&settle, now),
         Some(Operation::Consume(consumer)) => is_accepted = state.consume(consumer, now),
@@ -328,5 +347,59 @@ fn perform(
         messages,
         queue,
         ..state.describe()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_proto::peer::v1::VolatileConsumer;
+
+    use super::*;
+    use crate::volatile::call_of;
+
+    fn add(all: &VolatileQueues, id: u64) -> Arc<Queue> {
+        let mut queue = Queue::example("q", &[]);
+        queue.stored.id = id;
+        all.insert(queue).unwrap()
+    }
+
+    fn publish(all: &VolatileQueues, queue: &Queue, kibibytes: usize) {
+        let message = VolatileMessage {
+            body: vec![0; kibibytes << 10].into(),
+            ..VolatileMessage::default()
+        };
+        let reply = all.call(call_of(queue, Operation::Publish(message)));
+        assert!(!reply.is_refused && !reply.is_missing);
+    }
+
+    #[test]
+    fn the_largest_queue_gives_way_and_ends_when_its_readers_know() {
+        let all = VolatileQueues::new(1 << 20);
+        let [stalled, small] = [1, 2].map(|id| add(&all, id));
+        let consume = || Operation::Consume(VolatileConsumer::default());
+        all.call(call_of(&stalled, consume()));
+        publish(&all, &stalled, 700);
+        publish(&all, &small, 150);
+        publish(&all, &small, 150);
+        publish(&all, &stalled, 1);
+        assert_eq!(all.call(call_of(&small, Operation::Take(9))).locked, 2);
+        assert!(all.usage().1 < 310 << 10);
+
+        for read in [Operation::Take(9), consume(), Operation::Wait(true)] {
+            assert!(all.call(call_of(&stalled, read)).lacks_memory);
+        }
+        all.call(call_of(&stalled, Operation::Cancel(0)));
+        assert!(!all.contains(1));
+    }
+
+    #[test]
+    fn a_message_that_can_never_fit_costs_no_other_queue_its_messages() {
+        let all = VolatileQueues::new(1 << 20);
+        let [other, target] = [1, 2].map(|id| add(&all, id));
+        publish(&all, &other, 100);
+        publish(&all, &target, 2000);
+        assert_eq!(all.call(call_of(&other, Operation::Take(9))).locked, 1);
+        assert!(all.call(call_of(&target, Operation::Take(9))).lacks_memory);
+        assert!(!all.contains(2));
     }
 }

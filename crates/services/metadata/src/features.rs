@@ -13,6 +13,8 @@ pub const UPGRADE_ADVICE: &str =
 /// The level of this version. Increase it for each new kind of record.
 pub const FEATURE_LEVEL: u32 = 13;
 
+/// The level at which a delayed exchange holds its messages in a queue of its own.
+pub const DELAY_QUEUE_LEVEL: u32 = 13;
 /// The level at which the state of a queue holds its redriven records.
 pub const REDRIVE_LEVEL: u32 = 13;
 /// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.

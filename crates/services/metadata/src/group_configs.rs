@@ -25,9 +25,9 @@ use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 pub(crate) use self::config::AMQP_TOPIC_LABEL;
 pub use self::config::default_dead_letter_topic;
 pub use self::config::{
-    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL,
-    AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, GroupConfig, LABEL_PREFIX, OffsetReset,
-    SQS_TOPIC_LABEL,
+    AMQP_BYTES_LABEL, AMQP_DELAYS_LABEL, AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL,
+    AMQP_LENGTH_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL,
+    ByteLimit, GroupConfig, LABEL_PREFIX, OffsetReset, SQS_TOPIC_LABEL,
 };
 pub use self::config::{BACKOFF, DeadLetterTarget, DeliveryOrder, SCHEDULER_GROUP};
 use self::config::{SQS_QUEUE_LABEL, TOPIC_PREFIX, invalid};

@@ -54,15 +54,15 @@ pub use decide::{
     partitions_to_replicate, shortened_topics, validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{FEATURE_LEVEL, REDRIVE_LEVEL, UPGRADE_ADVICE};
+pub use features::{DELAY_QUEUE_LEVEL, FEATURE_LEVEL, REDRIVE_LEVEL, UPGRADE_ADVICE};
 pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
-    AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL, AMQP_LENGTH_LABEL, AMQP_NAME_LABEL,
-    AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL, AMQP_TTL_LABEL, BACKOFF,
-    DeadLetterTarget, Deletion, DeletionScope, DeliveryOrder, GroupConfig, GroupConfigs,
-    GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget, SCHEDULER_GROUP, SQS_TOPIC_LABEL,
-    SettingsVersion, default_dead_letter_topic, is_push_setting, is_reserved_label, queue_setting,
-    queue_topics,
+    AMQP_BYTES_LABEL, AMQP_DELAYS_LABEL, AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL,
+    AMQP_LENGTH_LABEL, AMQP_NAME_LABEL, AMQP_QUEUE_LABEL, AMQP_QUORUM_LABEL, AMQP_SINGLE_LABEL,
+    AMQP_TTL_LABEL, BACKOFF, ByteLimit, DeadLetterTarget, Deletion, DeletionScope, DeliveryOrder,
+    GroupConfig, GroupConfigs, GroupSetting, LABEL_PREFIX, OffsetReset, PushTarget,
+    SCHEDULER_GROUP, SQS_TOPIC_LABEL, SettingsVersion, default_dead_letter_topic, is_push_setting,
+    is_reserved_label, queue_setting, queue_topics,
 };
 pub use history::{HistoryEntry, HistoryPage};
 pub use image::replicas::Shortage;

@@ -104,6 +104,7 @@ impl LedQueue<'_> {
         end: Offset,
     ) -> Result<Option<TimestampMs>, BrokerError> {
         let is_complete = self.catch_up_to(group, end).await?;
+        self.limit_bytes(group, end).await?;
         let own = group.clone();
         let expiring = self
             .queue

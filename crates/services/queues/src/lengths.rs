@@ -166,6 +166,8 @@ impl LedQueue<'_> {
             });
             // Records that are not scanned count as waiting.
             let is_readable = self.unless_bucket_fails(scanning).await?.is_some();
+            let weighing = Box::pin(self.limit_bytes(&group, self.readable_end(&group)));
+            let waiting_bytes = self.unless_bucket_fails(weighing).await?.unwrap_or(0);
             let own = group.clone();
             let expires = self.queues.group_config(&group).queue.follows_amqp;
             let Ok(Described {
@@ -209,6 +211,7 @@ impl LedQueue<'_> {
             lengths.push((
                 group,
                 QueueLength {
+                    waiting_bytes,
                     oldest,
                     first_written,
                     is_age_unknown: times.is_none(),

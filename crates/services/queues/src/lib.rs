@@ -56,6 +56,7 @@ mod subscriptions;
 mod turn;
 mod upkeep;
 mod webhook;
+mod weight;
 mod wire;
 
 pub use consumers::{Deliveries, QueueConsumer};

@@ -94,6 +94,8 @@ pub(crate) fn check_lock_duration(duration: Option<Duration>) -> Result<(), Brok
 pub struct QueueLength {
     /// Messages that wait for a member, including all offsets that are not scanned yet.
     pub waiting: u64,
+    /// The size of their values, if the queue has a limit in bytes.
+    pub waiting_bytes: u64,
     pub locked: u64,
     /// Messages that wait for their delivery time or for a retry.
     pub delayed: u64,
@@ -115,6 +117,7 @@ impl QueueLength {
     pub fn of(view: &QueueView, end: Offset) -> Self {
         Self {
             waiting: view.waiting + view.new_records(end),
+            waiting_bytes: 0,
             locked: view.locked,
             delayed: view.delayed,
             dead: view.dead,
@@ -135,6 +138,7 @@ impl QueueLength {
 
     pub fn add(&mut self, other: Self) {
         self.waiting += other.waiting;
+        self.waiting_bytes += other.waiting_bytes;
         self.locked += other.locked;
         self.delayed += other.delayed;
         self.dead += other.dead;

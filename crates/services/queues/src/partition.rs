@@ -56,7 +56,16 @@ pub struct QueuePartition {
     turns: Mutex<HashMap<GroupId, Arc<tokio::sync::Mutex<Spare>>>>,
     kafka: Mutex<KafkaDeliveries>,
     pub(crate) demand: Demand,
+    /// For the groups with a limit in bytes. Records never change, so a sum outlives a leadership.
+    pub(crate) weights: tokio::sync::Mutex<HashMap<GroupId, Weight>>,
     pub(crate) measured: Resting<Measured>,
+}
+
+/// The size of the values at some offsets.
+#[derive(Debug, Default)]
+pub(crate) struct Weight {
+    pub(crate) offsets: Vec<quipu_coordinator::queue::OffsetRange>,
+    pub(crate) bytes: u64,
 }
 
 impl QueuePartition {
@@ -80,6 +89,7 @@ impl QueuePartition {
             turns: Mutex::default(),
             kafka: Mutex::new(KafkaDeliveries::Never),
             demand: Demand::default(),
+            weights: Default::default(),
             measured: Resting::default(),
         }
     }

@@ -49,6 +49,8 @@ pub struct RoutedLetters {
     pub is_mixed: bool,
     /// The indexes of those that match no queue. They go to the dead-letter topic of the group.
     pub unroutable: Vec<usize>,
+    /// The indexes of those that stay in their queue until they match one.
+    pub waiting: Vec<usize>,
     /// The indexes and the records for each topic.
     pub parts: Vec<(TopicId, Vec<usize>, Box<dyn Records>)>,
     /// Delivers the letters to the targets that are not topics.

@@ -165,7 +165,8 @@ impl LedQueue<'_> {
                 ));
             }
         }
-        offsets.extend(letters[..routed.count].iter().map(|it| it.1.offset));
+        let leaving = (0..routed.count).filter(|it| routed.waiting.binary_search(it).is_err());
+        offsets.extend(leaving.map(|it| letters[it].1.offset));
         offsets.sort_unstable();
         let (mut routes, mut parts) = (Vec::new(), Vec::new());
         for (topic, indexes, records) in routed.parts {

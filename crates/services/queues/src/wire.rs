@@ -218,6 +218,7 @@ impl From<v1::QueueLength> for QueueLength {
             delayed: length.delayed,
             dead: length.dead,
             oldest: length.oldest_timestamp_ms.map(TimestampMs::new),
+            waiting_bytes: 0,
             first_written: None,
             is_age_unknown: false,
             loaded_for: None,

@@ -2410,7 +2410,7 @@ pub struct VolatileReply {
     /// The id of the oldest consumer.
     #[prost(fixed64, tag = "8")]
     pub first_consumer: u64,
-    /// With `is_refused`: the cause is the memory of the node, not a limit of the queue.
+    /// With `is_missing`: the queue has exceeded its share of the memory of the node.
     #[prost(bool, tag = "9")]
     pub lacks_memory: bool,
 }
@@ -4107,6 +4107,9 @@ pub struct QueueReply {
     /// With `lengths`: the time since the coordinator has loaded its state, which restarts the locks.
     #[prost(uint64, optional, tag = "10")]
     pub loaded_for_ms: ::core::option::Option<u64>,
+    /// With `lengths` of one group: the size of its waiting messages, if it has a limit in bytes.
+    #[prost(uint64, tag = "17")]
+    pub waiting_bytes: u64,
     /// Set if a purge is incomplete: the end of the messages that it removes.
     #[prost(uint64, optional, tag = "11")]
     pub resume_offset: ::core::option::Option<u64>,

@@ -152,6 +152,47 @@ impl QueueCoordinator {
         Ok(())
     }
 
+    /// Returns the offsets that wait for a member, in ascending order. Those from `end` on are left
+    /// out.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn waiting_before(
+        &self,
+        group: &GroupId,
+        end: Offset,
+    ) -> Result<Vec<OffsetRange>, QueueError> {
+        let (known, mut runs) = (self.find(group)?, Vec::new());
+        let new = OffsetRange::new(known.next, end.max(known.next));
+        for run in known
+            .backlog_in(OffsetRange::new(Offset::ZERO, end))
+            .chain([new])
+        {
+            push_range(&mut runs, run);
+        }
+        Ok(runs)
+    }
+
+    /// Gives up the scanned records that wait before `end`, because their queue is too large.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn push_out_before(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        end: Offset,
+        effects: &mut Effects,
+    ) -> Result<(), QueueError> {
+        self.settle_with(now, group, effects, |settlement| {
+            let known = settlement.group;
+            for run in known.backlog_in(OffsetRange::new(Offset::ZERO, end)) {
+                settlement.push_out(run);
+            }
+            Ok(())
+        })
+    }
+
     /// Enforces the maximum length of a group that drops its oldest records. An AMQP queue keeps
     /// `in_demand` further records, because RabbitMQ would have delivered them already.
     ///

@@ -105,13 +105,15 @@ impl QueueCoordinator {
         repeats: &[(Offset, TimestampMs)],
         effects: &mut Effects,
     ) -> Result<(), QueueError> {
+        let is_counted = !self.settings.of(group).holds_delays;
         let known = self.find_mut(group)?;
         if known.forwarding.as_ref() != Some(&batch) {
             return Err(QueueError::Superseded);
         }
         let (mut changes, mut finished) = (Vec::new(), Vec::new());
         for offset in batch.ranges.drain(..).flat_map(OffsetRange::offsets) {
-            known.outcomes.dead_letters += u64::from(known.dead.get(offset).is_some());
+            known.outcomes.dead_letters +=
+                u64::from(is_counted && known.dead.get(offset).is_some());
             match repeats.iter().find(|(repeated, _)| *repeated == offset) {
                 Some((_, until)) => changes.push(Change::Delay {
                     failed: false,

@@ -44,6 +44,8 @@ pub struct GroupSettings {
     pub has_strict_priorities: bool,
     /// Whether failed records are delivered like new ones, which would otherwise overtake them.
     pub keeps_order: bool,
+    /// Whether the records that the group forwards are due messages, and count as no dead letters.
+    pub holds_delays: bool,
 }
 
 /// The behavior of a group at its maximum length.
@@ -73,6 +75,7 @@ impl Default for GroupSettings {
             follows_amqp: false,
             has_strict_priorities: false,
             keeps_order: false,
+            holds_delays: false,
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashMap},
+    mem::take,
     sync::Arc,
     time::Duration,
 };
@@ -35,12 +36,12 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) type Letter = (Arc<Queue>, Message, Death);
 
-/// The reason why a queue refuses a message.
+/// The progress of the end of a queue that has exceeded its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lack {
-    Memory,
-    /// Its arguments limit its length.
-    Place,
+enum Overrun {
+    /// The queue stays, without messages, so that its next reader learns what has happened.
+    Unreported,
+    Reported,
 }
 
 #[derive(Debug)]
@@ -76,7 +77,7 @@ pub(super) struct State {
     /// Since the last measurement.
     accepted: u64,
     lost: u64,
-    has_lost: bool,
+    overrun: Option<Overrun>,
 }
 
 pub(crate) fn message_of(message: VolatileMessage) -> Message {
@@ -114,7 +115,7 @@ impl State {
             discards,
             accepted: 0,
             lost: 0,
-            has_lost: false,
+            overrun: None,
         }
     }
 
@@ -139,8 +140,8 @@ impl State {
     /// Returns `None` if the queue has no message and has lost none. `time` is the time of day.
     pub(super) fn measure(&mut self, now: Instant, time: TimestampMs) -> Option<QueueFigures> {
         let outcomes = Outcomes {
-            accepted: std::mem::take(&mut self.accepted),
-            lost: std::mem::take(&mut self.lost),
+            accepted: take(&mut self.accepted),
+            lost: take(&mut self.lost),
             ..Outcomes::default()
         };
         // Each priority has its oldest message first.
@@ -151,9 +152,10 @@ impl State {
             .map(|it| it.1)
             .chain(self.locked.values().map(|it| &it.0));
         let age = held.map(|it| now.saturating_duration_since(it.due)).max();
-        (self.messages() > 0 || self.has_lost).then(|| QueueFigures {
+        (self.messages() > 0 || self.is_overrun()).then(|| QueueFigures {
             length: QueueLength {
                 waiting: self.waiting.len() as u64,
+                waiting_bytes: self.waiting_bytes,
                 locked: self.locked.len() as u64,
                 delayed: self.delayed.len() as u64,
                 dead: 0,
@@ -204,22 +206,47 @@ impl State {
                 .is_some_and(|max| self.waiting_bytes + bytes > max)
     }
 
-    /// `room` is the free memory of the node.
-    pub(super) fn publish(
-        &mut self,
-        given: VolatileMessage,
-        room: usize,
-        now: Instant,
-    ) -> Result<(), Lack> {
+    /// Returns whether `bytes` more leave enough of `room`, the free memory of the node.
+    pub(super) fn fits(&self, bytes: usize, room: usize) -> bool {
+        self.bytes + bytes <= room.saturating_sub(bytes).saturating_mul(MAX_SHARE)
+    }
+
+    pub(super) fn is_overrun(&self) -> bool {
+        self.overrun.is_some()
+    }
+
+    /// Gives up all messages, and takes no further ones. A reader must not see a gap.
+    pub(super) fn overrun(&mut self) {
+        self.lose(self.messages());
+        let (waiting, delayed) = (take(&mut self.waiting), take(&mut self.delayed));
+        let locked = take(&mut self.locked).into_values().map(|it| it.0);
+        let all = waiting.into_values().chain(delayed.into_values());
+        all.chain(locked).for_each(|it| self.finish(it, None));
+        self.waiting_bytes = 0;
+        self.overrun.get_or_insert(Overrun::Unreported);
+    }
+
+    /// Returns whether a reader must get an error. The queue then ends with its last consumer.
+    pub(super) fn report_overrun(&mut self) -> bool {
+        self.overrun = self.overrun.map(|_| Overrun::Reported);
+        self.is_overrun()
+    }
+
+    fn lose(&mut self, messages: usize) {
+        self.discard(Discard::Memory, messages);
+        self.lost += messages as u64;
+    }
+
+    /// Returns `false` if the arguments of the queue refuse the message.
+    pub(super) fn publish(&mut self, given: VolatileMessage, now: Instant) -> bool {
+        if self.is_overrun() {
+            self.lose(1);
+            return true;
+        }
         let due = now + Duration::from_millis(given.delay_ms);
         let (message, queue) = (message_of(given).detached(), Arc::clone(&self.queue));
         let options = &queue.options;
         let size = message.size();
-        if self.bytes + size > room.saturating_sub(size).saturating_mul(MAX_SHARE) {
-            self.discard(Discard::Memory, 1);
-            (self.lost, self.has_lost) = (self.lost + 1, true);
-            return Err(Lack::Memory);
-        }
         if options.overflow != Overflow::DropHead
             && self.exceeds_limits(1, message.body.len() as u64)
         {
@@ -227,7 +254,7 @@ impl State {
                 self.letters
                     .push((Arc::clone(&queue), message, Death::TooLong));
             }
-            return Err(Lack::Place);
+            return false;
         }
         let ttl = message.expiration().into_iter().chain(options.ttl).min();
         let min_ttl = match now < self.wanted_until {
@@ -251,7 +278,7 @@ impl State {
         if self.consumers.is_empty() {
             self.drop_overflow();
         }
-        Ok(())
+        true
     }
 
     fn enqueue(&mut self, id: u64, held: Held) {
@@ -399,8 +426,9 @@ impl State {
 
     /// Returns whether the queue has deleted itself.
     pub(super) fn has_ended(&self, now: Instant) -> bool {
-        let is_left =
-            self.queue.stored.auto_delete && self.has_had_consumer && self.consumers.is_empty();
+        let is_spent = self.overrun == Some(Overrun::Reported)
+            || self.queue.stored.auto_delete && self.has_had_consumer;
+        let is_left = is_spent && self.consumers.is_empty();
         is_left || self.unused_until().is_some_and(|at| at <= now)
     }
 
@@ -454,16 +482,11 @@ mod tests {
     use crate::table::Value;
 
     fn publish(state: &mut State, body: &'static str, now: Instant) -> bool {
-        state
-            .publish(
-                VolatileMessage {
-                    body: body.into(),
-                    ..VolatileMessage::default()
-                },
-                usize::MAX,
-                now,
-            )
-            .is_ok()
+        let message = VolatileMessage {
+            body: body.into(),
+            ..VolatileMessage::default()
+        };
+        state.publish(message, now)
     }
 
     fn deaths(state: &mut State) -> Vec<(bytes::Bytes, Death)> {
@@ -536,10 +559,9 @@ mod tests {
         let (now, mut room) = (Instant::now(), 1 << 20);
         for least in [700 << 10, 170 << 10, 40 << 10] {
             let mut state = State::new(Arc::new(Queue::example("q", &[])), Arc::default(), now);
-            while state
-                .publish(VolatileMessage::default(), room - state.bytes, now)
-                .is_ok()
-            {}
+            while state.fits(Message::default().size(), room - state.bytes) {
+                publish(&mut state, "", now);
+            }
             assert!((least..room).contains(&state.bytes));
             room -= state.bytes;
         }

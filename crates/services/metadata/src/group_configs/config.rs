@@ -35,6 +35,11 @@ pub const AMQP_TTL_LABEL: &str = "quipu.label.amqp.ttl.ms";
 pub const AMQP_EARLIER_TTL_LABEL: &str = "quipu.label.amqp.earlier.ttl";
 /// The label with the number of waiting messages beyond which an AMQP queue gives up the oldest.
 pub const AMQP_LENGTH_LABEL: &str = "quipu.label.amqp.max.length";
+/// The label with the size of the waiting bodies beyond which an AMQP queue gives up the oldest, or
+/// `reject` if its publishers apply the limit.
+pub const AMQP_BYTES_LABEL: &str = "quipu.label.amqp.max.bytes";
+/// `true` for the queue in which a delayed exchange holds its messages.
+pub const AMQP_DELAYS_LABEL: &str = "quipu.label.amqp.delays";
 /// `true` for an AMQP queue with a single active consumer.
 pub const AMQP_SINGLE_LABEL: &str = "quipu.label.amqp.single.consumer";
 /// `true` for a quorum queue.
@@ -186,12 +191,21 @@ pub struct GroupConfig {
     pub copies_dead_letters: bool,
     /// Whether dead letters follow the rules of SQS.
     pub is_sqs_queue: bool,
+    pub byte_limit: Option<ByteLimit>,
     /// The time for which a message may wait.
     ttl: Option<Duration>,
     /// The same for the messages that were stored before a time, the oldest first.
     earlier_ttls: Vec<(TimestampMs, Option<Duration>)>,
     /// The name of the dead-letter topic with placeholders. Empty if there is none.
     dead_letter_template: String,
+}
+
+/// The limit of an AMQP queue for the bodies of its waiting messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ByteLimit {
+    DropBeyond(u64),
+    /// The leader only reports their size.
+    Reject,
 }
 
 impl Default for GroupConfig {
@@ -212,6 +226,7 @@ impl Default for GroupConfig {
             retains_unfinished: false,
             copies_dead_letters: true,
             is_sqs_queue: false,
+            byte_limit: None,
             ttl: None,
             earlier_ttls: Vec::new(),
             dead_letter_template: DEFAULT_DEAD_LETTER_TEMPLATE.to_owned(),
@@ -283,6 +298,10 @@ impl GroupConfig {
             config.queue.follows_amqp = true;
             config.queue.keeps_order = is_set(AMQP_SINGLE_LABEL);
             config.queue.has_strict_priorities = !is_set(AMQP_QUORUM_LABEL);
+            config.queue.holds_delays = is_set(AMQP_DELAYS_LABEL);
+            let limit = given.get(AMQP_BYTES_LABEL).filter(|it| !it.is_empty());
+            config.byte_limit =
+                limit.map(|it| it.parse().map_or(ByteLimit::Reject, ByteLimit::DropBeyond));
             config.ttl = number(AMQP_TTL_LABEL).map(Duration::from_millis);
             let changes = given.get(AMQP_EARLIER_TTL_LABEL).into_iter();
             let earlier = changes.flat_map(|it| it.split(',')).filter_map(|it| {

@@ -20,6 +20,12 @@ pub(super) struct Waiting<W> {
     bytes: usize,
 }
 
+impl<W> Waiting<W> {
+    pub(super) fn write(&self) -> &W {
+        &self.write
+    }
+}
+
 impl<W: Records> Records for Waiting<W> {
     fn count(&self) -> u32 {
         self.write.count()

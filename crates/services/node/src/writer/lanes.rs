@@ -55,9 +55,10 @@ pub trait WriteSource: Sized + Send + Sync + 'static {
     fn append(&self, batch: RecordBatch) -> impl LeaderCall<Reply = Self::Position> + Send;
 
     /// Returns how many writes a batch may have, at least one. An error refuses all its writes.
-    fn admit(
+    fn admit<'a>(
         &self,
         _first: &Self::Write,
+        _all: impl Iterator<Item = &'a Self::Write> + Send,
     ) -> impl Future<Output = Result<usize, BrokerError>> + Send {
         std::future::ready(Ok(usize::MAX))
     }
@@ -253,7 +254,10 @@ impl<F: WriteSource> Carrier<F> {
                 .node
                 .with_partition_name(key, BrokerError::new(Reason::Overloaded, message)));
         }
-        let admit = || self.front.admit(&batch[0].write);
+        let admit = || {
+            self.front
+                .admit(&batch[0].write, batch.iter().map(Waiting::write))
+        };
         let admitted = self.retry(batch, deadline, admit).await?;
         if admitted < batch.len() {
             self.lane.put_back(batch.split_off(admitted.max(1)));

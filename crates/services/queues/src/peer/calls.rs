@@ -371,12 +371,14 @@ impl WireReply<Queues> for Vec<(GroupId, QueueLength)> {
     fn encode(self, reply: &mut QueueReply) {
         let loaded_for = self.iter().filter_map(|it| it.1.loaded_for).min();
         reply.loaded_for_ms = loaded_for.map(|it| it.as_millis() as u64);
+        reply.waiting_bytes = self.iter().map(|it| it.1.waiting_bytes).sum();
         let lengths = self.into_iter().map(|it| (it.0.to_string(), it.1.into()));
         reply.lengths = lengths.collect();
     }
 
     fn decode(reply: QueueReply) -> Result<Self, BrokerError> {
         let decode = |length: v1::QueueLength| QueueLength {
+            waiting_bytes: reply.waiting_bytes,
             loaded_for: reply.loaded_for_ms.map(Duration::from_millis),
             ..length.into()
         };

@@ -12,9 +12,11 @@
 //! | `settled` | A message is not delivered after its settlement was confirmed |
 //! | `deleted` | A new queue has no confirmed message of its predecessor |
 //! | `scheduled` | A one-time schedule is published once, unless its deletion was confirmed |
+//! | `delayed` | A confirmed message of a delayed exchange reaches its queue once |
 //! | `ordered` | No message overtakes another on its way to a single active consumer |
 
 mod account;
+mod delays;
 mod requests;
 mod schedules;
 mod single;
@@ -34,6 +36,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use self::{
     account::{Account, Sent},
+    delays::Delays,
     schedules::Promises,
     topology::{ENTRY, KEYS},
 };
@@ -79,8 +82,13 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     let (sender, promises) = oneshot::channel();
     let collecting = Promises::collect(client.fork(), work.ending.clone());
     sources.spawn(async { drop(sender.send(collecting.await)) });
+    let (sender, delays) = oneshot::channel();
+    let collecting = Delays::collect(client.fork(), work.ending.clone());
+    sources.spawn(async { drop(sender.send(collecting.await)) });
     faults.await;
     work.ending.begin(sources).await?;
+    let delays = delays.await.expect("the sources have ended");
+    delays.check(client).await?;
     promises
         .await
         .expect("the sources have ended")
