@@ -119,7 +119,7 @@ class Scenario(contextlib.ExitStack):
         """Waits for these values, ordered by partition. Markers follow the response to a commit."""
 
         def values():
-            return [value for _, _, value in sorted(self.cluster.records(topic or self.name, *flags))]
+            return [value for _, _, value in sorted(self.cluster.records(topic or self.name, "--skip-open-transactions", *flags))]
 
         eventually(lambda: len(values()) >= len(wanted), f"the topic lacks some of {wanted}", TIMEOUT)
         found = values()

@@ -75,7 +75,7 @@ class Site(contextlib.ExitStack):
         return writer
 
     def values(self, topic, *flags):
-        return [value for _, _, value in self.cluster.records(topic, *flags)]
+        return [value for _, _, value in self.cluster.records(topic, "--skip-open-transactions", *flags)]
 
     def wait_until(self, condition, what):
         def holds():

@@ -51,7 +51,7 @@ def start_worker(site, command):
 
 def numbers(site, *flags):
     """Returns the numbers of each task."""
-    records = site.cluster.records("numbers", *flags)
+    records = site.cluster.records("numbers", "--skip-open-transactions", *flags)
     return [[int(value) for partition, _, value in records if partition == task] for task in range(TASKS)]
 
 

@@ -53,5 +53,5 @@ def is_idle(site):
     return all(
         offset < offsets.get((topic, partition), 0)
         for topic in ["lines", "word-count-words-repartition"]
-        for partition, offset, _ in site.cluster.records(topic)
+        for partition, offset, _ in site.cluster.records(topic, "--skip-open-transactions")
     )
