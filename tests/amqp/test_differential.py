@@ -1,9 +1,11 @@
 """Sends the same random programs to Quipu and to RabbitMQ, and compares all that a client sees.
 
 Each step waits until both brokers have moved its dead letters. $AMQP_SEEDS selects seeds as
-FIRST:END. The programs avoid time, and the differences that docs/amqp.md lists.
+FIRST:END. The programs avoid time, and the differences that docs/amqp.md lists. Where Quipu stops
+or is killed between two steps, the client of RabbitMQ only connects again.
 """
 
+import contextlib
 import os
 import random
 
@@ -12,6 +14,7 @@ import pytest
 from pika.exceptions import ChannelClosedByBroker, NackError, UnroutableError
 
 import brokers
+from brokers import Node, free_port
 from client import Client, x
 
 SEEDS = range(*map(int, os.environ.get("AMQP_SEEDS", "0:8").split(":")))
@@ -82,7 +85,8 @@ class Program:
 
     def declaration(self, name):
         letters = x(dead_letter_exchange="", dead_letter_routing_key=f"{name}-dead") if self.random.random() < 0.7 else {}
-        limit = self.maybe(max_length=self.pick(1, 3, 8), overflow=self.pick("drop-head", "reject-publish", "reject-publish-dlx"))
+        size = self.pick({"max_length": self.pick(1, 3, 8)}, {"max_length_bytes": self.pick(3, 7, 16)})
+        limit = self.maybe(**size, overflow=self.pick("drop-head", "reject-publish", "reject-publish-dlx"))
         # With priorities, RabbitMQ drops the highest one at the limit, and a replicated queue the
         # oldest.
         priorities = {} if limit.get("overflow") == "drop-head" else self.maybe(max_priority=self.pick(1, 3))
@@ -139,6 +143,10 @@ class Program:
         yield from map(self.declare_queue, self.queues)
         yield from (self.step() for _ in range(STEPS))
 
+    def note_reconnection(self):
+        self.tags.clear()
+        self.existing = {name for name in self.existing if "exclusive" not in self.queues[name]}
+
     def note(self, method, arguments, reply):
         if reply in (403, 404, 405, 406):
             self.tags.clear()
@@ -162,13 +170,46 @@ def compare_lengths(quipu, rabbitmq, queues, context):
     )
 
 
-@pytest.mark.timeout(180)
+@pytest.fixture
+def node(tmp_path):
+    port = free_port()
+    started = Node(os.environ["QUIPU"], tmp_path, arguments=("dev", *brokers.flags(port)))
+    started.amqp = port
+    started.spawn()
+    with contextlib.closing(started):
+        started.wait()
+        yield started
+        brokers.check_log(started)
+
+
+def interrupt(node, client, is_orderly):
+    if is_orderly:
+        node.close()
+    else:
+        # The deliveries of a killed node would stay locked for 30 s.
+        client.connection.close()
+        node.kill()
+    node.spawn()
+    node.wait()
+
+
+@pytest.mark.timeout(300)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_random_programs_get_the_same_replies(client, reference, seed):
+def test_random_programs_get_the_same_replies(node, reference, seed):
     program = Program(seed)
-    with Client(reference) as other:
-        quipu, rabbitmq = Side(client), Side(other)
+    with contextlib.ExitStack() as clients:
+
+        def connect():
+            return [Side(clients.enter_context(Client(port))) for port in (node.amqp, reference)]
+
+        quipu, rabbitmq = connect()
         for number, (method, arguments) in enumerate(program.steps()):
+            if program.random.random() < 0.02:
+                interrupt(node, quipu.client, is_orderly=program.pick(True, False))
+                rabbitmq.client.connection.close()
+                quipu, rabbitmq = connect()
+                program.note_reconnection()
+                compare_lengths(quipu, rabbitmq, sorted(program.existing), f"a restart before step {number}")
             context = f"step {number}: {method} {arguments}; the queues are {program.queues}"
             found, expected = quipu.perform(method, arguments), rabbitmq.perform(method, arguments)
             assert found == expected, f"{found} instead of {expected} in {context}"
