@@ -500,7 +500,9 @@ fn a_cluster_takes_over_the_bucket_and_a_new_replica_copies_only_the_tail() {
         .client_ok(&more, lines(2000..4000).as_bytes())
         .unwrap();
     until(&cluster, "remote status", |it| {
+        // The last 200 records alone can exceed the limit for a new replica.
         figure(it, "orders", "evicted_records") > 3800
+            && figure(it, "orders", "local_bytes") < 20_000
     });
     ok(
         &cluster,
