@@ -73,6 +73,8 @@ pub(crate) struct Network {
     pub(crate) transferred_term: watch::Sender<Term>,
     /// See [`crate::Replicator::announce_commits`].
     pub(crate) announces_commits: AtomicBool,
+    /// Each request that waits for the answers to a heartbeat has a clone.
+    pub(crate) awaited: Arc<()>,
     pub(crate) first_election: FirstElection,
     /// The voters with which to form the group. Empty if this replica does not form it.
     pub(crate) initial_voters: Box<[NodeId]>,
@@ -376,10 +378,11 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 })
             });
             let requests = network.paced(target, requests.boxed(), !peer.heartbeats);
-            let answers = transport
-                .append(target, key, requests, timeout)
-                .await
-                .map_err(unreachable)?;
+            let opening = match Arc::strong_count(&network.awaited) > 1 {
+                true => transport.append_urgently(target, key, requests, timeout),
+                false => transport.append(target, key, requests, timeout),
+            };
+            let answers = opening.await.map_err(unreachable)?;
             let answers = answers.map(move |answer| {
                 let answer = answer.map_err(unreachable)?;
                 let lost = peer.conflicts.lock().find_loss(answer, peer.heartbeats);

@@ -379,6 +379,7 @@ impl Replicator {
             network: Arc::new(Network {
                 transferred_term: watch::Sender::default(),
                 phase: watch::Sender::new(Phase::Starting),
+                awaited: Arc::default(),
                 first_election,
                 initial_voters: initial_voters.into(),
                 timing: Arc::clone(self.timing()),

@@ -194,6 +194,7 @@ impl Partition {
         deadline: Instant,
     ) -> Result<(), AppendError> {
         let (inner, began) = (self.inner(), Instant::now());
+        let _awaited = std::sync::Arc::clone(&inner.network.awaited);
         let giving_up = async {
             loop {
                 tokio::time::sleep(raft_handle.clock.stretched(CONFIRMATION_TIMEOUT)).await;

@@ -41,6 +41,18 @@ pub trait Transport: fmt::Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> TransportFuture<'_, AppendResponseStream>;
 
+    /// Like [`Self::append`], while a request waits for a quorum. A transport that lets heartbeats
+    /// wait for each other sends this one at once.
+    fn append_urgently(
+        &self,
+        target: NodeId,
+        key: PartitionKey,
+        requests: BoxStream<'static, AppendRequest>,
+        timeout: Duration,
+    ) -> TransportFuture<'_, AppendResponseStream> {
+        self.append(target, key, requests, timeout)
+    }
+
     /// Waits until the rate limit for catch-up allows this node to send `bytes`. The disk that has
     /// them divides the limit by `slowdown`.
     fn pace_catch_up(

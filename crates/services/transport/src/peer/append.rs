@@ -43,6 +43,7 @@ pub(super) fn append(
     key: PartitionKey,
     requests: BoxStream<'static, AppendRequest>,
     timeout: Duration,
+    heartbeat_policy: FlushPolicy,
 ) -> AppendResponseStream {
     Box::pin(Appends {
         peer,
@@ -50,6 +51,7 @@ pub(super) fn append(
         requests: Some(requests.peekable()),
         call: None,
         timeout,
+        heartbeat_policy,
         timer: None,
     })
 }
@@ -62,6 +64,7 @@ struct Appends {
     /// `None` until a request needs a link, and at the end.
     call: Option<AppendCall>,
     timeout: Duration,
+    heartbeat_policy: FlushPolicy,
     /// Fires no later than about the deadline of the next answer. It outlives that answer, so that
     /// a busy call does not set a timer for each request.
     timer: Option<Pin<Box<Sleep>>>,
@@ -130,12 +133,10 @@ impl Appends {
                 let is_heartbeat = append.entries.is_empty()
                     && matches!(Pin::new(requests).poll_peek(cx), Poll::Ready(None));
                 self.requests.take_if(|_| is_heartbeat);
-                let class = if is_heartbeat {
-                    LinkClass::Control
-                } else {
-                    class
-                };
-                let call = self.call.insert(AppendCall::new(&self.peer, class)?);
+                let call = self.call.insert(match is_heartbeat {
+                    true => AppendCall::new(&self.peer, LinkClass::Control, self.heartbeat_policy)?,
+                    false => AppendCall::new(&self.peer, class, FlushPolicy::Immediate)?,
+                });
                 call.send(Request {
                     group: Some(to_group(self.key)),
                     last: is_heartbeat,
@@ -190,12 +191,13 @@ struct AppendCall {
     open_bytes: usize,
     link: Arc<Link>,
     class: LinkClass,
+    flush_policy: FlushPolicy,
     /// The next request, if it waits for capacity.
     waiting: Option<(Request, Reserving)>,
 }
 
 impl AppendCall {
-    fn new(peer: &Peer, class: LinkClass) -> Result<Self, String> {
+    fn new(peer: &Peer, class: LinkClass, flush_policy: FlushPolicy) -> Result<Self, String> {
         let link = peer.link(class)?;
         Ok(Self {
             call: link.call()?,
@@ -203,6 +205,7 @@ impl AppendCall {
             open_bytes: 0,
             link,
             class,
+            flush_policy,
             waiting: None,
         })
     }
@@ -242,11 +245,7 @@ impl AppendCall {
                 .push_back((cost, Instant::now(), Arc::clone(&permit)));
             self.open_bytes += cost;
         }
-        let flush_policy = match self.class {
-            LinkClass::Control => FlushPolicy::Linger,
-            _ => FlushPolicy::Immediate,
-        };
-        self.call.send(request, cost, permit, flush_policy);
+        self.call.send(request, cost, permit, self.flush_policy);
     }
 
     fn response(&mut self, answer: answer::Kind) -> Result<Option<AppendResponse>, String> {

@@ -199,6 +199,16 @@ impl Drop for PeerLinks {
     }
 }
 
+impl PeerLinks {
+    /// Fails without a link, before any entries are read from the log.
+    fn linked_peer(&self, node: NodeId) -> Result<Arc<Peer>, TransportError> {
+        let peer = self.peer(node)?;
+        let linked = peer.link(LinkClass::Control);
+        linked.map_err(|reason| TransportError { node, reason })?;
+        Ok(peer)
+    }
+}
+
 impl Transport for PeerLinks {
     fn append(
         &self,
@@ -207,16 +217,19 @@ impl Transport for PeerLinks {
         requests: BoxStream<'static, AppendRequest>,
         timeout: Duration,
     ) -> TransportFuture<'_, AppendResponseStream> {
-        let begun = self.peer(target).and_then(|peer| {
-            // Without a link, fail before any entries are read from the log.
-            let linked = peer.link(LinkClass::Control).map(drop);
-            linked.map_err(|reason| TransportError {
-                node: target,
-                reason,
-            })?;
-            Ok(append(peer, key, requests, timeout))
-        });
-        ready(begun).boxed()
+        let begin = |peer| append(peer, key, requests, timeout, FlushPolicy::Linger);
+        ready(self.linked_peer(target).map(begin)).boxed()
+    }
+
+    fn append_urgently(
+        &self,
+        target: NodeId,
+        key: PartitionKey,
+        requests: BoxStream<'static, AppendRequest>,
+        timeout: Duration,
+    ) -> TransportFuture<'_, AppendResponseStream> {
+        let begin = |peer| append(peer, key, requests, timeout, FlushPolicy::Immediate);
+        ready(self.linked_peer(target).map(begin)).boxed()
     }
 
     fn pace_catch_up(&self, target: NodeId, bytes: usize, slowdown: f64) -> BoxFuture<'static, ()> {

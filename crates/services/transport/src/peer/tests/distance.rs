@@ -237,3 +237,31 @@ async fn a_narrow_link_stays_alone() {
     assert_eq!(leader.connections.load(Relaxed), 3);
     leader.links.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_that_a_request_waits_for_does_not_linger() {
+    let leader = Leader::connect(f64::INFINITY).await;
+    let mut times = Vec::new();
+    for append in [PeerLinks::append, PeerLinks::append_urgently] {
+        // A ping would take a lingering heartbeat with it, so the slowest of several counts.
+        let mut slowest = Duration::ZERO;
+        for _ in 0..5 {
+            let (beat, began) = (
+                futures::stream::iter([super::links::request(0, 0)]),
+                Instant::now(),
+            );
+            let answers = append(
+                &leader.links,
+                NodeId::new(2),
+                key(),
+                beat.boxed(),
+                TEST_TIMEOUT,
+            );
+            answers.await.unwrap().next().await.unwrap().unwrap();
+            slowest = slowest.max(began.elapsed());
+        }
+        times.push(slowest);
+    }
+    assert!(times[0] >= times[1] + Duration::from_millis(9), "{times:?}");
+    leader.links.shutdown().await;
+}

@@ -66,7 +66,7 @@ async fn link_error(links: &PeerLinks) -> String {
     tokio::time::timeout(TEST_TIMEOUT, asking).await.unwrap()
 }
 
-fn request(entries: usize, bytes: usize) -> AppendRequest {
+pub(super) fn request(entries: usize, bytes: usize) -> AppendRequest {
     let entry = |index| LogEntry {
         id: LogId::new(1, index),
         payload: Payload::Stamped(batch(bytes)),
