@@ -11,6 +11,9 @@ use quipu_model::{
     units::{parse_setting_value, parse_time},
 };
 
+/// The default of the client, as the help shows it.
+pub(crate) const DEFAULT_BATCH_BYTES: &str = "1MiB";
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(crate) enum AcksArg {
     /// Synced to disk on a majority of the replicas

@@ -37,8 +37,7 @@ pub struct RequesterConfig {
     pub partition: Option<u32>,
     /// The maximum time from sending a request to receiving its reply. Default: 30 s.
     pub timeout: Duration,
-    /// The settings of the producer for requests. Default: [`ProducerConfig::default`] with a
-    /// `linger` of zero, so that requests are sent immediately.
+    /// The settings of the producer for requests. Default: [`ProducerConfig::default`].
     pub producer: ProducerConfig,
 }
 
@@ -49,7 +48,7 @@ impl RequesterConfig {
             reply_topic: reply_topic.into(),
             partition: None,
             timeout: Duration::from_secs(30),
-            producer: no_linger(),
+            producer: ProducerConfig::default(),
         }
     }
 }
@@ -277,7 +276,7 @@ impl Responder {
         F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Reply, Failure>> + Send,
     {
-        let producer = client.producer(no_linger()).await?;
+        let producer = client.producer(ProducerConfig::default()).await?;
         let shared = Arc::new((handler, producer));
         let answer = move |work: Arc<Work>| {
             let shared = Arc::clone(&shared);
@@ -330,12 +329,5 @@ async fn send_reply(producer: &Producer, work: &Work, reply: Reply) -> Result<()
             Ok(())
         }
         Ok(_) => Ok(()),
-    }
-}
-
-fn no_linger() -> ProducerConfig {
-    ProducerConfig {
-        linger: Duration::ZERO,
-        ..ProducerConfig::default()
     }
 }

@@ -8,7 +8,10 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use quipu_client::{DeliveryFuture, ErrorReason, NewTopic, Producer, ProducerConfig, Record};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     along::{DUE_HEADER, Reader, encode_due},
@@ -17,7 +20,7 @@ use super::{
 use crate::{
     connect::ConnectArgs,
     units::parse_bytes,
-    values::{AcksArg, CompressionArg},
+    values::{AcksArg, CompressionArg, DEFAULT_BATCH_BYTES},
 };
 
 /// The maximum number of latency samples. It is enough for the percentiles and too small to slow
@@ -31,7 +34,7 @@ const POOL_BYTES: usize = 4 << 20;
 Examples:
   quipu bench produce --records 1000000 --record-size 100
   quipu bench produce --partitions 16 --producers 4
-  quipu bench produce --outstanding 1 --linger-ms 0 --records 10000
+  quipu bench produce --outstanding 1 --records 10000
   quipu bench produce --rate 50000
   quipu bench produce --rate 50000 --read-along")]
 pub(crate) struct BenchProduceArgs {
@@ -51,17 +54,17 @@ pub(crate) struct BenchProduceArgs {
     #[arg(long, default_value_t = 1, value_name = "N")]
     producers: u64,
     /// Send a batch once it has this size
-    #[arg(long, default_value = "1MiB", value_name = "BYTES", value_parser = parse_bytes)]
+    #[arg(long, default_value = DEFAULT_BATCH_BYTES, value_name = "BYTES", value_parser = parse_bytes)]
     batch_bytes: usize,
     /// The maximum number of unacknowledged batches for each partition and producer: 1 to 5
-    #[arg(long, default_value_t = 5, value_name = "N")]
+    #[arg(long, default_value_t = ProducerConfig::default().max_in_flight, value_name = "N")]
     in_flight: usize,
     /// The maximum number of unacknowledged records of each producer. To measure the latency of
-    /// single records, set this to 1 and --linger-ms to 0
+    /// single records, set this to 1
     #[arg(long, value_name = "N")]
     outstanding: Option<usize>,
-    /// How long a batch waits for more records
-    #[arg(long, default_value_t = 5, value_name = "MS")]
+    /// The minimum time for which a batch waits for more records
+    #[arg(long, default_value_t = ProducerConfig::default().linger.as_millis() as u64, value_name = "MS")]
     linger_ms: u64,
     /// How to compress batches
     #[arg(long, value_enum, default_value = "none")]
@@ -198,7 +201,6 @@ impl Load {
     async fn run(self) -> Result<()> {
         let sample_every = self.args.records.div_ceil(MAX_SAMPLES).max(1);
         let mut pending = VecDeque::new();
-        let mut samples = Vec::new();
         let mut index = self.number;
         while index < self.args.records {
             let due = self.due(index).await;
@@ -208,20 +210,16 @@ impl Load {
             let headers = &headers[..usize::from(is_sample && self.args.read_along)];
             let record = Record::new(&self.args.topic).value(self.value(index));
             let delivery = self.producer.enqueue(record.headers(headers)).await?;
-            if is_sample && !self.args.read_along {
-                samples.push(self.sample(due, delivery, &mut pending).await?);
-            } else {
-                pending.push_back(delivery);
-            }
+            pending.push_back(match is_sample && !self.args.read_along {
+                true => Outstanding::Sampled(self.sample(due, delivery)),
+                false => Outstanding::Plain(delivery),
+            });
             self.collect_finished(&mut pending).await?;
             index += self.args.producers;
         }
         self.producer.close().await?;
-        for delivery in pending {
-            delivery.await?;
-        }
-        for sample in samples.into_iter().flatten() {
-            sample.await.context("a latency sample failed")??;
+        for mut record in pending {
+            record.acknowledged().await?;
         }
         Ok(())
     }
@@ -246,48 +244,57 @@ impl Load {
         &self.shared.pool[at..at + size]
     }
 
-    /// Measures the latency of a record. Uses a separate task, unless the next record must wait for
-    /// this one anyway.
-    async fn sample(
-        &self,
-        due: Instant,
-        delivery: DeliveryFuture,
-        pending: &mut VecDeque<DeliveryFuture>,
-    ) -> Result<Option<tokio::task::JoinHandle<Result<()>>>> {
+    /// Measures the latency of a record in a task, which does not wait for the load.
+    fn sample(&self, due: Instant, delivery: DeliveryFuture) -> JoinHandle<Result<()>> {
         let shared = Arc::clone(&self.shared);
-        let measure = async move {
+        tokio::spawn(async move {
             delivery.await?;
             shared.latencies.lock().record(due.elapsed());
             Ok(())
-        };
-        if self.args.outstanding == Some(1) {
-            debug_assert!(pending.is_empty(), "only one record is in flight");
-            measure.await.map(|()| None)
-        } else {
-            Ok(Some(tokio::spawn(measure)))
-        }
+        })
     }
 
-    async fn collect_finished(&self, pending: &mut VecDeque<DeliveryFuture>) -> Result<()> {
+    async fn collect_finished(&self, pending: &mut VecDeque<Outstanding>) -> Result<()> {
         let max_pending = self
             .args
             .outstanding
             .map_or(usize::MAX, |outstanding| outstanding - 1);
-        while let Some(oldest) = pending.front_mut() {
-            let result = match oldest.now_or_never() {
-                Some(result) => result,
-                None if pending.len() > max_pending => match pending.pop_front() {
-                    Some(oldest) => {
-                        oldest.await?;
-                        continue;
-                    }
+        loop {
+            let must_wait = pending.len() > max_pending;
+            match pending.front_mut().map(Outstanding::acknowledged) {
+                Some(oldest) if must_wait => oldest.await?,
+                oldest => match oldest.and_then(FutureExt::now_or_never) {
+                    Some(result) => result?,
                     None => return Ok(()),
                 },
-                None => return Ok(()),
-            };
-            result?;
+            }
             pending.pop_front();
         }
-        Ok(())
+    }
+}
+
+/// A record that counts for `--outstanding`.
+enum Outstanding {
+    Plain(DeliveryFuture),
+    Sampled(JoinHandle<Result<()>>),
+}
+
+impl Outstanding {
+    async fn acknowledged(&mut self) -> Result<()> {
+        match self {
+            Self::Plain(delivery) => Ok(delivery.await.map(drop)?),
+            Self::Sampled(task) => task.await.context("a latency sample failed")?,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_have_the_size_of_the_client() {
+        let bytes = parse_bytes(DEFAULT_BATCH_BYTES).unwrap();
+        assert_eq!(bytes, ProducerConfig::default().batch_bytes);
     }
 }

@@ -102,7 +102,7 @@ pub(crate) struct ProduceArgs {
     #[arg(long, value_enum, default_value = "none")]
     compression: CompressionArg,
     /// Send a batch once it has this size
-    #[arg(long, value_name = "BYTES", default_value = "64KiB", value_parser = parse_bytes)]
+    #[arg(long, value_name = "BYTES", default_value = crate::values::DEFAULT_BATCH_BYTES, value_parser = parse_bytes)]
     batch_bytes: usize,
     /// Check the whole input and print its first records, but store nothing
     #[arg(long)]

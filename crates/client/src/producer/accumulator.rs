@@ -26,6 +26,10 @@ use crate::{Result, error::Error, partition_for_key, topics::TopicSummary};
 /// How often a producer that writes to a topic checks it for new partitions.
 const PARTITION_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
+/// Records without a key stay with a partition for this many bytes, unless it has no more work.
+/// An idle partition sends at once, so a move after each batch would leave all of them small.
+const MIN_STICKY_BYTES: usize = 16 << 10;
+
 /// The buffer, shared by the callers that send records and the producer's background task.
 #[derive(Debug)]
 pub(crate) struct Accumulator {
@@ -79,7 +83,8 @@ pub(crate) struct Topic {
     checked_at: Mutex<Instant>,
 }
 
-/// The partition for records without a key. It changes whenever its batch is full or sent.
+/// The partition for records without a key. It changes with a batch, if that is full or large,
+/// and when all its records have their results.
 #[derive(Debug, Default)]
 struct StickyPartition {
     current: AtomicU32,
@@ -105,6 +110,8 @@ struct Pending {
     full: VecDeque<PendingBatch>,
     /// The size of the previous batch, in bytes. The next batch allocates this much memory at once.
     expected_bytes: usize,
+    /// The size of the batches since records without a key have last moved on.
+    sticky_bytes: usize,
     /// The background task was notified and has not taken a batch since.
     sender_notified: bool,
     closed: bool,
@@ -339,6 +346,7 @@ impl Partition {
         let fits = |open: &PendingBatch| open.builder.len_bytes() + bytes <= limit;
         if pending.open.as_ref().is_some_and(|open| !fits(open)) {
             self.close_batch(&mut pending);
+            self.move_on(&mut pending);
         }
         let opened = pending.open.is_none();
         // Without a margin, a few more bytes than last time would copy the whole batch.
@@ -359,8 +367,9 @@ impl Partition {
         let full = open.builder.len_bytes() + bytes > limit;
         if full {
             self.close_batch(&mut pending);
+            self.move_on(&mut pending);
         }
-        // Notify the background task of a new batch, whose linger time starts, and of a full batch.
+        // Notify the background task of a new batch, and of a full one.
         let notify_sender =
             (opened || full) && !std::mem::replace(&mut pending.sender_notified, true);
         Ok(Appended {
@@ -373,8 +382,24 @@ impl Partition {
     fn close_batch(&self, pending: &mut Pending) {
         if let Some(open) = pending.open.take() {
             pending.expected_bytes = open.builder.len_bytes();
+            pending.sticky_bytes += pending.expected_bytes;
             pending.full.push_back(open);
-            self.sticky.advance(self.id);
+            if pending.sticky_bytes >= MIN_STICKY_BYTES {
+                self.move_on(pending);
+            }
+        }
+    }
+
+    fn move_on(&self, pending: &mut Pending) {
+        pending.sticky_bytes = 0;
+        self.sticky.advance(self.id);
+    }
+
+    /// Is called when no batch of the partition is in flight any more.
+    pub(crate) fn on_idle(&self) {
+        let mut pending = self.pending.lock();
+        if pending.open.is_none() && pending.full.is_empty() {
+            self.move_on(&mut pending);
         }
     }
 
@@ -383,24 +408,15 @@ impl Partition {
         self.close_batch(&mut self.pending.lock());
     }
 
-    /// Takes the next batch to send: a full one, or the open one if it has waited for `linger`. The
-    /// next new or full batch then notifies the background task again.
-    pub(crate) fn take(&self, now: Instant, linger: Duration) -> Option<PendingBatch> {
+    /// Takes the next batch that is full or flushed. The next new or full batch then notifies the
+    /// background task again.
+    pub(crate) fn take(&self) -> Option<PendingBatch> {
         let mut pending = self.pending.lock();
         pending.sender_notified = false;
-        if pending.full.is_empty()
-            && pending
-                .open
-                .as_ref()
-                .is_some_and(|open| now >= open.opened_at + linger)
-        {
-            self.close_batch(&mut pending);
-        }
         pending.full.pop_front()
     }
 
-    /// Returns when the oldest batch was opened, and whether it is still waiting for its linger
-    /// time.
+    /// Returns when the oldest batch was opened, and whether it still takes records.
     pub(crate) fn oldest(&self) -> Option<(Instant, bool)> {
         let pending = self.pending.lock();
         match pending.full.front() {
@@ -434,15 +450,12 @@ impl Partition {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Arc, time::Duration};
+    use std::sync::Arc;
 
     use quipu_model::TimestampMs;
-    use tokio::time::{Instant, advance};
 
     use super::{Accumulator, Appended, Topic};
     use crate::producer::{ProducerConfig, Record};
-
-    const LINGER: Duration = Duration::from_millis(5);
 
     fn topic(partitions: u32) -> (ProducerConfig, Arc<Topic>) {
         let config = ProducerConfig {
@@ -461,20 +474,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_open_batch_waits_for_its_linger_time() {
+    async fn an_open_batch_stays_until_it_is_flushed() {
         let (config, topic) = topic(1);
         let (_, appended) = append(&config, &topic, &Record::new("t").value(b"v"));
-        assert!(
-            appended.notify_sender,
-            "the sender must start the linger timer"
-        );
+        assert!(appended.notify_sender, "the sender must learn of it");
         let partition = &topic.partitions[0];
-        advance(LINGER - Duration::from_millis(1)).await;
-        assert!(partition.take(Instant::now(), LINGER).is_none());
-        advance(Duration::from_millis(1)).await;
-        let batch = partition.take(Instant::now(), LINGER).unwrap();
-        assert_eq!(batch.builder.len_records(), 1);
-        assert!(partition.take(Instant::now(), LINGER).is_none());
+        assert!(partition.take().is_none());
+        partition.flush();
+        assert_eq!(partition.take().unwrap().builder.len_records(), 1);
+        assert!(partition.take().is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -485,7 +493,7 @@ mod tests {
             .map(|_| append(&config, &topic, &Record::new("t").value(value)).1)
             .collect();
         let mut batches = Vec::new();
-        while let Some(batch) = topic.partitions[0].take(Instant::now(), LINGER) {
+        while let Some(batch) = topic.partitions[0].take() {
             assert!(batch.builder.len_bytes() <= config.batch_bytes);
             batches.push(batch);
         }
@@ -530,7 +538,7 @@ mod tests {
         append(&accumulator.config, &topic, &record);
         assert!(!accumulator.close(), "a record must be sent first");
         topic.partitions[1].flush();
-        let sent = topic.partitions[1].take(Instant::now(), LINGER);
+        let sent = topic.partitions[1].take();
         assert!(sent.is_some() && accumulator.close());
         for partition in &topic.partitions {
             let late = partition.append(&accumulator.config, &record, TimestampMs::new(1), 1);

@@ -23,12 +23,14 @@ pub enum Acks {
 /// The settings of a [`Producer`](crate::Producer).
 ///
 /// The defaults favor durability: records are stored on a majority of replicas, once, and in order.
-/// They are sent in batches, for throughput.
+/// A record leaves at once if its partition has no batch in flight. Otherwise, it joins the next
+/// batch, which grows until the earlier ones are acknowledged. So the same settings give a low
+/// latency to a single record, and large batches to a stream.
 ///
 /// | Goal | Settings |
 /// |---|---|
-/// | Low latency for single records | `linger`: zero |
-/// | High throughput | larger `batch_bytes`, longer `linger`, `compression` |
+/// | Fewer requests at a low rate | a `linger` |
+/// | Less traffic and disk space | `compression` |
 /// | Less memory | smaller `buffer_bytes` |
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerConfig {
@@ -39,18 +41,17 @@ pub struct ProducerConfig {
     /// Compression saves network bandwidth and disk space, and costs CPU time in producers and
     /// consumers. It works best on large batches.
     pub compression: Compression,
-    /// How long a batch waits for more records before it is sent. Default: 5 ms.
+    /// The minimum time for which a batch waits for more records. Default: zero.
     ///
-    /// A longer time makes batches larger, which increases throughput and latency. With zero, the
-    /// producer sends a record immediately, unless [`max_in_flight`](Self::max_in_flight) batches
-    /// are unacknowledged. A full batch is always sent immediately, and all batches are sent soon
-    /// if the [buffer](Self::buffer_bytes) is full. Must be less than
+    /// A longer time makes batches larger at a low rate, which saves the brokers' processor time,
+    /// and adds to the latency. A full batch is always sent immediately, and all batches are sent
+    /// soon if the [buffer](Self::buffer_bytes) is full. Must be less than
     /// [`delivery_timeout`](Self::delivery_timeout).
     pub linger: Duration,
-    /// The size at which a batch is full, in bytes before compression. Default: 64 KiB.
+    /// The size at which a batch is full, in bytes before compression. Default: 1 MiB.
     ///
-    /// The minimum is 1 KiB, the maximum 32 MiB. Larger batches increase throughput, and need more
-    /// memory for each partition. A record that is larger than this gets a batch of its own.
+    /// The minimum is 1 KiB, the maximum 32 MiB. A batch reaches this size only if records arrive
+    /// faster than they are acknowledged. A record that is larger gets a batch of its own.
     ///
     /// Batches also stay within the topic's `max.message.bytes`. If a broker rejects one as too
     /// large, the producer splits it. Only a record that exceeds the limit alone fails.
@@ -58,13 +59,14 @@ pub struct ProducerConfig {
     /// The maximum size of all records that are not acknowledged yet, in bytes over all partitions.
     /// Default: 64 MiB.
     ///
-    /// If the buffer is full, [`Producer::enqueue`](crate::Producer::enqueue) waits for space. Must
-    /// be at least [`batch_bytes`](Self::batch_bytes).
+    /// If the buffer is full, [`Producer::enqueue`](crate::Producer::enqueue) waits for space. The
+    /// minimum is 1 KiB.
     pub buffer_bytes: usize,
     /// The maximum number of unacknowledged batches for each partition, 1 to 5. Default: 5.
     ///
-    /// A lower number reduces throughput if the network latency is high. Without
-    /// [`idempotent`](Self::idempotent), retries can change the order of batches unless this is 1.
+    /// Only a full or flushed batch joins others in flight. A lower number reduces throughput if
+    /// the network latency is high. Without [`idempotent`](Self::idempotent), retries can change
+    /// the order of batches unless this is 1.
     pub max_in_flight: usize,
     /// Whether the broker detects batches that are sent again, so that each record is stored once
     /// and in order. Default: true.
@@ -96,8 +98,8 @@ impl Default for ProducerConfig {
         Self {
             acks: Acks::All,
             compression: Compression::None,
-            linger: Duration::from_millis(5),
-            batch_bytes: 64 << 10,
+            linger: Duration::ZERO,
+            batch_bytes: 1 << 20,
             buffer_bytes: 64 << 20,
             max_in_flight: Self::MAX_IN_FLIGHT,
             idempotent: true,
@@ -128,10 +130,10 @@ impl ProducerConfig {
                 self.linger, self.delivery_timeout
             )));
         }
-        if self.buffer_bytes < self.batch_bytes {
+        if self.buffer_bytes < 1 << 10 {
             return Err(Error::invalid(format_args!(
-                "buffer_bytes ({}) is less than batch_bytes ({}): the buffer must have room for a batch",
-                self.buffer_bytes, self.batch_bytes
+                "buffer_bytes is {}: choose at least 1024",
+                self.buffer_bytes
             )));
         }
         if !(1..=Self::MAX_IN_FLIGHT).contains(&self.max_in_flight) {

@@ -155,8 +155,7 @@ impl Producer {
 
     /// Sends a record, waits for its acknowledgement and returns its position.
     ///
-    /// The record waits up to [`ProducerConfig::linger`] for others to share its batch. Set
-    /// `linger` to zero if the application sends one record after another and latency matters.
+    /// The records that other tasks send meanwhile share its batch.
     ///
     /// # Errors
     /// Returns the errors of [`Producer::enqueue`]. Also returns an error if the broker rejects the

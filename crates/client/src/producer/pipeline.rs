@@ -199,7 +199,7 @@ impl PartitionPipeline {
         }
         loop {
             match self.queue.get(in_flight) {
-                None => self.enqueue(self.partition.take(now, config.linger)?, accumulator),
+                None => self.enqueue(self.partition.take()?, accumulator),
                 Some(entry) if self.must_split(entry) => self.split(in_flight, accumulator),
                 Some(_) => break,
             }
@@ -218,6 +218,16 @@ impl PartitionPipeline {
             .count_sent(entry.batch.bytes().len(), is_retry);
         self.silent_since.get_or_insert(now);
         Some(entry.batch.clone())
+    }
+
+    /// Returns the time from which the open batch may leave. It grows while an earlier one has no
+    /// result, so the broker's speed decides the size of batches.
+    pub(super) fn open_batch_due(&self, config: &ProducerConfig) -> Option<Instant> {
+        if self.phase != Phase::Sending || !self.queue.is_empty() {
+            return None;
+        }
+        let (opened_at, _) = self.partition.oldest().filter(|(_, is_open)| *is_open)?;
+        Some(opened_at + config.linger).max(self.throttled_until)
     }
 
     /// The maximum number of in-flight batches. After a failure, the first one is sent alone,
@@ -316,6 +326,10 @@ impl PartitionPipeline {
             .counters
             .lock()
             .count_acknowledged(entry.reserved.records, latency);
+        // This comes first, because the callers who get their results send further records.
+        if self.queue.is_empty() {
+            self.partition.on_idle();
+        }
         settle(
             accumulator,
             &entry.state,
@@ -489,10 +503,7 @@ impl PartitionPipeline {
             settle(accumulator, &entry.state, entry.reserved, Err(error));
         }
         self.partition.flush();
-        while let Some(pending) = self
-            .partition
-            .take(Instant::now(), accumulator.config.linger)
-        {
+        while let Some(pending) = self.partition.take() {
             settle(
                 accumulator,
                 &pending.state,

@@ -130,7 +130,7 @@ impl<'a> Record<'a> {
     ///
     /// By default, [`partition_for_key`](crate::partition_for_key) maps the key to a partition.
     /// Without a key, it maps the header `quipu-message-id`. Other records go to one partition
-    /// until its batch is complete, and then to the next one.
+    /// for a batch or a few small ones, and then to the next one.
     #[must_use]
     pub fn partition(mut self, partition: u32) -> Self {
         self.partition = Some(partition);

@@ -1,6 +1,7 @@
 //! The background task of a producer. It owns all pipelines and connections, so the order of
 //! batches needs no locks.
 
+mod open_batches;
 #[cfg(test)]
 mod tests;
 
@@ -64,6 +65,8 @@ struct Sender {
     generations: u64,
     requests: u32,
     timers: BTreeSet<(Instant, usize)>,
+    /// The pipelines whose open batches leave when the tasks that are ready have run.
+    due: BTreeSet<usize>,
     events: mpsc::UnboundedSender<Event>,
     closing: Option<Vec<oneshot::Sender<()>>>,
 }
@@ -100,6 +103,7 @@ impl Sender {
             generations: 0,
             requests: 0,
             timers: BTreeSet::new(),
+            due: BTreeSet::new(),
             events,
             closing: None,
         }
@@ -113,6 +117,11 @@ impl Sender {
         let mut commands_open = true;
         let mut due = std::pin::pin!(sleep_until(Instant::now()));
         while !self.is_finished() {
+            if !self.due.is_empty() {
+                self.gather(&mut commands, &mut events).await;
+                self.send_due();
+                continue;
+            }
             let timer = self.timers.first().map(|(at, _)| *at);
             if let Some(at) = timer.filter(|at| *at != due.deadline()) {
                 due.as_mut().reset(at);
@@ -435,6 +444,7 @@ impl Sender {
             self.prepare(index);
         }
         self.send_batches(index, now);
+        self.line_up(index);
         self.set_timer(index, now);
     }
 

@@ -3,6 +3,7 @@
 
 mod added_partitions;
 mod batch_limit;
+mod clocking;
 mod commits;
 mod consumer;
 mod dead_letters;

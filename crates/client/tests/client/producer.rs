@@ -21,16 +21,16 @@ fn small_batches() -> ProducerConfig {
     }
 }
 
-async fn producer(broker: &Arc<Broker>, config: ProducerConfig) -> Producer {
+pub(crate) async fn producer(broker: &Arc<Broker>, config: ProducerConfig) -> Producer {
     broker.client().producer(config).await.unwrap()
 }
 
 /// Returns numbered values of 100 bytes.
-fn values(count: usize) -> Vec<String> {
+pub(crate) fn values(count: usize) -> Vec<String> {
     (0..count).map(|n| format!("{n:0>100}")).collect()
 }
 
-async fn send_all(producer: &Producer, values: &[String]) -> Vec<DeliveryFuture> {
+pub(crate) async fn send_all(producer: &Producer, values: &[String]) -> Vec<DeliveryFuture> {
     let mut deliveries = Vec::new();
     for value in values {
         let record = Record::new(TOPIC).partition(0).value(value.as_bytes());

@@ -1,4 +1,4 @@
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use quipu_model::{LeaderEpoch, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs};
 use tokio::time::Instant;
@@ -13,10 +13,7 @@ use crate::{
 
 /// Returns a pipeline that waits for a producer id, and has one record to send.
 fn pipeline() -> (Accumulator, PartitionPipeline) {
-    let accumulator = Accumulator::new(ProducerConfig {
-        linger: Duration::ZERO,
-        ..ProducerConfig::default()
-    });
+    let accumulator = Accumulator::new(ProducerConfig::default());
     let topic = accumulator.add_topic("t", 1).unwrap();
     let partition = &topic.partitions[0];
     let record = Record::new("t").value(b"v");
@@ -27,6 +24,7 @@ fn pipeline() -> (Accumulator, PartitionPipeline) {
         record.size(),
     );
     appended.unwrap();
+    partition.flush();
     let mut pipeline = PartitionPipeline::without_identity(Arc::clone(partition));
     pipeline.phase = Phase::GettingIdentity;
     (accumulator, pipeline)

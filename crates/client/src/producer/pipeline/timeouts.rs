@@ -45,8 +45,11 @@ impl PartitionPipeline {
             self.leader_search = None;
         }
         // Unsent batches have no sequence yet and leave no gap.
-        while self.partition.oldest().is_some_and(|(at, _)| over(at)) {
-            let Some(pending) = self.partition.take(now, config.linger) else {
+        while let Some((_, is_open)) = self.partition.oldest().filter(|(at, _)| over(*at)) {
+            if is_open {
+                self.partition.flush();
+            }
+            let Some(pending) = self.partition.take() else {
                 break;
             };
             let error = self.expiry_error(config, Outcome::Definite);
@@ -99,10 +102,7 @@ impl PartitionPipeline {
             Phase::Sending if self.throttled_until.is_some_and(|until| until > now) => {
                 self.throttled_until.filter(|_| oldest.is_some())
             }
-            Phase::Sending if self.in_flight() < self.in_flight_limit(config) => waiting
-                .filter(|(_, lingers)| *lingers)
-                .map(|(at, _)| at + config.linger),
-            _ => None,
+            _ => self.open_batch_due(config).filter(|due| *due > now),
         };
         [
             expiry,

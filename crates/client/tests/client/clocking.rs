@@ -1,0 +1,74 @@
+//! The acknowledgements, and no timer, decide when the batches of a producer leave.
+
+use std::{sync::Arc, time::Duration};
+
+use quipu_client::{ProducerConfig, Record};
+use tokio::time::Instant;
+
+use crate::{
+    fake::{Broker, ProduceBehavior, TOPIC},
+    producer::{producer, send_all, values},
+};
+
+const ROUND_TRIP: Duration = Duration::from_millis(10);
+
+/// Lets tasks await 20 sends each, with the defaults. Returns the round trips that this took.
+async fn rounds_of_tasks(broker: &Arc<Broker>, tasks: usize) -> u128 {
+    let producer = producer(broker, ProducerConfig::default()).await;
+    let (mut all, started) = (tokio::task::JoinSet::new(), Instant::now());
+    for _ in 0..tasks {
+        let producer = producer.clone();
+        all.spawn(async move {
+            for _ in 0..20 {
+                let record = Record::new(TOPIC).value(b"v");
+                producer.send(record).await.unwrap();
+            }
+        });
+    }
+    all.join_all().await;
+    started.elapsed().as_millis() / ROUND_TRIP.as_millis()
+}
+
+#[tokio::test(start_paused = true)]
+async fn awaited_sends_wait_for_no_timer_and_share_each_round_trip() {
+    for tasks in [1, 16, 256] {
+        let broker = Broker::start(4, |_| ProduceBehavior::Delayed(ROUND_TRIP));
+        let rounds = rounds_of_tasks(&broker, tasks).await;
+        assert!(rounds <= 22, "{tasks} tasks needed {rounds} rounds");
+        assert!(broker.requests() <= 24, "{} requests", broker.requests());
+        let counts = [0, 1, 2, 3].map(|it| broker.values(it).len());
+        assert!(counts.iter().all(|it| *it >= 3 * tasks), "{counts:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_grows_while_an_earlier_one_is_in_flight() {
+    let broker = Broker::start(1, |_| ProduceBehavior::Delayed(Duration::from_secs(1)));
+    let producer = producer(&broker, ProducerConfig::default()).await;
+    let (values, mut deliveries) = (values(5000), Vec::new());
+    for part in values.chunks(100) {
+        deliveries.extend(send_all(&producer, part).await);
+        tokio::time::sleep(ROUND_TRIP).await;
+    }
+    futures::future::try_join_all(deliveries).await.unwrap();
+    assert_eq!((broker.requests(), broker.values(0)), (2, values));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_partition_without_an_answer_holds_up_no_other_of_its_leader() {
+    let broker = Broker::start(2, |n| match n {
+        0 => ProduceBehavior::Ignored,
+        _ => ProduceBehavior::Normal,
+    });
+    let config = ProducerConfig {
+        // A buffer below the default size of a batch is valid.
+        buffer_bytes: 64 << 10,
+        ..ProducerConfig::default()
+    };
+    let producer = producer(&broker, config).await;
+    let _unanswered = send_all(&producer, &values(1)).await;
+    tokio::time::sleep(ROUND_TRIP).await;
+    let (record, started) = (Record::new(TOPIC).partition(1), Instant::now());
+    producer.send(record.value(b"v")).await.unwrap();
+    assert!(started.elapsed() < ROUND_TRIP);
+}
