@@ -26,6 +26,11 @@ impl FetchStream {
         self.stream.topic_id()
     }
 
+    /// Ends the stream after its next message.
+    pub fn limit_to_one_message(&mut self) {
+        self.stream.limit_to_one_message();
+    }
+
     /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
     /// `None` after the last requested offset.
     ///

@@ -25,6 +25,7 @@ use super::{
     lookup::{Lookup, decode_baseline, decode_gaps, encode_baseline},
     loss::GroupTopic,
     outage::{Outage, OutageWarnings},
+    pace::{MAX_STALL, Pace},
     statistics::FetchCounters,
 };
 use crate::{
@@ -42,11 +43,6 @@ use crate::{
 /// The maximum number of streams on one connection. Servers limit them, by default to 200 or fewer,
 /// and a stream above the limit would wait forever.
 const STREAMS_PER_CONNECTION: usize = 100;
-
-/// How long a stream may wait for the consumer to take a message. After that, the stream is closed
-/// until the buffer is empty, because its unread data occupies the flow-control window that all
-/// streams of the connection share.
-const MAX_STALL: Duration = Duration::from_secs(1);
 
 /// After this many attempts without progress, the fetcher reads from the leader. The client may be
 /// unable to reach the replica in its rack.
@@ -103,6 +99,7 @@ pub(super) struct Fetcher {
     /// instead of reporting the error.
     pub(super) group: Option<Arc<str>>,
     pub(super) outage: Outage,
+    pub(super) pace: Pace,
     pub(super) warnings: Arc<OutageWarnings>,
     pub(super) counters: Arc<FetchCounters>,
     pub(super) observed: Arc<Mutex<Observed>>,
@@ -114,6 +111,8 @@ enum StreamEnd {
     Finished,
     /// The broker closed the stream. Open another one.
     Closed,
+    /// The stream has brought the one message that had room.
+    Served,
     /// The consumer did not take these batches within [`MAX_STALL`].
     Stalled(Result<FetchEvent>),
     /// The buffer of the consumer had no room within [`MAX_STALL`].
@@ -130,7 +129,7 @@ impl Fetcher {
         let mut leader: Option<Box<str>> = None;
         let (mut not_before, mut warned_at) = (None, None);
         while !self.is_finished() && !batches.is_closed() {
-            self.buffer.has_room().await;
+            self.pace.wait(self.buffer.has_room(), false).await;
             let began_at = self.position;
             let error = match self
                 .read_stream(&batches, leader.take(), not_before, attempt)
@@ -140,13 +139,16 @@ impl Fetcher {
                 Ok(StreamEnd::Stalled(fetched)) => {
                     // If one of these fails, the consumer is gone, which ends the loop.
                     let _ = batches.send(fetched).await;
-                    let _ = batches.reserve_many(batches.max_capacity()).await;
+                    let emptied = batches.reserve_many(batches.max_capacity());
+                    self.pace.wait(emptied, true).await;
                     continue;
                 }
                 Ok(StreamEnd::BufferFull) => {
                     self.outage.end();
+                    self.pace.wait(self.buffer.has_room(), true).await;
                     continue;
                 }
+                Ok(StreamEnd::Served) => continue,
                 Ok(StreamEnd::HeldBack(error)) => {
                     // This fails if the consumer is gone.
                     let _ = batches.send(Err(error)).await;
@@ -270,11 +272,15 @@ impl Fetcher {
         };
         let brokers = Arc::clone(&self.cluster.reachability);
         let failed = |status: tonic::Status| brokers.on_failure(&address, &status);
+        let max_bytes = self.config.fetch_max_bytes.min(self.buffer.message_bytes());
+        let mut reserved = self.reserve_if_slow(max_bytes).await;
+        let single_message = reserved.is_some();
         let request = FetchStreamRequest {
+            single_message,
             topic: self.topic.as_ref().to_owned(),
             partition: self.partition,
             offset: self.position.get(),
-            max_bytes: self.config.fetch_max_bytes.min(self.buffer.message_bytes()),
+            max_bytes,
             end_offset: self.end.map(Offset::get),
             baseline: Some(encode_baseline(match self.config.skips_losses() {
                 true => Baseline::ANY,
@@ -300,8 +306,14 @@ impl Fetcher {
         self.check_topic_id(&stream.headers)?;
         self.outage.on_stream_opened();
         loop {
+            let receiving = async {
+                match single_message {
+                    true => Some(stream.fetched().await),
+                    false => self.buffer.admit(stream.fetched(), MAX_STALL).await,
+                }
+            };
             let message = tokio::select! {
-                message = self.buffer.admit(stream.fetched(), MAX_STALL) => match message {
+                message = receiving => match message {
                     Some(message) => message.map_err(failed)?,
                     None => return Ok(StreamEnd::BufferFull),
                 },
@@ -330,6 +342,8 @@ impl Fetcher {
             let before = self.position;
             let bytes = unchecked.iter().map(Bytes::len).sum();
             let space = self.buffer.take(bytes);
+            drop(reserved.take());
+            self.pace.last_bytes = bytes;
             let fetched = self.decode_batches(response, unchecked)?;
             self.counters.count_fetched(bytes);
             if self.position > before {
@@ -352,7 +366,26 @@ impl Fetcher {
                 () = batches.closed(), if !throttle.is_zero() => return Ok(StreamEnd::Finished),
                 else => {}
             }
+            if single_message {
+                return Ok(match self.position > before {
+                    true => StreamEnd::Served,
+                    false => StreamEnd::Closed,
+                });
+            }
         }
+    }
+
+    /// Takes the space of one message, if the program is slow and the records are there.
+    async fn reserve_if_slow(&mut self, max_bytes: u32) -> Option<Space> {
+        let end = self.observed.lock().readable_end;
+        if !self.pace.is_slow() || end.is_none_or(|end| end <= self.position) {
+            return None;
+        }
+        self.pace.wait(self.buffer.has_room(), false).await;
+        Some(
+            self.buffer
+                .take(self.pace.last_bytes.max(max_bytes as usize)),
+        )
     }
 
     /// Fails if a stream reads another topic than the one to which the position belongs.

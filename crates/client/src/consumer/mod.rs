@@ -13,6 +13,7 @@ mod following;
 mod lookup;
 mod loss;
 mod outage;
+mod pace;
 mod partition;
 mod record;
 mod statistics;
@@ -434,6 +435,7 @@ impl Consumer {
             end: assigned.end,
             group: self.group.clone(),
             outage: Outage::default(),
+            pace: pace::Pace::default(),
             warnings: Arc::clone(&self.warnings),
             counters: Arc::clone(&self.counters),
             observed: Arc::clone(&assigned.observed),

@@ -301,3 +301,32 @@ async fn slow_consumer_fetches_ahead_only_up_to_its_limit() {
     }
     assert_eq!(next, [3; 24]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_consumer_downloads_each_record_once() {
+    const RECORD_BYTES: usize = 32 << 10;
+    let broker = Broker::start(12, |_| ProduceBehavior::Normal);
+    let (client, value) = (broker.client(), vec![0; RECORD_BYTES]);
+    let producer = client.producer(ProducerConfig::default()).await.unwrap();
+    for number in 0..1200 {
+        let record = Record::new(TOPIC).partition(number % 12);
+        producer.send(record.value(&value)).await.unwrap();
+    }
+    let mut consumer = client.consumer(ConsumerConfig::default());
+    consumer.set_buffer_bytes(1 << 20).unwrap();
+    let all = (0..12).map(|it| Assignment::new(TOPIC, it, StartOffset::Earliest));
+    consumer.assign(all).await.unwrap();
+    let (mut next, mut sent_before) = ([0; 12], 0);
+    for number in 0..1200 {
+        let record = consumer.recv().await.unwrap().unwrap();
+        assert_eq!(record.offset.get(), next[record.partition as usize]);
+        next[record.partition as usize] += 1;
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        // The first streams show that the program is slow.
+        if number == 199 {
+            sent_before = broker.sent_bytes();
+        }
+    }
+    let sent = broker.sent_bytes() - sent_before;
+    assert!(sent <= 1000 * RECORD_BYTES * 11 / 10, "{sent} bytes");
+}

@@ -77,11 +77,14 @@ impl Log for LogService {
             max_wait: Duration::ZERO,
             rack: &request.rack,
         };
-        let stream = session.records().fetch_stream(
+        let mut stream = session.records().fetch_stream(
             &fetch,
             request.baseline.map(decode_baseline),
             request.end_offset.map(Offset::new),
         )?;
+        if request.single_message {
+            stream.limit_to_one_message();
+        }
         // A header arrives even if the stream never has a message.
         let topic_id = stream.topic_id().to_string().try_into();
         let topic_id = topic_id.map_err(|_| Status::internal("the topic id is no valid header"))?;

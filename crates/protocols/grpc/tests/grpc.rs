@@ -248,6 +248,14 @@ async fn fetch_stream_delivers_large_and_small_batches_in_order() {
         end_offset: Some(5),
         ..v1::FetchStreamRequest::default()
     };
+    let single = v1::FetchStreamRequest {
+        single_message: true,
+        ..request.clone()
+    };
+    let mut single = log.fetch_stream(single).await.unwrap().into_inner();
+    let only = single.message().await.unwrap().unwrap();
+    assert_eq!(only.next_offset, Some(1));
+    assert!(single.message().await.unwrap().is_none());
     let mut follower = log.fetch_stream(request).await.unwrap().into_inner();
     for expected in (0..).zip(values) {
         let message = follower.message().await.unwrap().unwrap();

@@ -68,8 +68,11 @@ impl Log for Services {
                             continue;
                         }
                         request.offset = next;
+                        let mut state = broker.state.lock();
+                        state.sent_bytes += batches.len();
                         FetchResponse {
                             batches,
+                            high_watermark: state.partition(&request.topic, request.partition).end,
                             throttle_time_ms: broker.throttle_fetches.load(Ordering::Relaxed),
                             ..FetchResponse::default()
                         }
@@ -80,7 +83,7 @@ impl Log for Services {
                     },
                 };
                 let failed = answer.error.is_some();
-                if answers.send(Ok(answer)).await.is_err() || failed {
+                if answers.send(Ok(answer)).await.is_err() || failed || request.single_message {
                     return;
                 }
             }

@@ -109,6 +109,7 @@ struct State {
     queue: queue::FakeQueue,
     next_producer: i64,
     fetches: u64,
+    sent_bytes: usize,
     /// Every topic has this id.
     topic_id: TopicId,
     open_transactions: VecDeque<Vec<OpenTransaction>>,
@@ -339,6 +340,11 @@ impl Broker {
     /// The number of opened fetch streams.
     pub fn fetches(&self) -> u64 {
         self.state.lock().fetches
+    }
+
+    /// Returns the size of the batches that streams have read.
+    pub fn sent_bytes(&self) -> usize {
+        self.state.lock().sent_bytes
     }
 
     pub fn trim(&self, partition: usize, start: u64) {

@@ -348,6 +348,10 @@ pub struct FetchStreamRequest {
     /// learns the end of the partition at once.
     #[prost(message, optional, tag = "8")]
     pub baseline: ::core::option::Option<Baseline>,
+    /// Ends the stream after its first message, also before `end_offset`. A client that has no room
+    /// for more sets this, because the records in a stream that it closes are sent in vain.
+    #[prost(bool, tag = "9")]
+    pub single_message: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FetchResponse {

@@ -48,6 +48,7 @@ impl Fetcher {
             owes_ends: reader.baseline.is_some(),
             reader,
             end,
+            messages_left: usize::MAX,
             memory: None,
             ahead: None,
             rest: None,
@@ -73,6 +74,7 @@ pub struct FetchStream {
     /// Whether the next message must not wait for records, so that the client learns its lag.
     owes_ends: bool,
     end: Option<Offset>,
+    messages_left: usize,
     /// The memory of the last message. It is released when the next message is requested, because
     /// the last one has then been written to the socket.
     memory: Option<MemoryPermit>,
@@ -96,6 +98,11 @@ impl FetchStream {
         self.reader.found.topic.topic.id
     }
 
+    /// Ends the stream after its next message, so that it reads nothing more.
+    pub fn limit_to_one_message(&mut self) {
+        self.messages_left = 1;
+    }
+
     /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
     /// `None` after the last requested offset.
     ///
@@ -104,9 +111,10 @@ impl FetchStream {
     /// stream then ends.
     pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
         self.memory = None;
-        if self.end.is_some_and(|end| self.reader.offset >= end) {
+        if self.messages_left == 0 || self.end.is_some_and(|end| self.reader.offset >= end) {
             return Ok(None);
         }
+        self.messages_left -= 1;
         self.wait_for_quota().await;
         let ends = self.wait_for_batches().await?;
         // After the wait, a follower is most likely to have all that the client has received.
@@ -187,6 +195,7 @@ impl FetchStream {
         let end = self.end.unwrap_or(readable).min(readable);
         let partition = self.reader.partition();
         if self.rest.is_some()
+            || self.messages_left == 0
             || self.reader.offset >= end
             || partition.is_cached(self.reader.offset)
         {
