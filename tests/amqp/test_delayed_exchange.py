@@ -1,5 +1,6 @@
 """The exchange of RabbitMQ's plugin for delayed messages."""
 
+import decimal
 import json
 import os
 import subprocess
@@ -58,7 +59,7 @@ def test_messages_outlast_the_queue_and_the_exchange_of_their_worker(each):
 def test_a_short_delay_overtakes_a_long_one_and_may_have_a_fraction(client):
     exchange, queue = delayed(client, "fanout"), client.queue()
     client.channel.queue_bind(queue, exchange)
-    for body, delay in [("never", 600_000), ("text", "600000.5"), ("soon", "10.5")]:
+    for body, delay in [("text", "600000.5"), ("decimal", decimal.Decimal("600000.5")), ("soon", "10.5")]:
         client.publish("", body, exchange=exchange, headers={"x-delay": delay})
     assert bodies(client.receive_only(client.consume(queue), 1)) == ["soon"]
 
@@ -103,3 +104,25 @@ def test_only_its_exchange_reaches_a_delay_queue(client):
     command = [os.environ["QUIPU"], "queue", "describe", queue, "--json"]
     length = json.loads(subprocess.check_output(command, timeout=TIMEOUT))
     assert (length["waiting"], length["delayed"]) == (0, 1)
+
+
+@pytest.mark.parametrize("delay", ["2s", "NaN", 2**62, True])
+def test_an_implausible_delay_is_refused(client, delay):
+    exchange = delayed(client)
+    with client.refused(406, "x-delay"):
+        client.publish("", "job", exchange=exchange, headers={"x-delay": delay})
+
+
+def test_a_message_without_a_queue_can_be_sent_back_to_its_exchange(client):
+    exchange, queue = delayed(client), client.queue()
+    client.publish("job", "early", exchange=exchange, headers={"x-delay": 1})
+
+    def dlq(verb, *flags):
+        command = [os.environ["QUIPU"], "dlq", verb, f"amq.delayed.{exchange}", *flags]
+        return subprocess.run(command, capture_output=True, timeout=TIMEOUT)
+
+    client.wait(lambda: dlq("list", "--json").stdout.count(b"job"), "the message is not kept")
+    client.channel.queue_bind(queue, exchange, "job")
+    assert dlq("redrive").returncode == 0
+    client.publish("job", "later", exchange=exchange, headers={"x-delay": 1})
+    assert sorted(bodies(client.receive_only(client.consume(queue), 2))) == ["early", "later"]

@@ -8,7 +8,6 @@ use quipu_model::headers::{DELIVER_AT, EXPIRES_AT, PRIORITY};
 
 use crate::{
     error::{ExchangeError, Refusal},
-    json,
     properties::{Properties, Property},
     table::Table,
 };
@@ -64,12 +63,18 @@ impl Message {
         milliseconds.map(Duration::from_millis)
     }
 
-    /// Returns the time for which a delayed exchange holds the message. It may have a fraction.
-    pub(crate) fn delay(headers: &Table) -> Duration {
-        let given = headers.get("x-delay").map(|it| json::of_value(&it));
-        let number = given.and_then(|it| it.as_f64().or_else(|| it.as_str()?.parse().ok()));
+    /// Returns the time for which a delayed exchange holds a message, or `None` if its header is no
+    /// plausible number. It may have a fraction.
+    pub(crate) fn delay(headers: &Table) -> Option<Duration> {
+        let Some(given) = headers.get("x-delay").filter(|it| it.kind() != b'V') else {
+            return Some(Duration::ZERO);
+        };
+        let number = (given.as_integer().map(|it| it as f64))
+            .or_else(|| given.as_double().or_else(|| given.as_decimal()))
+            .or_else(|| given.as_text()?.parse().ok());
         // The cast makes a negative number zero.
-        Duration::from_millis((number.unwrap_or(0.0).ceil() as u64).min(MAX_DURATION_MS))
+        let number = number.filter(|it| *it <= MAX_DURATION_MS as f64)?;
+        Some(Duration::from_millis(number.ceil() as u64))
     }
 
     /// # Errors

@@ -11,7 +11,7 @@ use std::{
 use quipu_metadata::{BrokerError, MetadataImage};
 use quipu_model::{PartitionId, PartitionKey};
 use quipu_proto::{
-    internal::v1::{AmqpOwner, AmqpQueue},
+    internal::v1::{AmqpExchange, AmqpOwner, AmqpQueue},
     peer::v1::volatile_call::Operation,
 };
 
@@ -22,6 +22,7 @@ use crate::{
     names,
     properties::Property,
     queue::{Queue, subject},
+    routing::DELAYED,
     sync::TopologyCopy,
     volatile::QueueOwners,
 };
@@ -132,19 +133,22 @@ impl Router {
     pub async fn route(&self, vhost: &str, message: Message) -> Result<Routed, ExchangeError> {
         self.topology.ensure_current().await?;
         let name = &message.exchange;
-        let is_internal = self
+        let traits = |it: &AmqpExchange| (it.internal, it.r#type == DELAYED);
+        let known = self
             .topology
             .read()
             .vhost(vhost)
-            .and_then(|it| Some(it.exchanges.get(name)?.internal));
-        let is_internal = match is_internal {
+            .and_then(|it| it.exchanges.get(name).map(traits));
+        let (is_internal, is_delayed) = match known {
             Some(known) => known,
-            None => {
-                Box::pin(self.topology.find_exchange(vhost, name))
-                    .await?
-                    .internal
-            }
+            None => traits(&Box::pin(self.topology.find_exchange(vhost, name)).await?),
         };
+        if is_delayed && Message::delay(&message.properties.headers()).is_none() {
+            return Err(Refusal::Precondition.error(format!(
+                "invalid header x-delay for {}: use a number of milliseconds, up to ten years",
+                subject("exchange", vhost, name)
+            )));
+        }
         if is_internal {
             return Err(Refusal::AccessRefused.error(format!(
                 "cannot publish to internal {}",
@@ -228,7 +232,10 @@ impl Router {
         let image = self.topology.node.metadata.image();
         let (keys, headers) = (message.routing_keys(), message.properties.headers());
         let (first, delay) = match start {
-            Start::Published => (&*message.exchange, Message::delay(&headers)),
+            Start::Published => (
+                &*message.exchange,
+                Message::delay(&headers).unwrap_or_default(),
+            ),
             Start::Due(exchange) => (exchange, Duration::ZERO),
         };
         let reached = self

@@ -252,6 +252,11 @@ impl Value {
         }
     }
 
+    pub(crate) fn as_decimal(&self) -> Option<f64> {
+        let (scale, digits) = self.data.split_first().filter(|_| self.kind == b'D')?;
+        Some(f64::from(unsigned(digits) as i32) / 10_f64.powi((*scale).into()))
+    }
+
     pub fn as_bytes(&self) -> Option<&Bytes> {
         matches!(self.kind, b'S' | b'x').then_some(&self.data)
     }

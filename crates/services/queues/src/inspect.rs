@@ -70,9 +70,13 @@ pub(crate) fn attributes(record: &Record, config: &GroupConfig) -> Attributes {
     let waits_from = record
         .timestamp
         .max(time(headers::DELIVER_AT).unwrap_or(TimestampMs::NONE));
-    let end_of_ttl = config
-        .ttl_at(record.timestamp)
-        .map(|ttl| waits_from.plus(ttl));
+    // Any record of a delay queue must leave when it is due, or it would hold back all later ones.
+    let end_of_ttl = match config.queue.holds_delays {
+        true => Some(waits_from),
+        false => config
+            .ttl_at(record.timestamp)
+            .map(|ttl| waits_from.plus(ttl)),
+    };
     let highest = if config.queue.follows_amqp {
         u8::MAX
     } else {
