@@ -34,6 +34,8 @@ pub(super) struct ActiveSegment {
     /// The size at which the next segment starts. This is the value of `segment.bytes` from the
     /// time when the segment was created, so that space reserved in the segment stays available.
     max_bytes: u64,
+    /// Whether a recovery has chosen `max_bytes` without the settings of the topic.
+    is_limit_assumed: bool,
     /// The position from which the next batch gets an index entry.
     next_index_at: u64,
     /// Created for the first reference to the segment.
@@ -48,8 +50,24 @@ impl ActiveSegment {
             segment,
             allocated,
             max_bytes,
+            is_limit_assumed: false,
             next_index_at: len,
             referenced: None,
+        }
+    }
+
+    /// Like [`Self::new`], with a limit that lasts only until [`Self::confirm_limit`].
+    pub(super) fn recovered(segment: Arc<Segment>, allocated: u64, max_bytes: u64) -> Self {
+        Self {
+            is_limit_assumed: true,
+            ..Self::new(segment, allocated, max_bytes)
+        }
+    }
+
+    /// Gives a recovered segment the limit of its topic. No space may be reserved in it.
+    pub(super) fn confirm_limit(&mut self, max_bytes: u64) {
+        if std::mem::take(&mut self.is_limit_assumed) {
+            self.max_bytes = max_bytes;
         }
     }
 

@@ -262,7 +262,11 @@ impl PartitionLog {
             true => compacted.insert(self.key),
             false => compacted.remove(&self.key),
         };
-        inner.core.config = config;
+        let core = &mut inner.core;
+        if let Some(active) = core.active.as_mut().filter(|_| core.reserved_bytes == 0) {
+            active.confirm_limit(config.segment_bytes);
+        }
+        core.config = config;
     }
 
     /// Releases the buffers that only a log with traffic needs.

@@ -180,7 +180,7 @@ impl RecoveringLog {
             true => ASSUME_ALLOCATED,
             false => segment.len(),
         };
-        ActiveSegment::new(segment, allocated, self.core.config.segment_bytes)
+        ActiveSegment::recovered(segment, allocated, self.core.config.segment_bytes)
     }
 
     fn load_sealed(&self, state: &SegmentState) -> Result<Segment, (PathBuf, io::Error)> {

@@ -244,3 +244,21 @@ fn directory_of_removed_topic_is_deleted() {
     let topics = disk.list(Path::new("topics")).unwrap();
     assert_eq!(topics, [other.topic.to_string()]);
 }
+
+#[test]
+fn open_segment_keeps_its_limit_after_a_crash_before_the_first_checkpoint() {
+    let disk = FaultyDisk::new(1);
+    let store = open(&disk);
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    append(&log, 1, &value(0, 900));
+    let crashed = disk.fork(2);
+    crashed.crash();
+
+    let store = open(&crashed);
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    for number in 1..6 {
+        append(&log, 1, &value(number, 900));
+    }
+    // Four of these batches fill a segment.
+    assert_eq!(log.segment_start(Offset::new(5)), Some(Offset::new(4)));
+}
