@@ -97,9 +97,6 @@ pub(super) struct LogCore {
     pub(super) newest_generation: u32,
     /// Whether the batches come from the write-ahead log. See [`ASSUME_ALLOCATED`].
     pub(super) is_replaying: bool,
-    /// The base offset of the last segment that was closed without starting a next one, and the
-    /// time of the close.
-    pub(super) last_closed_at: Option<(Offset, TimestampMs)>,
     /// The time of the last batch since the start. It is not stored.
     pub(super) last_append: Option<TimestampMs>,
 }
@@ -155,7 +152,6 @@ impl LogCore {
             install_count: 0,
             newest_generation: 0,
             is_replaying: false,
-            last_closed_at: None,
             last_append: None,
         }
     }
@@ -353,6 +349,7 @@ impl LogCore {
         let segment = Segment::new((self.end_offset, first), (path, file.file), now);
         let (segment, max_bytes) = (Arc::new(segment), self.config.segment_bytes);
         let active = ActiveSegment::new(segment, file.allocated, max_bytes);
+        self.recollection.closed_at = None;
         &self.active.insert(active).segment
     }
 
@@ -378,6 +375,7 @@ impl LogCore {
     /// Closes the active segment. The next batch starts a new one.
     pub(super) fn close_active(&mut self) {
         if let Some(active) = self.active.take() {
+            self.recollection.closed_at = None;
             self.producers.expire(Some(self.config.producer_expiry_ms));
             let producers = Some(Bytes::from(self.producers.encode()));
             let segment = active.segment;
@@ -419,6 +417,7 @@ impl LogCore {
             }));
             self.end_offset = end;
             self.recollection.spans.keep(Offset::ZERO..end);
+            self.recollection.closed_at = None;
         }
         Arc::make_mut(&mut self.raft).truncate_from(next_index_after(last));
         self.last = last.or(self.last_purged);

@@ -1,9 +1,11 @@
 //! What a partition remembers so that a reader gets its whole range or an error: the records that
-//! it no longer has, and the order of the timestamps.
+//! it no longer has, and the order of the timestamps. It also has the one time of the segments that
+//! their states lack.
 //!
 //! ```text
 //! format u8 = 1 | tombstones before u64 | unknown before u64 | deleted before u64
 //! | newest gone i64 | spans: count u32, each start u64, end u64, oldest i64, newest i64, lateness u64
+//! | closed at i64, if it is known
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
@@ -24,6 +26,8 @@ pub(crate) struct Recollection {
     /// No deleted record and no removed tombstone is newer.
     pub(super) newest_gone: TimestampMs,
     pub(super) spans: TimeSpans,
+    /// A time by which the last segment was closed, if no further one has begun.
+    pub(super) closed_at: Option<TimestampMs>,
 }
 
 impl Default for Recollection {
@@ -34,6 +38,7 @@ impl Default for Recollection {
             deleted_before: Offset::ZERO,
             newest_gone: TimestampMs::new(i64::MIN),
             spans: TimeSpans::default(),
+            closed_at: None,
         }
     }
 }
@@ -85,6 +90,9 @@ impl Recollection {
         out.put_u64_le(self.deleted_before.get());
         out.put_i64_le(self.newest_gone.get());
         self.spans.encode(&mut out);
+        if let Some(closed_at) = self.closed_at {
+            out.put_i64_le(closed_at.get());
+        }
         out.into()
     }
 
@@ -106,6 +114,7 @@ impl Recollection {
             deleted_before: Offset::new(bytes.try_get_u64_le()?),
             newest_gone: TimestampMs::new(bytes.try_get_i64_le()?),
             spans: TimeSpans::decode(bytes)?,
+            closed_at: bytes.try_get_i64_le().ok().map(TimestampMs::new),
         })
     }
 
@@ -117,6 +126,8 @@ impl Recollection {
             deleted_before: self.deleted_before.max(other.deleted_before),
             newest_gone: self.newest_gone.max(other.newest_gone),
             spans: other.spans,
+            // The copy can include records of a segment that the other replica has not closed.
+            closed_at: None,
         };
     }
 

@@ -23,7 +23,9 @@ impl PartitionLog {
     /// result. Does not block.
     pub fn may_need_retention(&self, policy: RetentionPolicy, now: TimestampMs) -> bool {
         self.inner.try_lock().is_none_or(|inner| {
-            inner.is_roll_due(now) || inner.retention_point(policy, now, |_| false).is_some()
+            inner.is_roll_due(now)
+                || inner.core.lacks_close_time()
+                || inner.retention_point(policy, now, |_| false).is_some()
         })
     }
 
@@ -35,6 +37,7 @@ impl PartitionLog {
     /// Returns an error if the partition or the store has failed.
     pub fn roll_if_due(&self, now: TimestampMs) -> Result<(), AppendError> {
         self.check_undamaged()?;
+        self.inner.lock().note_close(self.context.clock.now());
         self.close_active_if(|inner| inner.is_roll_due(now))
     }
 
@@ -58,15 +61,21 @@ impl PartitionLog {
         else {
             return Ok(());
         };
-        let base = inner.core.active.as_ref().map(|active| active.segment.base);
         inner.core.close_active();
-        inner.core.last_closed_at = base.map(|base| (base, self.context.clock.now()));
-        inner.is_captured = false;
+        inner.note_close(self.context.clock.now());
         Ok(())
     }
 }
 
 impl Inner {
+    /// Lets the last segment count as closed at `now`, unless it is open or has such a time.
+    fn note_close(&mut self, now: TimestampMs) {
+        if self.core.lacks_close_time() {
+            self.core.recollection.closed_at = Some(now);
+            self.is_captured = false;
+        }
+    }
+
     fn retention_point(
         &self,
         policy: RetentionPolicy,

@@ -39,12 +39,7 @@ impl LogCore {
         let created_ms = segment.created.get();
         let closed_ms = match next {
             Some(next) => next.created.get(),
-            None => {
-                let closed = self
-                    .last_closed_at
-                    .filter(|(base, _)| *base == segment.base);
-                closed.map_or(now, |(_, at)| at).get()
-            }
+            None => self.recollection.closed_at.unwrap_or(now).get(),
         };
         let max_timestamp_ms = segment.max_timestamp().get();
         let closed_ms = match closed_ms < created_ms && created_ms <= now.get() {
@@ -59,6 +54,12 @@ impl LogCore {
         } else {
             closed_ms
         }
+    }
+
+    /// Returns whether the last segment was closed at an unknown time: by a truncation, a replay,
+    /// another replica or an older release. Its records may then never grow old.
+    pub(super) fn lacks_close_time(&self) -> bool {
+        self.active.is_none() && !self.closed.is_empty() && self.recollection.closed_at.is_none()
     }
 
     /// Returns the maximum time between the first append to a segment and its close, in

@@ -246,3 +246,48 @@ fn open_at(disk: &FaultyDisk, time_ms: i64) -> Store {
     let store = UnrecoveredStore::open(Arc::new(disk.clone()), clock, small_store());
     store.unwrap().recover().unwrap().0
 }
+
+const ONE_DAY: RetentionPolicy = RetentionPolicy {
+    max_age_ms: Some(DAY_MS as u64),
+    max_bytes: None,
+    max_records: None,
+};
+
+#[test]
+fn imported_records_expire_through_restarts() {
+    let (disk, start_ms) = (FaultyDisk::new(1), 50 * YEAR_MS);
+    let config = TopicConfig::from_settings([("retention.ms", "86400000")]).unwrap();
+    let store = open_at(&disk, start_ms);
+    let log = store.create_partition(key(0), config.clone()).unwrap();
+    append(&log, 1, b"from 1970");
+    store.close().unwrap();
+    let closed_ms = start_ms + DAY_MS;
+    for (now_ms, expected) in [
+        (closed_ms, None),
+        (closed_ms + DAY_MS, None),
+        (closed_ms + DAY_MS + 1, Some(Offset::new(1))),
+    ] {
+        let (store, now) = (open_at(&disk, now_ms), TimestampMs::new(now_ms));
+        let log = store.create_partition(key(0), config.clone()).unwrap();
+        log.roll_if_due(now).unwrap();
+        assert_eq!(log.retention_point(ONE_DAY, now), expected, "{now_ms}");
+        store.close().unwrap();
+    }
+}
+
+#[test]
+fn imported_records_expire_after_a_truncation() {
+    let (disk, start_ms) = (FaultyDisk::new(1), 50 * YEAR_MS);
+    let store = open_at(&disk, start_ms);
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    append(&log, 1, b"from 1970");
+    let kept = log.state().last;
+    append(&log, 1, b"never committed");
+    log.truncate_after(kept).unwrap();
+    let at = |ms: i64| TimestampMs::new(start_ms + ms);
+    assert!(log.may_need_retention(ONE_DAY, at(0)));
+    log.roll_if_due(at(0)).unwrap();
+    assert_eq!(log.retention_point(ONE_DAY, at(DAY_MS)), None);
+    let expired = log.retention_point(ONE_DAY, at(DAY_MS + 1));
+    assert_eq!(expired, Some(Offset::new(1)));
+}
