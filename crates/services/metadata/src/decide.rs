@@ -15,7 +15,7 @@ mod restore;
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_model::{NodeId, RemoteConfig, TopicId, TopicName};
+use quipu_model::{NodeId, PartitionId, RemoteConfig, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
         PartitionAssignment, PartitionsAdded, ProducerIdsReserved, ReplicaChoice,
@@ -535,10 +535,13 @@ fn add_partitions(image: &MetadataImage, add: &AddPartitions, down: &[NodeId]) -
             ),
         ));
     };
-    Ok(vec![Record::PartitionsAdded(PartitionsAdded {
+    let first = topic.key(PartitionId::new(before as u32));
+    let mut records = image.group_configs.note_growth(first);
+    records.push(Record::PartitionsAdded(PartitionsAdded {
         topic_id: id_of(&topic),
         partitions,
-    })])
+    }));
+    Ok(records)
 }
 
 fn check_replicas(image: &MetadataImage, wanted: &[NodeId]) -> Result<(), BrokerError> {

@@ -1,6 +1,6 @@
 //! Reads and locks the records of a partition that this node leads.
 
-use std::{cmp::Reverse, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use quipu_coordinator::{
     group::{GroupId, MemberId},
@@ -351,7 +351,12 @@ impl LedQueue<'_> {
         group: &GroupId,
         start: Option<Offset>,
     ) -> Result<(), BrokerError> {
-        let reset = self.queues.group_config(group).offset_reset;
+        let configs = Arc::clone(&self.queues.node.metadata.image().group_configs);
+        // All records of an added partition are newer than the group.
+        let reset = match configs.is_added_for(group, self.data.key()) {
+            true => OffsetReset::Earliest,
+            false => configs.config(group).offset_reset,
+        };
         if !matches!((start, reset), (None, OffsetReset::Earliest)) {
             // The state has its own Raft group, which would store the end of a deposed leader.
             self.queues.node.confirmed_end(&self.data).await?;

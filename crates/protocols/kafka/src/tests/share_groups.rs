@@ -1,5 +1,6 @@
 //! Tests of share groups.
 
+mod added_partitions;
 mod dead_letters;
 
 use quipu_broker::{Membership, NodeAddress};

@@ -1,11 +1,17 @@
 //! The topics that a group reads without a queue, as Kafka's share groups do. The settings of the
 //! group apply to them too, so the controller must know them. Each is a label of the group.
+//!
+//! The label is `true` until its topic grows. From then on, it has the number of the first
+//! partition that was added while the group was reading.
 
 use std::collections::HashMap;
 
 use quipu_coordinator::group::GroupId;
-use quipu_model::TopicId;
-use quipu_proto::peer::v1::AlterGroup;
+use quipu_model::{PartitionKey, TopicId};
+use quipu_proto::{
+    internal::v1::{GroupConfigChanged, metadata_record::Record},
+    peer::v1::AlterGroup,
+};
 
 use super::{GroupConfigs, MAX_GROUPS};
 
@@ -40,6 +46,28 @@ impl GroupConfigs {
             set: HashMap::from([(label, true.to_string())]),
             reset: Vec::new(),
         })
+    }
+
+    /// Returns the records that tell the readers of a topic about its first new partition.
+    pub(crate) fn note_growth(&self, first: PartitionKey) -> Vec<Record> {
+        let label = format!("{PREFIX}{}", first.topic);
+        let readers = self
+            .groups()
+            .filter(|it| self.setting(it, &label) == Some("true"));
+        let changes = readers.map(|group| {
+            let mut config = self.with_secrets(group);
+            config.insert(label.clone(), first.partition.to_string());
+            let group = group.as_str().to_owned();
+            Record::GroupConfigChanged(GroupConfigChanged { group, config })
+        });
+        changes.collect()
+    }
+
+    /// Returns whether a partition was added after a share group had begun to read its topic.
+    pub fn is_added_for(&self, group: &GroupId, key: PartitionKey) -> bool {
+        let label = self.setting(group, &format!("{PREFIX}{}", key.topic));
+        let first = label.and_then(|it| it.parse::<u32>().ok());
+        first.is_some_and(|first| first <= key.partition.get())
     }
 
     /// Returns the change that forgets the topics that a group has left, if there are any.
