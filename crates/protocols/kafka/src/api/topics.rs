@@ -453,6 +453,14 @@ async fn delete_before(
             Some(Offset::new(offset))
         }
     };
+    // A compacted topic is a table, whose oldest records can be the present values of their keys.
+    let found = client
+        .session
+        .topics()
+        .topic_for(Operation::Describe, topic);
+    if found.is_ok_and(|it| it.config.cleanup.compact && !it.config.cleanup.delete) {
+        return Err(ErrorCode::PolicyViolation);
+    }
     let deleting = client
         .session
         .records()

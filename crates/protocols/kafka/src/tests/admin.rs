@@ -13,7 +13,7 @@ use crate::wire::{
         delete_records_request::{
             DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
         },
-        delete_records_response::DeleteRecordsResponse,
+        delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsResponse},
         delete_topics_request::{DeleteTopicState, DeleteTopicsRequest},
         delete_topics_response::DeleteTopicsResponse,
         describe_client_quotas_request::DescribeClientQuotasRequest,
@@ -97,8 +97,8 @@ impl Client {
             .collect()
     }
 
-    /// Deletes the records of "orders" before an offset and returns the new log start offset.
-    async fn delete_before(&mut self, offset: i64) -> i64 {
+    /// Deletes the records of "orders" before an offset.
+    pub(super) async fn delete_before(&mut self, offset: i64) -> DeleteRecordsPartitionResult {
         let request = DeleteRecordsRequest {
             topics: vec![DeleteRecordsTopic {
                 name: "orders".into(),
@@ -111,8 +111,8 @@ impl Client {
         };
         let key_and_version = (DeleteRecordsRequest::KEY, 2);
         let mut body = self.call(key_and_version, |w| request.encode(w, 2)).await;
-        let response = DeleteRecordsResponse::decode(&mut body, 2).unwrap();
-        response.topics[0].partitions[0].low_watermark
+        let mut response = DeleteRecordsResponse::decode(&mut body, 2).unwrap();
+        response.topics[0].partitions.remove(0)
     }
 
     /// Produces a record to "orders". Returns its offset and the log start offset.
@@ -222,7 +222,7 @@ fn produce_response_contains_log_start_offset() {
         for offset in 0..5 {
             assert_eq!(client.produce_one().await, (offset, 0));
         }
-        assert_eq!(client.delete_before(3).await, 3);
+        assert_eq!(client.delete_before(3).await.low_watermark, 3);
         assert_eq!(client.produce_one().await, (5, 3));
     });
 }

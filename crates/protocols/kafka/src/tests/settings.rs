@@ -328,3 +328,31 @@ async fn acks_one_waits_for_the_majority_unless_the_cluster_allows_less() {
     }
     node.broker.shutdown().await.unwrap();
 }
+
+fn keyed_batch(timestamps: &[i64]) -> RecordBatch {
+    let mut builder = BatchBuilder::new(Compression::None);
+    for timestamp in timestamps {
+        builder.append(TimestampMs::new(*timestamp), Some(b"k"), Some(b"v"), &[]);
+    }
+    builder.build().unwrap()
+}
+
+#[test]
+fn delete_records_spares_a_topic_that_is_only_compacted() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut client = connect(address).await;
+        assert_eq!(
+            client.create_with(&[("cleanup.policy", "compact")]).await,
+            0
+        );
+        client.create("orders").await;
+        assert_eq!(client.send_batch(&keyed_batch(&[1])).await, 0);
+        let refused = client.delete_before(1).await;
+        assert_eq!(refused.error_code, ErrorCode::PolicyViolation.code());
+
+        let both = Some("compact,delete");
+        assert_eq!(client.change("cleanup.policy", SET, both).await, 0);
+        assert_eq!(client.delete_before(0).await.low_watermark, 0);
+        assert_eq!(client.delete_before(1).await.low_watermark, 1);
+    });
+}
