@@ -87,7 +87,8 @@ impl Default for TopicConfig {
             min_cleanable_dirty_ratio: Ratio::from_millionths(500_000),
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_max_ms: Self::FOREVER_MS,
-            timestamp_after_max_ms: Self::FOREVER_MS,
+            // One such record would be the answer to each later lookup by time.
+            timestamp_after_max_ms: 60 * 60 * 1000,
             compression: None,
             remote: RemoteConfig::default(),
             schemas: SchemaRules::default(),

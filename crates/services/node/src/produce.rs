@@ -8,7 +8,7 @@ use quipu_coordinator::transaction::TransactionVersion;
 use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{
     Offset, PartitionId, PartitionKey, RecordBatch, SchemaUses, TimestampMs, TimestampType,
-    TopicConfig, TopicName, TransactionalId,
+    TopicConfig, TopicName, TransactionalId, batch::Timestamps,
 };
 use quipu_replication::{Acks, Partition};
 use tokio::time::Instant;
@@ -41,8 +41,8 @@ pub enum Payload {
     Encoded(Bytes),
     /// Unchecked bytes for which the caller has reserved memory until the append ends.
     Reserved(Bytes),
-    /// A batch of a broker with dead letters or scheduled records. `max.message.bytes` does not
-    /// apply, because another topic has already accepted the records.
+    /// A batch of a broker with dead letters, scheduled records or the late records of a mirror.
+    /// The limits on size and timestamps do not apply, because another topic has accepted them.
     Forwarded(RecordBatch),
     /// A batch that this broker built.
     Built(RecordBatch),
@@ -282,6 +282,7 @@ impl Payload {
         now: TimestampMs,
         schemas: Option<&mut SchemaUses>,
     ) -> Result<RecordBatch, BrokerError> {
+        let is_forwarded = matches!(self, Self::Forwarded(_));
         let (batch, is_validated) = match self {
             Self::Encoded(bytes) | Self::Reserved(bytes) => {
                 (RecordBatch::from_bytes(bytes)?, false)
@@ -302,7 +303,9 @@ impl Payload {
             return Ok(batch);
         }
         let batch = batch.with_create_time(times);
-        check_timestamps(&batch, config, now)?;
+        if !is_forwarded {
+            check_timestamps(&batch, times, config, now)?;
+        }
         Ok(batch)
     }
 }
@@ -311,19 +314,20 @@ impl Payload {
 /// allows. Records without a timestamp are accepted.
 fn check_timestamps(
     batch: &RecordBatch,
+    times: Timestamps,
     config: &TopicConfig,
     now: TimestampMs,
 ) -> Result<(), BrokerError> {
-    let (before, after) = (
-        config.timestamp_before_max_ms,
-        config.timestamp_after_max_ms,
-    );
-    // Few topics have bounds: without them, the records need not be read again.
-    if (before, after) == (TopicConfig::FOREVER_MS, TopicConfig::FOREVER_MS) {
+    let earliest = now
+        .get()
+        .saturating_sub_unsigned(config.timestamp_before_max_ms);
+    let latest = now
+        .get()
+        .saturating_add_unsigned(config.timestamp_after_max_ms);
+    // The records are read again only to find the one that is refused.
+    if earliest <= times.oldest.get() && times.newest.get() <= latest {
         return Ok(());
     }
-    let earliest = now.get().saturating_sub_unsigned(before);
-    let latest = now.get().saturating_add_unsigned(after);
     for (index, record) in (0..).zip(batch.records()?) {
         let record = record?;
         let timestamp = record.timestamp.get();

@@ -237,8 +237,10 @@ impl<'a> Target<'a> {
                 let printed = self.quipu(arguments, "")?;
                 let lines = printed.lines().map(serde_json::from_str::<Value>);
                 let lines: Vec<_> = lines.collect::<Result<_, _>>()?;
+                let mut expected = output.clone();
+                expected.iter_mut().for_each(use_new_defaults);
                 ensure!(
-                    each_contains(&lines, output),
+                    each_contains(&lines, &expected),
                     "the output is {printed:.4000}"
                 );
             }
@@ -325,6 +327,24 @@ fn read_amqp_frame(stream: &mut TcpStream) -> Result<Vec<u8>> {
 
 fn describe(step: &Step) -> String {
     format!("{:.4000}", format!("{step:?}"))
+}
+
+/// Replaces the defaults that the changelog has changed, in the description of a topic.
+fn use_new_defaults(topic: &mut Value) {
+    let is_of_sqs = topic["role"] == "sqs-queue";
+    let mut replace = |name: &str, old: &str, new: &str| {
+        if topic["config"][name] == old {
+            topic["config"][name] = new.into();
+        }
+    };
+    replace(
+        "message.timestamp.after.max.ms",
+        "9223372036854775807",
+        "3600000",
+    );
+    if is_of_sqs {
+        replace("segment.bytes", "268435456", "33554432");
+    }
 }
 
 fn contains(actual: &Value, expected: &Value) -> bool {

@@ -356,3 +356,26 @@ fn delete_records_spares_a_topic_that_is_only_compacted() {
         assert_eq!(client.delete_before(1).await.low_watermark, 1);
     });
 }
+
+#[test]
+fn timestamps_over_an_hour_ahead_are_refused_by_default() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut client = connect(address).await;
+        client.create("orders").await;
+        let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+        let (minute, refused) = (60_000, ErrorCode::InvalidTimestamp.code());
+        for (timestamp, expected) in [
+            (-1, 0),
+            (0, 0),
+            (now + 59 * minute, 0),
+            (now + 70 * minute, refused),
+            (now * 1000, refused),
+        ] {
+            let batch = keyed_batch(&[now, timestamp, now]);
+            assert_eq!(client.send_batch(&batch).await, expected, "{timestamp}");
+        }
+        let (name, never) = ("message.timestamp.after.max.ms", i64::MAX.to_string());
+        assert_eq!(client.change(name, SET, Some(&never)).await, 0);
+        assert_eq!(client.send_batch(&keyed_batch(&[now * 1000])).await, 0);
+    });
+}
