@@ -5,8 +5,8 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 
-use crate::batch::RecordHeader;
 pub use crate::schema_rules::{KEY_SCHEMA_ID, VALUE_SCHEMA_ID};
+use crate::{TimestampMs, batch::RecordHeader};
 
 /// The earliest time at which a queue delivers the record.
 pub const DELIVER_AT: &str = "quipu-deliver-at-ms";
@@ -107,4 +107,18 @@ pub fn text<'a>(headers: &'a [RecordHeader], name: &str) -> Option<&'a str> {
 /// Returns the value of the first header with this name, if it can be parsed.
 pub fn parse<T: FromStr>(headers: &[RecordHeader], name: &str) -> Option<T> {
     text(headers, name)?.parse().ok()
+}
+
+/// Returns the time in the first header with this name. A fraction is rounded up.
+pub fn time(headers: &[RecordHeader], name: &str) -> Option<TimestampMs> {
+    let text = text(headers, name)?.trim();
+    let with_fraction = || {
+        let number = text.parse::<f64>().ok();
+        let number = number.filter(|it| (0.0..i64::MAX as f64).contains(it))?;
+        Some(number.ceil() as i64)
+    };
+    text.parse()
+        .ok()
+        .or_else(with_fraction)
+        .map(TimestampMs::new)
 }

@@ -9,6 +9,7 @@ pub mod acl;
 mod backoff;
 pub mod batch;
 mod cursor;
+mod delivery_time;
 mod gaps;
 pub mod headers;
 mod ids;
@@ -32,6 +33,7 @@ pub mod units;
 pub use backoff::Backoff;
 pub use batch::RecordBatch;
 pub use cursor::{Baseline, Cursor, InvalidCursor};
+pub use delivery_time::{InvalidDeliveryTime, check_delivery_time, delivery_time};
 pub use gaps::{OffsetGap, OffsetGaps};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,

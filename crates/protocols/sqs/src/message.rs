@@ -7,7 +7,7 @@ use quipu_broker::api::{QueueMessage, Receipt};
 use quipu_model::{
     Offset, TimestampMs,
     batch::{Record, RecordHeader},
-    headers,
+    delivery_time, headers,
 };
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -58,7 +58,7 @@ pub(crate) fn to_record(
     let mut all = attributes.to_headers();
     all.push(headers::new(ID_HEADER, id.clone()));
     all.extend(delay_header(queue, params, now)?);
-    check_retention(queue, &all, now)?;
+    check_delay(queue, &all, now)?;
     all.extend(deduplication_header(queue, params, body)?);
     for (name, attribute) in &system {
         if *name != "AWSTraceHeader" {
@@ -85,9 +85,10 @@ pub(crate) fn to_record(
     Ok((record, response))
 }
 
-/// Rejects a message that retention would delete before it is due.
-fn check_retention(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<()> {
-    let delay = headers::parse(all, headers::DELIVER_AT).map(|at| TimestampMs::new(at).since(now));
+/// Rejects an invalid delivery time, and a message that retention would delete before it is due.
+fn check_delay(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<()> {
+    let due = delivery_time(all).map_err(|error| invalid(error.to_string()))?;
+    let delay = due.map(|at| at.since(now));
     let is_kept = queue.config.retains_unfinished;
     match delay.zip(queue.topic.config.retention_ms) {
         Some((delay, retention_ms)) if !is_kept && delay.as_millis() >= retention_ms.into() => {

@@ -1,7 +1,9 @@
 //! Builds the records of dead-letter topics.
 
-use quipu_coordinator::queue::Outgoing;
-use quipu_model::{PartitionId, TimestampMs, TopicConfig, TraceContext, batch::Record, headers};
+use quipu_coordinator::queue::{EXPIRED, Outgoing};
+use quipu_model::{
+    PartitionId, TimestampMs, TopicConfig, TraceContext, batch::Record, delivery_time, headers,
+};
 
 use crate::{messages::QueueName, pages::record_bytes};
 
@@ -20,6 +22,9 @@ pub(crate) fn dead_letter(
     let timestamp = original
         .as_ref()
         .map_or(TimestampMs::NONE, |it| it.timestamp);
+    let mistyped = original.as_ref().filter(|_| *failed.cause == *EXPIRED);
+    let mistyped = mistyped.and_then(|it| delivery_time(&it.headers).err());
+    let cause = mistyped.map_or_else(|| failed.cause.to_string(), |it| it.to_string());
     let fields = [
         (headers::ORIGIN_TOPIC, queue.topic.to_string()),
         (headers::ORIGIN_PARTITION, partition.to_string()),
@@ -32,13 +37,13 @@ pub(crate) fn dead_letter(
             failed.first_failed_at.unwrap_or(now).get().to_string(),
         ),
         (headers::FAILED, now.get().to_string()),
-        (headers::CAUSE, failed.cause.to_string()),
+        (headers::CAUSE, cause.clone()),
         ("__dlq.errors.topic", queue.topic.to_string()),
         ("__dlq.errors.partition", partition.to_string()),
         ("__dlq.errors.offset", failed.offset.to_string()),
         ("__dlq.errors.group", queue.group.as_str().to_owned()),
         ("__dlq.errors.delivery.count", failed.deliveries.to_string()),
-        ("__dlq.errors.message", failed.cause.to_string()),
+        ("__dlq.errors.message", cause),
     ];
     let mut letter = Record {
         offset: failed.offset,

@@ -14,11 +14,11 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 
 /// Returns the time before which a group that reads headers does not deliver a record.
 pub(crate) fn delivery_time(record: &Record) -> Option<TimestampMs> {
-    headers::parse(&record.headers, headers::DELIVER_AT).map(TimestampMs::new)
+    quipu_model::delivery_time(&record.headers).ok().flatten()
 }
 
-/// Returns the attributes of a record, or `None` if the group skips the record. A malformed header
-/// has no effect, because the record is already stored.
+/// Returns the attributes of a record, or `None` if the group skips the record. The record is
+/// already stored, so no header can be refused.
 pub(crate) fn inspect(
     record: &Record,
     (topic, group): (&str, &GroupId),
@@ -45,13 +45,27 @@ pub(crate) fn inspect(
             timestamp => timestamp.min(now),
         },
     });
-    let attributes = attributes(record, config);
+    let mut attributes = attributes(record, config);
+    let deliver_at = match quipu_model::delivery_time(given) {
+        Ok(time) => time,
+        Err(_) if buries_mistyped(config) => {
+            attributes.expires_at = Some(Attributes::UNDELIVERABLE);
+            None
+        }
+        Err(_) => Some(TimestampMs::new(i64::MAX)),
+    };
     Some(ScannedRecord {
         offset: record.offset,
         attributes,
-        deliver_at: headers::parse(given, headers::DELIVER_AT).map(TimestampMs::new),
+        deliver_at,
         id,
     })
+}
+
+/// Returns whether a record with an invalid delivery time becomes a dead letter. Otherwise, it
+/// stays delayed, because its expiry would drop, publish or deliver it.
+fn buries_mistyped(config: &GroupConfig) -> bool {
+    config.queue.has_dead_letters && !config.queue.publishes && !config.queue.follows_amqp
 }
 
 /// Returns the properties of a record that affect its delivery.
@@ -65,7 +79,7 @@ pub(crate) fn attributes(record: &Record, config: &GroupConfig) -> Attributes {
             .map(|key| KeyHash::MIN | XxHash3_64::oneshot(key)),
         DeliveryOrder::Partition => Some(KeyHash::MIN),
     };
-    let time = |name| headers::parse(given, name).map(TimestampMs::new);
+    let time = |name| headers::time(given, name);
     let priority = headers::parse::<u64>(given, headers::PRIORITY).unwrap_or(0);
     let waits_from = record
         .timestamp

@@ -6,11 +6,10 @@ use quipu_metadata::{BrokerError, Ownership, Provision, Reason, Topic, internal_
 use quipu_model::{
     Offset, TopicId,
     batch::{BatchBuilder, Compression, Record},
-    headers,
+    check_delivery_time, headers,
 };
 
 use crate::{
-    inspect::delivery_time,
     messages::{Cron, OneTimeSchedule, PublishTime, QueueName, StoredCron},
     operations::{CancelScheduled, ListScheduled, UpdateSchedules},
     queues::Queues,
@@ -44,7 +43,11 @@ impl Queues {
             ![scheduled::NAME_HEADER, scheduled::EXPRESSION_HEADER].contains(&it.key_str())
         });
         let (partition, first, name) = match time {
-            PublishTime::At(at) => (scheduled::ONCE_PARTITION, at, None),
+            PublishTime::At(at) => {
+                let at = check_delivery_time(at)
+                    .map_err(|it| BrokerError::new(Reason::InvalidRequest, it.to_string()))?;
+                (scheduled::ONCE_PARTITION, at, None)
+            }
             PublishTime::Cron(cron) => {
                 let others = self.update_schedules(target.id, None).await?;
                 if others
@@ -136,7 +139,8 @@ impl Queues {
         let (key, group) = (store.key(scheduled::ONCE_PARTITION), &queue.group);
         let records = self.on_leader(key, ListScheduled { group, from }).await?;
         let schedules = records.into_iter().map(|mut record| {
-            let at = delivery_time(&record).unwrap_or(record.timestamp);
+            let at = headers::time(&record.headers, headers::DELIVER_AT);
+            let at = at.unwrap_or(record.timestamp);
             record.headers.retain(|it| it.key != headers::DELIVER_AT);
             OneTimeSchedule {
                 id: scheduled::id_of(store.id, record.offset),

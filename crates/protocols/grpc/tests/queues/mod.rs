@@ -62,7 +62,8 @@ async fn headers_and_filters_control_the_delivery() {
         record("later", &[(DELIVER_AT, YEAR_2200)]),
         record("expired", &[(EXPIRES_AT, "1")]),
         record("filtered-out", &[]),
-        record("malformed", &[(DELIVER_AT, "soon"), (PRIORITY, "-1")]),
+        record("malformed", &[(PRIORITY, "-1")]),
+        record("mistyped", &[(DELIVER_AT, "soon")]),
         record("urgent", &[(PRIORITY, "9")]),
     ];
     jobs.send(records).await.unwrap();
@@ -70,7 +71,7 @@ async fn headers_and_filters_control_the_delivery() {
         keys(&jobs.receive(3).await),
         ["urgent", "first", "malformed"]
     );
-    assert_eq!(jobs.length().await, [0, 3, 1, 0]);
+    assert_eq!(jobs.length().await, [0, 3, 2, 0]);
     jobs.client().purge_queue(jobs.name.clone()).await.unwrap();
     assert_eq!(jobs.length().await, [0; 4]);
     jobs.client().delete_queue(jobs.name.clone()).await.unwrap();
@@ -402,18 +403,44 @@ async fn the_receipt_of_a_deleted_topic_settles_nothing_even_for_the_same_member
 async fn the_age_of_a_delayed_message_counts_from_its_delivery_time() {
     let node = Node::start().await;
     let jobs = Queue::create(&node, "jobs", &[]).await;
-    for (written, due, oldest) in [
-        (1000, "9000", 9000),
-        (2000, "5000", 5000),
-        (3000, "1", 3000),
-    ] {
+    for times in [[1000, 9000, 9000], [2000, 5000, 5000], [3000, 1, 3000]] {
+        let [written, due, oldest] = times.map(|it| 1_700_000_000_000_i64 + it);
         let record = v1::PlainRecord {
             timestamp_ms: Some(written),
-            ..record("a", &[(DELIVER_AT, due)])
+            ..record("a", &[(DELIVER_AT, &due.to_string())])
         };
         jobs.send(vec![record]).await.unwrap();
         let described = jobs.client().describe_queue(jobs.name.clone()).await;
         let length = described.unwrap().into_inner().length.unwrap();
         assert_eq!(length.oldest_timestamp_ms, Some(oldest));
+    }
+}
+
+#[tokio::test]
+async fn a_mistyped_delivery_time_never_means_now() {
+    let node = Node::start().await;
+    let jobs = Queue::create(&node, "jobs", &[]).await;
+    let records = vec![
+        record("fraction", &[(DELIVER_AT, "7258118400000.5")]),
+        record("seconds", &[(DELIVER_AT, "7258118400")]),
+        record("due", &[(DELIVER_AT, "1700000000000.5")]),
+    ];
+    jobs.send(records).await.unwrap();
+    assert_eq!(keys(&jobs.receive(1).await), ["due"]);
+    eventually(async || jobs.length().await == [0, 1, 1, 0]).await;
+    let dead = Queue::create(&node, "jobs.jobs.dead", &[]).await;
+    let letters = dead.receive(1).await;
+    assert_eq!(keys(&letters), ["seconds"]);
+    let cause = header(&letters[0], CAUSE).unwrap();
+    assert!(cause.contains("\"7258118400\" is invalid"), "{cause}");
+
+    for at_ms in [-1, 60_000, 7_258_118_400, 7_258_118_400_000_000] {
+        let request = v1::CreateScheduleRequest {
+            topic: "jobs".to_owned(),
+            record: Some(record("schedule", &[])),
+            when: Some(When::AtMs(at_ms)),
+        };
+        let refused = jobs.client().create_schedule(request).await.unwrap_err();
+        assert_eq!(error_of(&refused).reason(), ErrorReason::InvalidRequest);
     }
 }

@@ -10,6 +10,7 @@ use super::{
     error::QueueError,
     group::Group,
     locks::{Counts, Tenths},
+    order::Attributes,
     range::{OffsetRange, covers, push_range},
     settings::GroupSettings,
 };
@@ -148,8 +149,11 @@ impl QueueCoordinator {
                 Ok(None)
             });
         }
-        let is_expired =
-            |at: Option<TimestampMs>| now.confirmed && at.is_some_and(|at| at <= now.wall);
+        let passed = match now.confirmed {
+            true => now.wall,
+            false => Attributes::UNDELIVERABLE,
+        };
+        let is_expired = |at: Option<TimestampMs>| at.is_some_and(|at| at <= passed);
         let expired = ranges
             .iter()
             .flat_map(|range| known.order.attributes(*range))

@@ -30,6 +30,11 @@ pub struct Attributes {
     pub expires_at: Option<TimestampMs>,
 }
 
+impl Attributes {
+    /// The expiry of a record that must not be delivered. It has passed by any clock.
+    pub const UNDELIVERABLE: TimestampMs = TimestampMs::new(0);
+}
+
 /// An index of the unfinished records of a group.
 #[derive(Debug, Default)]
 pub(super) struct Order {
