@@ -72,6 +72,7 @@ impl ProducePath {
             acks: Acks::All.into(),
             timeout_ms: 0,
             transactional_id: String::new(),
+            ignore_keys: false,
             payload: Some(Payload::Batch(mutated(&self.samples, random).into())),
         };
         let mut bytes = request.encode_to_vec();

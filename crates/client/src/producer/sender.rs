@@ -505,6 +505,7 @@ impl Sender {
                 acks: acks(config.acks).into(),
                 timeout_ms: u32::try_from(config.request_timeout.as_millis()).unwrap_or(u32::MAX),
                 payload: Some(Payload::Batch(batch.into_bytes())),
+                ignore_keys: false,
             };
             match self.connection(&leader) {
                 Ok(connection) => connection.send(request),

@@ -10,6 +10,7 @@ use quipu_model::{
     PartitionId, RecordBatch, TimestampMs, TransactionalId,
     acl::Operation,
     batch::{BatchBuilder, Compression},
+    partition_for_key,
 };
 use quipu_proto::v1;
 
@@ -22,7 +23,8 @@ pub(crate) fn prepare(
     mut request: v1::ProduceRequest,
 ) -> (Duration, Result<Prepared, BrokerError>) {
     let authorized = session.check(Operation::Write, Resource::Topic(&request.topic));
-    let parsed = authorized.and_then(|()| parse(&mut request, session.now()));
+    let checked = authorized.and_then(|()| check_keys(session, &request));
+    let parsed = checked.and_then(|()| parse(&mut request, session.now()));
     let (produce, transaction) = match parsed {
         Ok(parsed) => parsed,
         Err(error) => return (Duration::ZERO, Err(error)),
@@ -33,6 +35,32 @@ pub(crate) fn prepare(
         Some(id) => charged.prepare_transactional(produce, &id, TransactionVersion::V2),
     };
     (charged.throttle, prepared)
+}
+
+/// Refuses plain records whose sender may expect that their keys select the partition.
+fn check_keys(session: &Session, request: &v1::ProduceRequest) -> Result<(), BrokerError> {
+    let Some(v1::produce_request::Payload::Records(plain)) = &request.payload else {
+        return Ok(());
+    };
+    let has_keys = || plain.records.iter().any(|it| it.key.is_some());
+    if request.partition != 0 || request.ignore_keys || !has_keys() {
+        return Ok(());
+    }
+    let topic = session
+        .topics()
+        .topic_for(Operation::Write, &request.topic)?;
+    let partitions = topic.assignments.len() as u32;
+    for (index, record) in plain.records.iter().enumerate() {
+        let key = record.key.as_deref();
+        let partition = key.map_or(0, |it| partition_for_key(it, partitions));
+        if partition != 0 {
+            return Err(invalid_request_error(format!(
+                "the key of record {index} belongs to partition {partition} of {}, but the request is for partition 0: set the partition, use Records/Append, or set ignore_keys",
+                topic.name
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Takes the payload out of a request. Plain records are encoded into a batch.

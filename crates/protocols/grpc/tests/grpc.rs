@@ -5,6 +5,7 @@ mod cleanup;
 mod complete_reads;
 mod exactly_once;
 mod groups;
+mod keys;
 mod listener;
 mod long_polls;
 mod plain;

@@ -35,6 +35,7 @@ pub(super) async fn append(client: &mut LogClient<Channel>, number: u64) -> Resu
     };
     let request = ProduceRequest {
         transactional_id: String::new(),
+        ignore_keys: false,
         correlation_id: number,
         topic: "t".to_owned(),
         partition: 0,

@@ -210,7 +210,7 @@ pub struct ProduceRequest {
     /// partitions. murmur2 is the 32-bit MurmurHash2 of the key's bytes with the seed 0x9747b28c, and
     /// partitions is the number of partitions of the topic. For example, if a topic has 6 partitions,
     /// the key "ada" belongs to partition 5 and the key "bob" to partition 0. A record without a key
-    /// can go to any partition.
+    /// can go to any partition. See also `ignore_keys`.
     #[prost(uint32, tag = "3")]
     pub partition: u32,
     #[prost(enumeration = "Acks", tag = "4")]
@@ -223,6 +223,10 @@ pub struct ProduceRequest {
     /// the producer id and epoch of this transactional id. `acks` is then always ACKS_ALL.
     #[prost(string, tag = "8")]
     pub transactional_id: ::prost::alloc::string::String,
+    /// A request without a partition looks like one for partition 0. Its plain records are therefore
+    /// refused if a key belongs to another partition, unless this field is set.
+    #[prost(bool, tag = "9")]
+    pub ignore_keys: bool,
     /// The records, in one of two forms. Required.
     #[prost(oneof = "produce_request::Payload", tags = "6, 7")]
     pub payload: ::core::option::Option<produce_request::Payload>,
