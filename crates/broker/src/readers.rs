@@ -17,7 +17,7 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
-    async fn first_needed(&self, key: PartitionKey, spared: Spared) -> Option<Offset> {
+    pub(crate) async fn first_needed(&self, key: PartitionKey, spared: Spared) -> Option<Offset> {
         let of_queues = self.queues.first_needed(key, spared).await;
         let of_streams = self.streams.first_needed(key).await;
         of_queues.into_iter().chain(of_streams).min()
@@ -33,7 +33,7 @@ impl Readers {
         }))
     }
 
-    fn owner_of(&self, topic: &Topic) -> Ownership {
+    pub(crate) fn owner_of(&self, topic: &Topic) -> Ownership {
         self.node.metadata.image().owner_of(topic).into_owned()
     }
 

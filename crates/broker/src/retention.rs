@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use futures::{StreamExt, stream::FuturesUnordered};
-use quipu_metadata::{BrokerError, Topic};
-use quipu_model::{TimestampMs, TopicConfig};
+use quipu_metadata::{BrokerError, Role, Topic};
+use quipu_model::{Offset, TimestampMs, TopicConfig};
+use quipu_queues::Spared;
 use quipu_replication::Partition;
 use quipu_runtime::Agenda;
 use quipu_storage::{RetentionPolicy, io::Clock};
@@ -13,6 +14,8 @@ use crate::readers::Readers;
 
 /// The number of partitions that are visited together, and so can share a checkpoint.
 const MAX_CONCURRENT_VISITS: usize = 256;
+/// The size beyond which the topic of an SQS queue deletes finished messages, whatever their age.
+const MAX_FINISHED_BYTES: u64 = 64 << 20;
 
 /// Enforces retention and prepares compaction periodically until the node stops. The interval
 /// varies randomly by up to 20%.
@@ -46,7 +49,8 @@ async fn visit(readers: &Readers, agenda: &Agenda, topic: &Topic, partition: &Pa
     tokio::task::coop::consume_budget().await;
     if !node.stop.is_cancelled() {
         enforce(readers, topic, partition).await;
-        match expire_copied(readers, topic, partition).await {
+        let is_large = delete_finished(readers, topic, partition).await;
+        match expire_copied(readers, topic, partition).await || is_large {
             true => agenda.keep(partition.key()),
             false => plan_next_visit(agenda, &topic.config, partition, &*node.clock),
         }
@@ -124,6 +128,30 @@ async fn enforce(readers: &Readers, topic: &Topic, partition: &Partition) {
         }
         Ok(_) | Err(_) => {}
     }
+}
+
+/// Bounds the space that the finished messages of an SQS queue take. Returns whether the partition
+/// was too large, so that it needs further visits: finishing a message does not change the log.
+async fn delete_finished(readers: &Readers, topic: &Topic, partition: &Partition) -> bool {
+    let (key, (_, now)) = (partition.key(), policy(&topic.config, &*readers.node.clock));
+    let policy = RetentionPolicy {
+        max_bytes: Some(MAX_FINISHED_BYTES),
+        ..RetentionPolicy::default()
+    };
+    let is_served =
+        partition.is_leader() && partition.damage().is_none() && !partition.is_restoring();
+    if !is_served
+        || !readers.owner_of(topic).is(Role::SqsQueue)
+        || !partition.may_need_retention(policy, now)
+    {
+        return false;
+    }
+    let needed = readers.first_needed(key, Spared::All).await;
+    let kept = (needed.or(Some(Offset::ZERO)), true);
+    if let Err(error) = partition.enforce_retention_keeping(policy, now, kept).await {
+        tracing::warn!(topic = %topic.name, partition = %key.partition, %error, "could not delete finished messages");
+    }
+    true
 }
 
 /// Deletes the records of a promoted mirror when their source would have. Returns whether the

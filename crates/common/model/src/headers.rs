@@ -17,6 +17,10 @@ pub const PRIORITY: &str = "quipu-priority";
 /// The id by which a queue recognizes duplicates.
 pub const MESSAGE_ID: &str = "quipu-message-id";
 
+/// The `MessageId` of a message that was sent through SQS, which it keeps in a dead-letter queue.
+/// A broker has set the timestamp of such a record, and the headers that follow this one.
+pub const SQS_ID: &str = "quipu-sqs-id";
+
 /// The trace and the span of the record's sender. See [`TraceContext`](crate::TraceContext).
 pub const TRACE_PARENT: &str = "traceparent";
 /// The vendor-specific part of the trace context.

@@ -22,8 +22,6 @@ use crate::{
     wire::unless_empty,
 };
 
-/// The header with the `MessageId`, which a message keeps in a dead-letter queue.
-const ID_HEADER: &str = "quipu-sqs-id";
 const TRACE_HEADER: &str = "quipu-sqs-trace";
 /// The attribute that marks a body whose record value is not text.
 const ENCODING_ATTRIBUTE: &str = "quipu-encoding";
@@ -56,7 +54,7 @@ pub(crate) fn to_record(
     let system = params.map("MessageSystemAttributes")?;
     let id = Uuid::new_v4().to_string();
     let mut all = attributes.to_headers();
-    all.push(headers::new(ID_HEADER, id.clone()));
+    all.push(headers::new(headers::SQS_ID, id.clone()));
     all.extend(delay_header(queue, params, now)?);
     check_delay(queue, &all, now)?;
     all.extend(deduplication_header(queue, params, body)?);
@@ -207,7 +205,7 @@ pub(crate) fn to_json(
 /// Returns the id of a message that was sent through SQS. Each redrive makes a new message, whose
 /// id follows from the position of its dead letter.
 fn stored_id(all: &[RecordHeader]) -> Option<Uuid> {
-    let id: Uuid = headers::parse(all, ID_HEADER)?;
+    let id: Uuid = headers::parse(all, headers::SQS_ID)?;
     match headers::text(all, headers::REDRIVEN) {
         Some(position) => sha256(format!("{id} {position}")).get(..32)?.parse().ok(),
         None => Some(id),

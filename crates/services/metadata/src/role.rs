@@ -123,7 +123,13 @@ impl Role {
             },
             Self::SqsQueue => Rules {
                 fixed: &[DELETE, NO_STREAM, ANY_SIZE, ANY_COUNT],
-                defaults: &[("retention.ms", "345600000"), ANY_SIZE, ANY_COUNT],
+                // Finished messages are deleted in whole segments.
+                defaults: &[
+                    ("retention.ms", "345600000"),
+                    ("segment.bytes", "33554432"),
+                    ANY_SIZE,
+                    ANY_COUNT,
+                ],
                 may_grow: true,
                 trim: Trim::Finished,
                 retention: Retention::Finished,

@@ -184,12 +184,17 @@ impl LedQueue<'_> {
                     let Some(last) = read.ranges.last() else {
                         return Ok(Some(Vec::new()));
                     };
-                    if demand.shrink_to(&wanted, last.end) {
+                    if demand.shrink_to(&wanted, last.end)
+                        || self.finish_outlived(group, &read.records).await?
+                    {
                         continue;
                     }
                     self.lock_messages(turn, &demand, read).await?
                 }
                 Some(Wanted::Redriven(records)) => {
+                    if self.finish_outlived(group, &records).await? {
+                        continue;
+                    }
                     let acquired = self.lock_redriven(turn, &demand, &records).await?;
                     messages(self.data.key(), records, &acquired)
                 }

@@ -162,6 +162,7 @@ impl LedQueue<'_> {
             }
             let scanning = Box::pin(async {
                 self.catch_up(&group).await?;
+                self.finish_outlived_head(&group).await?;
                 self.queues.skip_gaps(&self.data, &self.queue, &group).await
             });
             // Records that are not scanned count as waiting.

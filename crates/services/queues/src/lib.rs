@@ -31,6 +31,7 @@ mod messages;
 mod letter;
 mod observe;
 mod operations;
+mod outlived;
 mod pages;
 mod partition;
 mod peer;

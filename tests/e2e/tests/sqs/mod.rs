@@ -1,6 +1,8 @@
 //! Sends requests that no SDK would send, and requests that the node must refuse.
 
 mod access;
+mod retention;
+mod running;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -58,8 +60,12 @@ impl Endpoint {
     }
 
     /// Performs an action on the queue `q`.
-    async fn call(&self, action: &str, mut params: Value) -> Value {
-        params["QueueUrl"] = "q".into();
+    async fn call(&self, action: &str, params: Value) -> Value {
+        self.call_on("q", action, params).await
+    }
+
+    async fn call_on(&self, queue: &str, action: &str, mut params: Value) -> Value {
+        params["QueueUrl"] = queue.into();
         let response = self.post(&target(action), &params.to_string()).await;
         serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
     }

@@ -73,6 +73,31 @@ impl QueueCoordinator {
         Ok(())
     }
 
+    /// Finishes the records that have outlived their retention but are still in the log: those of
+    /// the log before `end`, and some single ones. Dead letters stay.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn purge_outlived(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        end: Offset,
+        singles: &[Offset],
+        effects: &mut Effects,
+    ) -> Result<(), QueueError> {
+        let known = self.find(group)?;
+        let before = known.tracked_records() + self.gaps.count(known.next, end);
+        let in_log = known.redriven.outside(OffsetRange::new(Offset::ZERO, end));
+        let singles = singles.iter().map(|it| OffsetRange::from(*it));
+        for range in Vec::from_iter(in_log.chain(singles)) {
+            self.purge(now, group, range, effects)?;
+        }
+        let known = self.find_mut(group)?;
+        known.outcomes.lost += before.saturating_sub(known.tracked_records());
+        Ok(())
+    }
+
     /// Finishes the waiting records before `end`, or the first of them. New records stay, because
     /// they can have a delay.
     ///

@@ -1,0 +1,73 @@
+//! How long a queue keeps its messages.
+
+use quipu_broker::api::{OffsetRange, QueueName};
+use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
+use serde_json::json;
+
+use super::running::{Running, bodies, eventually};
+
+/// Appends a record as SQS or another protocol has done some seconds ago.
+async fn append(node: &Running, queue: &str, body: &str, age_seconds: i64, is_of_sqs: bool) {
+    let id = headers::new(headers::SQS_ID, "00000000-0000-0000-0000-000000000001");
+    let record = Record {
+        offset: Offset::ZERO,
+        timestamp: TimestampMs::new(node.session.now().get() - 1000 * age_seconds),
+        key: None,
+        value: Some(body.to_owned().into()),
+        headers: Vec::from_iter(is_of_sqs.then_some(id)),
+    };
+    let sent = node.session.queues().send(queue, &[record]).await.unwrap();
+    assert!(sent[0].is_ok(), "{sent:?}");
+}
+
+#[tokio::test]
+async fn a_message_ends_with_its_retention_period() {
+    let node = Running::start().await;
+    for queue in ["received", "counted", "mixed"] {
+        node.create(queue, json!({"MessageRetentionPeriod": "600"}))
+            .await;
+        append(&node, queue, "old", 700, true).await;
+        append(&node, queue, "imported or old", 700, queue != "mixed").await;
+        append(&node, queue, "fresh", 300, true).await;
+    }
+    assert_eq!(
+        bodies(&node.receive("received", json!({})).await),
+        ["fresh"]
+    );
+    assert_eq!(node.counts("counted").await, [1, 0, 0]);
+    let mixed = node.receive("mixed", json!({})).await;
+    assert_eq!(bodies(&mixed), ["imported or old", "fresh"]);
+
+    let shorter = json!({"Attributes": {"MessageRetentionPeriod": "200"}});
+    node.ok("counted", "SetQueueAttributes", shorter).await;
+    assert!(node.receive("counted", json!({})).await.is_empty());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn only_finished_messages_give_their_space_back() {
+    let node = Running::start().await;
+    node.create("q", json!({})).await;
+    let body = "a".repeat(1_000_000);
+    for _ in 0..140 {
+        append(&node, "q", &body, 0, true).await;
+    }
+    let (queue, partition) = (QueueName::new("q", "").unwrap(), PartitionId::new(0));
+    let start = || {
+        let (_, partitions) = node.session.topics().describe_topic("q").unwrap();
+        partitions[0].extent.as_ref().unwrap().log_start.get()
+    };
+    let first = [OffsetRange::new(Offset::ZERO, Offset::new(40))];
+    let removing = node
+        .session
+        .queues()
+        .remove_messages(&queue, partition, &first);
+    assert_eq!(removing.await.unwrap(), 40);
+    eventually(async || start() > 0).await;
+    assert!(start() <= 40, "{}", start());
+    assert_eq!(node.counts("q").await, [100, 0, 0]);
+
+    node.ok("q", "PurgeQueue", json!({})).await;
+    eventually(async || start() > 40).await;
+    node.stop().await;
+}
