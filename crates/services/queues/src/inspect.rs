@@ -1,12 +1,14 @@
 //! Derives the attributes of a record from its key and its headers.
 
+use std::time::Duration;
+
 use quipu_coordinator::{
     group::GroupId,
-    queue::{Attributes, KeyHash, MessageId, ScannedRecord},
+    queue::{Attributes, KeyHash, MessageId, ScanPlan, ScannedRecord},
 };
 use quipu_metadata::{DeliveryOrder, GroupConfig};
 use quipu_model::{
-    TimestampMs,
+    InvalidDeliveryTime, TimestampMs,
     batch::{Record, RecordHeader},
     headers,
 };
@@ -23,7 +25,7 @@ pub(crate) fn inspect(
     record: &Record,
     (topic, group): (&str, &GroupId),
     config: &GroupConfig,
-    now: TimestampMs,
+    plan: &ScanPlan,
 ) -> Option<ScannedRecord> {
     if !config.filter.matches(record) {
         return None;
@@ -41,12 +43,12 @@ pub(crate) fn inspect(
     let id = id.map(|id| MessageId {
         hash: XxHash3_128::oneshot(id).to_le_bytes(),
         timestamp: match record.timestamp {
-            TimestampMs::NONE => now,
-            timestamp => timestamp.min(now),
+            TimestampMs::NONE => plan.time,
+            timestamp => timestamp.min(plan.time),
         },
     });
     let mut attributes = attributes(record, config);
-    let deliver_at = match quipu_model::delivery_time(given) {
+    let deliver_at = match due_time(record, given, plan.delay) {
         Ok(time) => time,
         Err(_) if buries_mistyped(config) => {
             attributes.expires_at = Some(Attributes::UNDELIVERABLE);
@@ -60,6 +62,21 @@ pub(crate) fn inspect(
         deliver_at,
         id,
     })
+}
+
+/// Returns the delivery time of a record. For a message of SQS, the present delay of a FIFO queue
+/// replaces the one from the time of sending.
+fn due_time(
+    record: &Record,
+    given: &[RecordHeader],
+    common_delay: Option<Duration>,
+) -> Result<Option<TimestampMs>, InvalidDeliveryTime> {
+    let id_index = || given.iter().position(|it| it.key == headers::SQS_ID);
+    let Some((delay, index)) = common_delay.and_then(|it| Some((it, id_index()?))) else {
+        return quipu_model::delivery_time(given);
+    };
+    let of_queue = (!delay.is_zero()).then(|| record.timestamp.plus(delay));
+    Ok(quipu_model::delivery_time(&given[..index])?.or(of_queue))
 }
 
 /// Returns whether a record with an invalid delivery time becomes a dead letter. Otherwise, it

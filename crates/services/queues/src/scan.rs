@@ -56,7 +56,7 @@ impl LedQueue<'_> {
         let config = self.queues.group_config(group);
         let queue = (self.topic.name.as_str(), group);
         let records = read.records.iter();
-        let records = records.filter_map(|record| inspect(record, queue, &config, plan.time));
+        let records = records.filter_map(|record| inspect(record, queue, &config, &plan));
         let mut records: Vec<_> = records.collect();
         let is_recent = matches!(plan.kind, ScanKind::Rest | ScanKind::Part);
         if config.queue.follows_amqp && is_recent && self.queue.demand.exists() {

@@ -1,6 +1,7 @@
 //! Sends requests that no SDK would send, and requests that the node must refuse.
 
 mod access;
+mod fifo;
 mod retention;
 mod running;
 

@@ -69,6 +69,10 @@ pub(super) struct Group {
     /// because a distant time reduces the precision of its neighbors.
     pub(super) soon: Schedule,
     pub(super) later: Schedule,
+    /// The common delay of the last scan. This is not stored, so a load looks like a change.
+    pub(super) scanned_delay: Option<Duration>,
+    /// From this offset on, the scheduled records can have another common delay.
+    pub(super) rescan_from: Option<Offset>,
     /// The dead letters that are not forwarded yet, with their causes.
     pub(super) dead: Runs<(Counts, Arc<str>)>,
     pub(super) first_failures: Runs<TimestampMs>,

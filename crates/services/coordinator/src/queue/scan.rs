@@ -38,6 +38,8 @@ pub struct ScanPlan {
     /// The time that decides which records are due. If the scan used a later time, a new record
     /// could overtake a scheduled record with the same key.
     pub time: TimestampMs,
+    /// The common delay of the records. It must be that of the plan, for the same reason.
+    pub delay: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,11 +79,15 @@ impl QueueCoordinator {
         if let Some(plan) = self.plan_refill(now, group)? {
             return Ok(Some(plan));
         }
+        let delay = self.settings.of(group).common_delay;
+        let mut due = self.find_mut(group)?.scheduled_without(delay);
         let known = self.find(group)?;
         let max = MAX_SCAN_RECORDS;
-        let due = [&known.soon, &known.later].map(|it| it.due(now.wall).take(max as usize));
-        let mut due: Vec<_> = due.into_iter().flatten().collect();
+        for schedule in [&known.soon, &known.later] {
+            due.extend(schedule.due(now.wall).take(max as usize));
+        }
         due.sort_unstable();
+        due.dedup();
         due.truncate(max as usize);
         let mut ranges = Vec::new();
         for offset in &due {
@@ -103,7 +109,12 @@ impl QueueCoordinator {
             self.find_mut(group)?.is_scan_requested = false;
         }
         let time = now.wall;
-        Ok((count > 0).then_some(ScanPlan { ranges, kind, time }))
+        Ok((count > 0).then_some(ScanPlan {
+            ranges,
+            kind,
+            time,
+            delay,
+        }))
     }
 
     /// Like [`Self::plan_scan`], but only for parked records.
@@ -113,7 +124,18 @@ impl QueueCoordinator {
     pub fn plan_refill(&self, now: Now, group: &GroupId) -> Result<Option<ScanPlan>, QueueError> {
         let ranges = self.window(self.find(group)?).refill();
         let (kind, time) = (ScanKind::Refill, now.wall);
-        Ok((!ranges.is_empty()).then_some(ScanPlan { ranges, kind, time }))
+        // A parked record was due, and stays so.
+        let delay = self
+            .settings
+            .of(group)
+            .common_delay
+            .and(Some(Duration::ZERO));
+        Ok((!ranges.is_empty()).then_some(ScanPlan {
+            ranges,
+            kind,
+            time,
+            delay,
+        }))
     }
 
     /// Lets all groups give back the memory that they can spare. `end` returns the offset at which
@@ -195,6 +217,9 @@ impl QueueCoordinator {
         let window = self.settings.of(group).dedup_window;
         let known = self.find_mut(group)?;
         known.is_scan_requested = false;
+        if let Some(last) = read.ranges.last().filter(|_| read.kind != ScanKind::Refill) {
+            known.rescan_from = known.rescan_from.map(|from| from.max(last.end));
+        }
         let new = records.iter().filter(|it| it.offset >= known.next);
         let oldest = new.filter_map(|it| Some(it.id?.timestamp)).min();
         let outdated = oldest.and_then(|oldest| known.last_id_outside(window, oldest));
@@ -228,6 +253,24 @@ impl Group {
             true => 0,
             false => MAX_SCAN_RECORDS,
         }
+    }
+
+    /// Returns the first scheduled records whose times may not follow from this common delay.
+    fn scheduled_without(&mut self, delay: Option<Duration>) -> Vec<Offset> {
+        if std::mem::replace(&mut self.scanned_delay, delay) != delay {
+            self.rescan_from = Some(Offset::ZERO);
+        }
+        let Some(from) = self.rescan_from else {
+            return Vec::new();
+        };
+        let (rest, max) = (
+            OffsetRange::ALL.starting_at(from),
+            MAX_SCAN_RECORDS as usize,
+        );
+        let found = [&self.soon, &self.later].map(|it| it.within(rest).take(max));
+        let found = Vec::from_iter(found.into_iter().flatten().map(|it| it.0));
+        self.rescan_from = found.iter().min().copied();
+        found
     }
 
     /// Returns the offset up to which the windows of all ids have ended.

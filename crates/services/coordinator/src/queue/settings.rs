@@ -46,6 +46,9 @@ pub struct GroupSettings {
     pub keeps_order: bool,
     /// Whether the records that the group forwards are due messages, and count as no dead letters.
     pub holds_delays: bool,
+    /// The delay that the scans give to each record. A change also applies to scheduled records,
+    /// which later ones would otherwise overtake.
+    pub common_delay: Option<Duration>,
 }
 
 /// The behavior of a group at its maximum length.
@@ -76,6 +79,7 @@ impl Default for GroupSettings {
             has_strict_priorities: false,
             keeps_order: false,
             holds_delays: false,
+            common_delay: None,
         }
     }
 }

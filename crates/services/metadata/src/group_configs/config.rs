@@ -21,6 +21,8 @@ pub const LABEL_PREFIX: &str = "quipu.label.";
 /// The label that the SQS endpoint gives to each queue that it creates. Unlike other labels, it
 /// has an effect: nodes of older releases would refuse a setting for this purpose.
 pub(super) const SQS_QUEUE_LABEL: &str = "quipu.label.sqs.CreatedTimestamp";
+/// The label with the `DelaySeconds` of an SQS queue.
+const SQS_DELAY_LABEL: &str = "quipu.label.sqs.DelaySeconds";
 /// The label of a group that follows the rules of AMQP. Its value identifies the declaration.
 pub const AMQP_QUEUE_LABEL: &str = "quipu.label.amqp.queue";
 /// The label with the id of an SQS queue's own topic. Only releases without roles need it.
@@ -293,6 +295,13 @@ impl GroupConfig {
         config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
         config.is_sqs_queue = given.contains_key(SQS_QUEUE_LABEL);
         config.queue.defers_dead_letters = config.is_sqs_queue;
+        let is_fifo = group.as_str().ends_with(".fifo") && config.order != DeliveryOrder::None;
+        if config.is_sqs_queue && is_fifo {
+            let seconds = given
+                .get(SQS_DELAY_LABEL)
+                .and_then(|it| it.parse::<u32>().ok());
+            config.queue.common_delay = Some(Duration::from_secs(seconds.unwrap_or(0).into()));
+        }
         if given.contains_key(AMQP_QUEUE_LABEL) {
             let number = |label| given.get(label).and_then(|it| it.parse().ok());
             config.queue.follows_amqp = true;
