@@ -9,6 +9,7 @@ use super::{
     error::QueueError,
     full::FullAt,
     group::Group,
+    lock_starts::LockStarts,
     locks::Tenths,
     range::{OffsetRange, sort_ranges},
     records::QueueRecord,
@@ -81,12 +82,29 @@ impl StateMachine for QueueCoordinator {
 
     fn replay_from(&mut self, written_at: TimestampMs, record: QueueRecord) {
         self.last_time.1 = written_at;
+        if !self.settings.of(&record.group).has_timed_locks {
+            return self.replay(record);
+        }
+        let (id, started) = (
+            record.group.clone(),
+            LockStarts::started_by(&record.changes),
+        );
         self.replay(record);
+        if let Some(group) = self.groups.get_mut(&id) {
+            group.lock_starts.note(&started, written_at);
+        }
     }
 
     fn on_loaded(&mut self, now: Now, _: Arc<TopicsView>, effects: &mut Effects) {
         self.loaded_at = now.elapsed;
         self.last_time = (now.elapsed, now.wall);
+        for group in self.groups.values_mut() {
+            let starts = std::mem::take(&mut group.lock_starts);
+            // A wrong clock must not shorten a lock.
+            if now.confirmed {
+                starts.deduct(&mut group.locks, now.wall);
+            }
+        }
         for (id, group) in self.groups.iter_mut().filter(|it| !it.1.ids.is_empty()) {
             let window = self.settings.of(id).dedup_window;
             group.ids.note_arrival(group.next, now.elapsed, window);

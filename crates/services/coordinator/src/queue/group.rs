@@ -10,6 +10,7 @@ use super::{
     delays::Delays,
     former_holders::FormerHolders,
     last_attempts::LastAttempts,
+    lock_starts::LockStarts,
     locks::{Counts, Locks, Tenths},
     memory::Account,
     message_ids::MessageIds,
@@ -61,6 +62,8 @@ pub(super) struct Group {
     pub(super) waiting: Runs<Counts>,
     pub(super) parked: Parked,
     pub(super) locks: Locks,
+    /// Empty once the state is loaded.
+    pub(super) lock_starts: LockStarts,
     pub(super) former_holders: FormerHolders,
     pub(super) delays: Delays,
     /// The records that have failed, and are locked only for their delay. This is not stored.

@@ -37,6 +37,7 @@ mod forward;
 mod full;
 mod group;
 mod last_attempts;
+mod lock_starts;
 mod locks;
 mod memory;
 mod message_ids;

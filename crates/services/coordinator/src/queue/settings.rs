@@ -46,6 +46,8 @@ pub struct GroupSettings {
     pub keeps_order: bool,
     /// Whether the records that the group forwards are due messages, and count as no dead letters.
     pub holds_delays: bool,
+    /// Whether a lock that is loaded has run since it was stored. Otherwise, it starts again.
+    pub has_timed_locks: bool,
     /// The delay that the scans give to each record. A change also applies to scheduled records,
     /// which later ones would otherwise overtake.
     pub common_delay: Option<Duration>,
@@ -79,6 +81,7 @@ impl Default for GroupSettings {
             has_strict_priorities: false,
             keeps_order: false,
             holds_delays: false,
+            has_timed_locks: false,
             common_delay: None,
         }
     }

@@ -295,6 +295,7 @@ impl GroupConfig {
         config.queue.has_dead_letters = !config.dead_letter_template.is_empty();
         config.is_sqs_queue = given.contains_key(SQS_QUEUE_LABEL);
         config.queue.defers_dead_letters = config.is_sqs_queue;
+        config.queue.has_timed_locks = config.is_sqs_queue;
         let is_fifo = group.as_str().ends_with(".fifo") && config.order != DeliveryOrder::None;
         if config.is_sqs_queue && is_fifo {
             let seconds = given

@@ -7,6 +7,7 @@ mod backlogs;
 mod gaps;
 mod harness;
 mod limits;
+mod lock_starts;
 mod locks;
 mod model;
 mod offsets;
