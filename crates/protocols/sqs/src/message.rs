@@ -99,7 +99,7 @@ fn check_delay(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<
     }
 }
 
-fn token<'a>(params: Params<'a>, name: &str) -> Result<Option<&'a str>> {
+pub(crate) fn token<'a>(params: Params<'a>, name: &str) -> Result<Option<&'a str>> {
     let is_valid =
         |it: &str| (1..=128).contains(&it.len()) && it.bytes().all(|it| it.is_ascii_graphic());
     match params.text(name)? {

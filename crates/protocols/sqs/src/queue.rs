@@ -6,10 +6,12 @@ use std::{
 };
 
 use quipu_broker::api::{
-    DeliveryOrder, GroupConfig, LABEL_PREFIX, QueueName, Role, Session, Topic,
+    DeliveryOrder, GroupConfig, LABEL_PREFIX, MemberId, QueueMember, QueueName, Role, Session,
+    Topic,
 };
 
 use crate::{
+    digests::sha256,
     error::{Code, Result, invalid},
     params::Params,
     rights::Rights,
@@ -134,4 +136,10 @@ impl Queue {
 /// Returns the name of the group setting that stores a label.
 pub(crate) fn label(name: &str) -> String {
     format!("{LABEL_PREFIX}sqs.{name}")
+}
+
+/// Returns the member that each request for the same purpose has, and that gets its messages again.
+pub(crate) fn repeating_member(purpose: &str) -> Result<MemberId> {
+    let id = format!("{}{:.32}", QueueMember::REPEATING_PREFIX, sha256(purpose));
+    MemberId::new(&id).map_err(|error| Code::InternalFailure.error(error.to_string()))
 }

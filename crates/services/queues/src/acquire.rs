@@ -164,6 +164,16 @@ impl LedQueue<'_> {
         let may_share = max_records == 1 && self.queues.group_config(group).queue.follows_amqp;
         for round in 0..MAX_READS {
             let mut turn = self.queue.turn(group).await;
+            if member
+                .id
+                .as_str()
+                .starts_with(QueueMember::REPEATING_PREFIX)
+            {
+                let held = Box::pin(self.take_again(member)).await?;
+                if !held.is_empty() {
+                    return Ok(Some(held));
+                }
+            }
             if may_share
                 && round == 0
                 && let Some(record) = self.shared_record(&mut turn, &demand).await?
@@ -208,6 +218,47 @@ impl LedQueue<'_> {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the messages that a member holds, and restarts their locks.
+    async fn take_again(&self, member: &QueueMember) -> Result<Vec<QueueMessage>, BrokerError> {
+        let (group, own) = (&member.queue.group, member.clone());
+        let asking = self
+            .queue
+            .prepare(move |queues, _, _| queues.holds_any(&own.queue.group, &own.id));
+        if !asking.await? {
+            return Ok(Vec::new());
+        }
+        let own = member.clone();
+        let renewing = self.queue.call(move |queues, now, effects| {
+            queues.repeat_deliveries(now, &own.queue.group, &own.id, own.lock_duration, effects)
+        });
+        let (held, mut records) = (renewing.await??, Vec::new());
+        for run in &held {
+            for offset in run.range.offsets() {
+                records.extend(self.unfinished_record(group, offset).await?);
+            }
+        }
+        Ok(messages(self.data.key(), records, &held))
+    }
+
+    /// Returns the record that a group has at an offset, unless it is deleted.
+    async fn unfinished_record(
+        &self,
+        group: &GroupId,
+        offset: Offset,
+    ) -> Result<Option<Record>, BrokerError> {
+        let group = group.clone();
+        let asking = self
+            .queue
+            .prepare(move |queues, _, _| queues.redriven_record(&group, offset));
+        match asking.await? {
+            Some(redriven) => Ok(Some(redriven)),
+            None => match self.queues.pages.record(None, &self.data, offset).await {
+                Err(error) if error.reason == Reason::OffsetOutOfRange => Ok(None),
+                record => record,
+            },
+        }
     }
 
     /// Selects a record for a request that wants one, and one for each request behind it. Consumers
@@ -397,17 +448,7 @@ impl LedQueue<'_> {
         member: QueueMember,
         offset: Offset,
     ) -> Result<Vec<QueueMessage>, BrokerError> {
-        let group = member.queue.group.clone();
-        let asking = self
-            .queue
-            .prepare(move |queues, _, _| queues.redriven_record(&group, offset));
-        let record = match asking.await? {
-            Some(redriven) => Some(redriven),
-            None => match self.queues.pages.record(None, &self.data, offset).await {
-                Err(error) if error.reason == Reason::OffsetOutOfRange => None,
-                record => record?,
-            },
-        };
+        let record = self.unfinished_record(&member.queue.group, offset).await?;
         let record = record.ok_or(QueueError::NotPending(offset))?;
         let claiming = self.queue.call(move |queues, now, effects| {
             queues.claim(

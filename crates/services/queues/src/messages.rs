@@ -56,6 +56,12 @@ pub struct QueueMember {
     pub batch_keys: bool,
 }
 
+impl QueueMember {
+    /// A member whose id starts with this gets the messages that it holds again, and no further
+    /// ones. It can thus repeat a request whose response it has lost.
+    pub const REPEATING_PREFIX: &str = "quipu-repeating-";
+}
+
 /// A record that is locked for a member.
 #[derive(Clone, Debug)]
 pub struct QueueMessage {

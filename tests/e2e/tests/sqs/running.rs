@@ -13,7 +13,7 @@ use super::{Endpoint, TIMEOUT};
 pub(super) struct Running {
     pub(super) endpoint: Endpoint,
     pub(super) session: Session,
-    pub(super) broker: TestNode,
+    broker: TestNode,
 }
 
 pub(super) async fn eventually(mut condition: impl AsyncFnMut() -> bool) {
@@ -38,7 +38,7 @@ impl Running {
         Self::serve(starting.await.unwrap())
     }
 
-    pub(super) fn serve(mut broker: TestNode) -> Self {
+    fn serve(mut broker: TestNode) -> Self {
         let port = Port::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         let (endpoint, mut session) = (Endpoint(port.address()), None);
         broker.attach(|api| {
@@ -52,6 +52,12 @@ impl Running {
             session: session.unwrap(),
             broker,
         }
+    }
+
+    pub(super) async fn restart(mut self) -> Self {
+        drop(self.session);
+        self.broker.restart().await.unwrap();
+        Self::serve(self.broker)
     }
 
     pub(super) async fn stop(self) {

@@ -1,4 +1,4 @@
-//! `ReceiveMessage`. Each request is a member of its own, whose id is in the receipt handles.
+//! `ReceiveMessage`. Each attempt is a member of its own, whose id is in the receipt handles.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::{
     error::Result,
     message::{self, Selection},
     params::Params,
-    queue::Caller,
+    queue::{Caller, repeating_member},
     receipt,
     rights::Rights,
     wire::unless_empty,
@@ -38,7 +38,13 @@ pub(super) async fn receive(
     let visibility = params
         .number("VisibilityTimeout", 0..=MAX_VISIBILITY_SECONDS)?
         .unwrap_or_else(|| queue.visibility_seconds(caller));
-    let id = MemberId::generate("sqs");
+    let id = match message::token(params, "ReceiveRequestAttemptId")? {
+        Some(attempt) if queue.is_fifo() => {
+            let user = caller.session.caller().principal();
+            repeating_member(&format!("attempt {attempt} {user}"))?
+        }
+        _ => MemberId::generate("sqs"),
+    };
     let member = QueueMember {
         queue: queue.id.clone(),
         id: id.clone(),

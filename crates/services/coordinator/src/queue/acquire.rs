@@ -326,6 +326,33 @@ impl QueueCoordinator {
             .is_ok_and(|it| it.holds_last_attempt(member))
     }
 
+    /// Returns whether a member holds any record.
+    pub fn holds_any(&self, group: &GroupId, member: &MemberId) -> bool {
+        self.find(group)
+            .is_ok_and(|it| it.locks.held_records(member) > 0)
+    }
+
+    /// Restarts the locks of a member, and returns its deliveries once more.
+    ///
+    /// # Errors
+    /// Returns an error if the group does not exist.
+    pub fn repeat_deliveries(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        member: &MemberId,
+        lock_duration: Option<Duration>,
+        effects: &mut Effects,
+    ) -> Result<Vec<Acquired>, QueueError> {
+        let held = self.find(group)?.unsettled_by(member);
+        self.settle_with(now, group, effects, |settlement| {
+            held.iter()
+                .for_each(|it| settlement.renew(*it, lock_duration));
+            Ok(())
+        })?;
+        Ok(self.find(group)?.acquired(&held, self.settings.of(group)))
+    }
+
     /// Locks a record that was delivered before, even if it is delayed or another member holds it.
     ///
     /// # Errors
