@@ -14,6 +14,7 @@ mod groups;
 mod listener;
 mod mirrors;
 mod monitor;
+mod move_labels;
 mod operations;
 mod plain;
 mod plans;
@@ -55,6 +56,7 @@ pub use self::{
     listener::Listener,
     mirrors::MirrorCalls,
     monitor::MonitorCalls,
+    move_labels::{MOVE_LABEL_PREFIX, MoveLabel, MoveLabels},
     operations::{Activity, LostReplicas, MoveProgress, OperationCalls, Quorum, QuorumMember},
     plain::PlainCalls,
     plans::PlanCalls,
@@ -81,7 +83,7 @@ pub use quipu_coordinator::group::{
     Protocol, ShareHeartbeat, ShareHeartbeatResponse, Synced,
 };
 pub use quipu_coordinator::queue::{
-    AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, OffsetRange,
+    AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, MoveId, OffsetRange,
     PendingRecords, PendingState, QueueError, Receipt, Retries, SessionEnd, SettleAction,
     Settlement, Stamp,
 };
@@ -219,6 +221,11 @@ impl BrokerApi {
     /// Returns the limits for the values and commands of Redis clients.
     pub fn redis_limits(&self) -> redis::keyspace::Limits {
         self.services.keys.keyspace_limits()
+    }
+
+    /// Returns the states of the move tasks that the server for SQS clients runs.
+    pub fn move_labels(&self) -> MoveLabels {
+        MoveLabels::new(Arc::clone(&self.services.node))
     }
 
     /// Returns the metrics that the server of the schema registry keeps.

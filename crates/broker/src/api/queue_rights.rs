@@ -14,6 +14,7 @@ use quipu_replication::Opaque;
 
 use super::{
     Services,
+    move_labels::MOVE_LABEL_PREFIX,
     session::{Resource, Session},
 };
 
@@ -121,6 +122,16 @@ impl Session {
             return Err(BrokerError::new(
                 Reason::InvalidConfig,
                 "the labels quipu.label.amqp.* and quipu.label.deletion.*, and quipu.label.sqs.topic, are reserved for the brokers: use another name",
+            ));
+        }
+        if set
+            .keys()
+            .chain(reset)
+            .any(|name| name.starts_with(MOVE_LABEL_PREFIX))
+        {
+            return Err(BrokerError::new(
+                Reason::InvalidConfig,
+                "the labels quipu.label.sqs.move.* are reserved for move tasks: use the actions of SQS",
             ));
         }
         let services = self.unrestricted();

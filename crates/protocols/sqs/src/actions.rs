@@ -17,6 +17,7 @@ use serde_json::Value;
 use self::settle::Intent;
 use crate::{
     error::{Code, Result},
+    move_task::Movers,
     params::Params,
     queue::Caller,
 };
@@ -45,6 +46,7 @@ fn changes_metadata(action: &str) -> bool {
 /// Returns the result of an action, and the memory of the messages in it.
 pub(crate) async fn perform(
     caller: &Caller,
+    movers: &Movers,
     action: &str,
     params: Params<'_>,
 ) -> Result<(Value, Option<MemoryPermit>)> {
@@ -75,7 +77,7 @@ pub(crate) async fn perform(
         "SendMessage" => send::one(caller, params).await,
         "SendMessageBatch" => send::batch(caller, params).await,
         "SetQueueAttributes" => settings::set(caller, params).await,
-        "StartMessageMoveTask" => moves::start(caller, params).await,
+        "StartMessageMoveTask" => moves::start(caller, movers, params).await,
         "TagQueue" => tags::add(caller, params).await,
         "UntagQueue" => tags::remove(caller, params).await,
         _ => Err(Code::InvalidAction.error(format!("SQS has no action {action:.80}"))),

@@ -9,7 +9,7 @@ use http::{header::AUTHORIZATION, request::Parts};
 use hyper::body::Incoming;
 use quipu_broker::{
     Reason,
-    api::{Authenticator, BrokerApi, ExposeSecret, MemoryPermit, Session},
+    api::{Authenticator, BrokerApi, ExposeSecret, MemoryPermit, SecretString, Session},
 };
 use quipu_transport::{ConnectionSlot, ConnectionSlots, PendingConnection, read_body};
 
@@ -17,6 +17,8 @@ use crate::{
     body::{self, UnverifiedMemory},
     config::SqsConfig,
     error::{Code, Result},
+    login::Login,
+    move_task::Movers,
     params::is_identifier,
     signature::{self, Signature},
 };
@@ -27,15 +29,17 @@ pub(crate) struct Shared {
     pub(crate) api: BrokerApi,
     pub(crate) config: SqsConfig,
     pub(crate) slots: ConnectionSlots,
+    pub(crate) movers: Movers,
     for_new_connections: UnverifiedMemory,
     /// Separate, so that clients without credentials cannot delay authenticated connections.
     for_authenticated_connections: UnverifiedMemory,
 }
 
 impl Shared {
-    pub(crate) fn new(api: BrokerApi, config: SqsConfig) -> Self {
+    pub(crate) fn new(api: BrokerApi, config: SqsConfig, movers: Movers) -> Self {
         Self {
             api,
+            movers,
             slots: ConnectionSlots::new(config.max_connections),
             config,
             for_new_connections: UnverifiedMemory::new(),
@@ -58,6 +62,7 @@ pub(crate) struct Client {
 /// A request whose sender is known.
 pub(crate) struct Authenticated {
     pub(crate) session: Session,
+    pub(crate) login: Login,
     pub(crate) body: Vec<u8>,
     pub(crate) memory: Vec<MemoryPermit>,
 }
@@ -93,7 +98,8 @@ impl Client {
                 })?;
         self.admit()?;
         let key_id = Signature::parse(&head.headers).map(|it| it.key_id);
-        let session = api.session(caller, key_id.filter(|it| is_identifier(it)).unwrap_or(""));
+        let key_id = key_id.filter(|it| is_identifier(it)).unwrap_or("");
+        let session = api.session(caller, key_id);
         let reserve = |bytes| body::reserve_copies(&session, bytes);
         let (body, memory) = read_body(body, config.client_timeout, reserve).await?;
         if let Some(key) = access_key {
@@ -101,6 +107,7 @@ impl Client {
         }
         Ok(Authenticated {
             session,
+            login: self.login(key_id, None),
             body,
             memory,
         })
@@ -116,9 +123,13 @@ impl Client {
         let (body, _permits) =
             read_body(body, config.client_timeout, |bytes| budget.reserve(bytes)).await?;
         let is_signed_with = signature.verifier(head, &body, api.now())?;
+        let mut secret = None;
         let caller = self
             .authenticator
-            .with_signature(signature.key_id, |key| is_signed_with(key.expose_secret()))
+            .with_signature(signature.key_id, |key| {
+                secret = Some(key.clone());
+                is_signed_with(key.expose_secret())
+            })
             .await
             .map_err(|error| match error.reason {
                 // An unknown user gets the same error, so that clients cannot find user names.
@@ -130,9 +141,18 @@ impl Client {
         let memory = vec![body::reserve_copies(&session, body.capacity()).await?];
         Ok(Authenticated {
             session,
+            login: self.login(signature.key_id, secret),
             body,
             memory,
         })
+    }
+
+    fn login(&self, key_id: &str, secret: Option<SecretString>) -> Login {
+        Login {
+            address: self.address,
+            key_id: key_id.to_owned(),
+            secret,
+        }
     }
 
     /// Moves the connection from the limits before authentication to those of clients.

@@ -95,6 +95,11 @@ impl Code {
         )
     }
 
+    /// Returns whether the same request can succeed after a while.
+    pub(crate) fn is_passing(self) -> bool {
+        matches!(self, Self::ServiceUnavailable | Self::RequestThrottled)
+    }
+
     /// Returns whether the client must change its request before a retry.
     pub(crate) fn is_sender_fault(self) -> bool {
         self.status().is_client_error() && self != Self::RequestThrottled

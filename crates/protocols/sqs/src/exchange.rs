@@ -16,6 +16,7 @@ use crate::{
     body::{busy, reserve},
     client::{Authenticated, Client},
     error::{Code, Result, invalid},
+    login::Login,
     params::{Params, is_identifier},
     queue::Caller,
     signature::Signature,
@@ -68,10 +69,11 @@ impl Client {
         let (head, body) = request.into_parts();
         let Authenticated {
             session,
+            login,
             body,
             memory,
         } = self.authenticate(&head, body).await?;
-        let caller = self.caller(session, &head.headers)?;
+        let caller = self.caller(session, login, &head.headers)?;
         if !self.shared.api.is_ready() {
             return Err(Code::ServiceUnavailable.error("the node is starting: retry shortly"));
         }
@@ -86,11 +88,12 @@ impl Client {
             .now_or_never()
             .ok_or_else(busy)??;
         let must_complete = actions::must_complete(&action);
-        let resources = (Arc::clone(self), memory, structure);
+        let (client, resources) = (Arc::clone(self), (memory, structure));
         let work = async move {
             // Work that outlives its connection still counts against the limits.
             let _resources = resources;
-            let performing = std::pin::pin!(actions::perform(&caller, &action, Params(&params)));
+            let (movers, params) = (&client.shared.movers, Params(&params));
+            let performing = std::pin::pin!(actions::perform(&caller, movers, &action, params));
             let (result, mut memory) = match meter {
                 Some(meter) => meter.run(performing).await?,
                 None => performing.await?,
@@ -112,7 +115,7 @@ impl Client {
         }
     }
 
-    fn caller(&self, session: Session, headers: &HeaderMap) -> Result<Caller> {
+    fn caller(&self, session: Session, login: Login, headers: &HeaderMap) -> Result<Caller> {
         let signature = Signature::parse(headers);
         let region = signature.map(|it| it.region).filter(|it| is_identifier(it));
         let host = header(headers, "host")
@@ -121,6 +124,7 @@ impl Client {
         let is_https = self.is_encrypted || header(headers, "x-forwarded-proto") == Some("https");
         Ok(Caller {
             session: Arc::new(session),
+            login,
             endpoint: format!("{}://{host}", if is_https { "https" } else { "http" }),
             region: region.unwrap_or("us-east-1").to_owned(),
         })

@@ -13,6 +13,7 @@ mod config;
 mod digests;
 mod error;
 mod exchange;
+mod login;
 mod message;
 mod message_attributes;
 mod move_task;

@@ -13,6 +13,7 @@ use quipu_broker::api::{
 use crate::{
     digests::sha256,
     error::{Code, Result, invalid},
+    login::Login,
     params::Params,
     rights::Rights,
 };
@@ -26,6 +27,7 @@ pub(crate) const ORDER: &str = "quipu.share.order";
 #[derive(Clone, Debug)]
 pub(crate) struct Caller {
     pub(crate) session: Arc<Session>,
+    pub(crate) login: Login,
     /// The scheme and the host by which the client has reached this node.
     pub(crate) endpoint: String,
     pub(crate) region: String,

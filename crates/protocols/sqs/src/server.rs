@@ -11,13 +11,18 @@ use quipu_transport::{Alpn, ConnectionSlots, HttpAnswer, HttpHandler, serve_http
 use crate::{
     client::{Client, Shared},
     config::SqsConfig,
+    move_task::Supervisor,
 };
 
 /// Serves SQS clients until the node stops. Requests that have started get 2 more seconds.
 pub fn serve(port: Port, api: BrokerApi, config: SqsConfig) -> BoxFuture<'static, ()> {
-    let shared = Arc::new(Shared::new(api.clone(), config));
+    let supervisor = Supervisor::new(api.clone());
+    let shared = Arc::new(Shared::new(api.clone(), config, supervisor.movers()));
     let stopping = Box::pin(api.stopping());
-    port.serve(api, shared, stopping)
+    let serving = port.serve(api, shared, stopping);
+    Box::pin(async {
+        tokio::join!(serving, supervisor.run());
+    })
 }
 
 impl Front for Shared {

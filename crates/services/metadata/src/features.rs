@@ -15,7 +15,7 @@ pub const FEATURE_LEVEL: u32 = 13;
 
 /// The level at which a delayed exchange holds its messages in a queue of its own.
 pub const DELAY_QUEUE_LEVEL: u32 = 13;
-/// The level at which the state of a queue holds its redriven records.
+/// The level at which the state of a queue holds its redriven records, and the ids of moved ones.
 pub const REDRIVE_LEVEL: u32 = 13;
 /// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;

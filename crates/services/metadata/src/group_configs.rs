@@ -193,6 +193,18 @@ impl GroupConfigs {
             .map(String::as_str)
     }
 
+    /// Returns the settings of a group whose names start with a prefix, without that prefix.
+    pub fn labels(&self, group: &GroupId, prefix: &str) -> BTreeMap<&str, &str> {
+        let given = self
+            .by_group
+            .get(group)
+            .into_iter()
+            .flat_map(|own| &*own.given);
+        given
+            .filter_map(|(name, value)| Some((name.strip_prefix(prefix)?, value.as_str())))
+            .collect()
+    }
+
     /// Checks that a request is meant for the present queue of a group, not for an earlier one.
     pub(crate) fn check_expected(
         &self,

@@ -58,6 +58,7 @@ pub(crate) fn dead_letter(
             let obsolete = [
                 headers::EXPIRES_AT,
                 headers::DELIVER_AT,
+                headers::MOVED,
                 headers::REDRIVEN_FOR,
                 headers::REDRIVEN_TO,
             ];

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_coordinator::{
     group::GroupId,
-    queue::{Attributes, KeyHash, MessageId, ScanPlan, ScannedRecord},
+    queue::{Attributes, KeyHash, MessageId, MoveId, ScanPlan, ScannedRecord},
 };
 use quipu_metadata::{DeliveryOrder, GroupConfig};
 use quipu_model::{
@@ -61,6 +61,10 @@ pub(crate) fn inspect(
         attributes,
         deliver_at,
         id,
+        // The consumers of other protocols can send a record again with all its headers.
+        moved: (is_redriven && config.is_sqs_queue)
+            .then(|| move_id(record))
+            .flatten(),
     })
 }
 
@@ -83,6 +87,17 @@ fn due_time(
 /// stays delayed, because its expiry would drop, publish or deliver it.
 fn buries_mistyped(config: &GroupConfig) -> bool {
     config.queue.has_dead_letters && !config.queue.publishes && !config.queue.follows_amqp
+}
+
+/// Identifies the original of a record that a move task has copied.
+pub(crate) fn move_id(record: &Record) -> Option<MoveId> {
+    let mark = headers::value(&record.headers, headers::MOVED)?;
+    let position = headers::text(&record.headers, headers::REDRIVEN)?;
+    let (source, _) = position.split_once('/')?;
+    Some(MoveId {
+        source: XxHash3_64::oneshot(source.as_bytes()),
+        message: XxHash3_64::oneshot(&[position.as_bytes(), b" ", mark].concat()),
+    })
 }
 
 /// Returns the properties of a record that affect its delivery.

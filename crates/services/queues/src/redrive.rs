@@ -19,8 +19,12 @@ use quipu_node::Records;
 use quipu_proto::peer::v1::change_request::Change;
 
 use crate::{
-    inspect::attributes, led::LedQueue, letter::Letter, messages::QueueName,
-    operations::RedriveLetters, queues::Queues,
+    inspect::{attributes, move_id},
+    led::LedQueue,
+    letter::Letter,
+    messages::QueueName,
+    operations::RedriveLetters,
+    queues::Queues,
 };
 
 const MAX_LETTERS: usize = 1000;
@@ -57,8 +61,8 @@ impl Queues {
         })
     }
 
-    /// Makes the cluster refuse the nodes that cannot read redriven records.
-    async fn use_redrive_level(&self) -> Result<(), BrokerError> {
+    /// Makes the cluster refuse the nodes that cannot read redriven records and ids of moves.
+    pub(crate) async fn use_redrive_level(&self) -> Result<(), BrokerError> {
         if self.node.metadata.image().used_feature_level >= REDRIVE_LEVEL {
             return Ok(());
         }
@@ -84,7 +88,12 @@ impl LedQueue<'_> {
         let redrives = letters.iter().map(|letter| {
             let record = detached(&letter.record, now);
             let attributes = attributes(&record, &config);
-            Redrive { record, attributes }
+            let moved = move_id(&record);
+            Redrive {
+                record,
+                attributes,
+                moved,
+            }
         });
         let (own, redrives, end) = (group.clone(), redrives.collect(), self.high_watermark());
         let storing = self

@@ -58,6 +58,11 @@ impl LedQueue<'_> {
         let records = read.records.iter();
         let records = records.filter_map(|record| inspect(record, queue, &config, &plan));
         let mut records: Vec<_> = records.collect();
+        let has_moved = records.iter().any(|it| it.moved.is_some());
+        // An older node could not load a state with these ids.
+        if has_moved && Box::pin(self.queues.use_redrive_level()).await.is_err() {
+            records.iter_mut().for_each(|it| it.moved = None);
+        }
         let is_recent = matches!(plan.kind, ScanKind::Rest | ScanKind::Part);
         if config.queue.follows_amqp && is_recent && self.queue.demand.exists() {
             let earliest = self.queues.node.now().plus(QueueCoordinator::TIME_TO_TAKE);

@@ -2,6 +2,7 @@
 
 mod access;
 mod fifo;
+mod moves;
 mod retention;
 mod running;
 

@@ -226,6 +226,7 @@ fn inspect(queue: Queue, offset: Offset, message: Message) -> ScannedRecord {
             hash: u128::from(first.get()).to_le_bytes(),
             timestamp: message.timestamp,
         }),
+        moved: None,
     }
 }
 

@@ -5,7 +5,7 @@ use uuid::Uuid;
 
 use crate::{
     error::{Code, Result, invalid},
-    move_task::{MoveTask, Status},
+    move_task::{MoveTask, Movers, Status},
     params::Params,
     queue::{Caller, Queue},
     rights::Rights,
@@ -18,7 +18,7 @@ fn handle(source: &Queue, task: &MoveTask) -> String {
     format!("{}:{}", source.name(), task.id)
 }
 
-pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> {
+pub(super) async fn start(caller: &Caller, movers: &Movers, params: Params<'_>) -> Result<Value> {
     let source = caller.queue_with_arn(params.required("SourceArn")?, Rights::MOVE)?;
     let destination = params.text("DestinationArn")?.filter(|arn| !arn.is_empty());
     let destination = destination
@@ -59,15 +59,17 @@ pub(super) async fn start(caller: &Caller, params: Params<'_>) -> Result<Value> 
         failure: None,
         started_at_ms: now.get(),
         reported_at_ms: now.get(),
+        runner: None,
+        mandate: None,
     };
+    task.mandate = Some(caller.login.mandate(&task.purpose(&source.id.group)));
     let obsolete = earlier
         .iter()
         .skip(MAX_TASKS - 1)
         .flat_map(|it| [it.state_setting(), it.cancel_setting()])
         .collect();
-    task.report(caller, &source, obsolete).await?;
     let response = json!({"TaskHandle": handle(&source, &task)});
-    tokio::spawn(task.run(caller.clone(), source.name().to_owned()));
+    movers.start(caller, &source, task, obsolete).await?;
     Ok(response)
 }
 

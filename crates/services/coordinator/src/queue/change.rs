@@ -7,6 +7,7 @@ use quipu_model::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, b
 use super::{
     locks::{Counts, Tenths},
     message_ids::MessageId,
+    moved::MoveId,
     order::Attributes,
     parked::Level,
     range::OffsetRange,
@@ -57,6 +58,8 @@ pub(super) enum Change {
     Park(Vec<(OffsetRange, Level)>),
     /// The contents of unfinished records, in ascending order. They replace those of the log.
     Redrive(Vec<Record>),
+    /// Move tasks have brought these messages.
+    Moved(Vec<MoveId>),
     /// Removes the message ids of the records before this offset.
     ForgetIds(Offset),
     Forward(Forwarding),
@@ -80,6 +83,7 @@ impl Change {
             | Self::Return { ranges, .. } => ranges.is_empty(),
             Self::Park(runs) => runs.is_empty(),
             Self::Redrive(records) => records.is_empty(),
+            Self::Moved(ids) => ids.is_empty(),
             Self::Start(_)
             | Self::ForgetIds(_)
             | Self::Forward(_)

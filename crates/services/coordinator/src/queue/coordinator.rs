@@ -539,6 +539,8 @@ impl QueueCoordinator {
                 let first = known.filter(|_| range.first == Offset::ZERO);
                 let forwarding = first.and_then(|it| it.forwarding.clone());
                 changes.extend(forwarding.map(Change::Forward));
+                let moved = first.map(|it| Change::Moved(it.moved.to_vec()));
+                changes.extend(moved.filter(|it| !it.is_empty()));
                 let record = QueueRecord { group, changes };
                 self.snapshots.count_chunk(record.approximate_bytes());
                 effects.records.push(record);

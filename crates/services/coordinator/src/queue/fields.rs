@@ -25,6 +25,7 @@ use super::{
     codec::{Reader, Writer},
     locks::Counts,
     message_ids::MessageId,
+    moved::MoveId,
     order::{Attributes, KeyHash},
     range::OffsetRange,
 };
@@ -195,6 +196,26 @@ impl Field for Option<Bytes> {
         let is_present = reader.byte()? != 0;
         let bytes = is_present.then(|| reader.bytes()).transpose()?;
         Ok(bytes.map(Bytes::copy_from_slice))
+    }
+}
+
+impl Field for Vec<MoveId> {
+    fn write(&self, writer: &mut Writer) {
+        writer.number(self.len() as u64);
+        for id in self {
+            writer.number(id.source);
+            writer.number(id.message);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let ids = (0..reader.number()?).map(|_| {
+            Ok(MoveId {
+                source: reader.number()?,
+                message: reader.number()?,
+            })
+        });
+        ids.collect()
     }
 }
 

@@ -14,6 +14,7 @@ use super::{
     locks::{Counts, Locks, Tenths},
     memory::Account,
     message_ids::MessageIds,
+    moved::Moved,
     order::Order,
     parked::Parked,
     range::{OffsetRange, push_range},
@@ -84,6 +85,7 @@ pub(super) struct Group {
     pub(super) log_start: Offset,
     pub(super) order: Order,
     pub(super) ids: MessageIds,
+    pub(super) moved: Moved,
     pub(super) forwarding: Option<Forwarding>,
     pub(super) last_attempts: LastAttempts,
     /// Whether a member received fewer records than it could because of a limit on locks.
@@ -204,6 +206,7 @@ impl Group {
 
     fn update_account(&mut self) {
         let deliveries = Self::OVERHEAD_BYTES
+            + self.moved.memory_bytes()
             + self.locks.memory_bytes()
             + self.delays.memory_bytes()
             + self.order.other_bytes()
@@ -325,6 +328,7 @@ impl Group {
                     self.redriven.insert(record.clone());
                 }
             }
+            Change::Moved(ids) => ids.iter().for_each(|it| self.moved.add(*it)),
             Change::ForgetIds(end) => self.ids.remove(OffsetRange::new(Offset::ZERO, *end)),
             Change::Forward(forwarding) => self.forwarding = Some(forwarding.clone()),
             Change::Snapshot(chunk) => self.restore(chunk, now),

@@ -41,6 +41,7 @@ mod lock_starts;
 mod locks;
 mod memory;
 mod message_ids;
+mod moved;
 mod order;
 mod parked;
 mod range;
@@ -72,6 +73,7 @@ pub use self::{
     group::{DropReason, Outcomes},
     memory::{KeptState, QueueMemory},
     message_ids::MessageId,
+    moved::MoveId,
     order::{Attributes, KeyHash},
     range::{OffsetRange, push_range, sort_ranges},
     records::QueueRecord,

@@ -33,6 +33,7 @@
 //!                                                  It needs feature level 12, and can follow 8 or 12
 //! 16 redrive  count | record …                     the contents of redriven records. It needs
 //!                                                  feature level 13, and follows 8 or 12
+//! 17 moved    count | (source | message) …         the ids of moved messages. It needs level 13
 //!
 //! a member:   length | UTF-8 bytes
 //! ranges:     count | (distance from the end of the range before | length) …
@@ -70,6 +71,7 @@ impl Change {
     const FORWARD: u8 = 14;
     const PARK: u8 = 15;
     const REDRIVE: u8 = 16;
+    const MOVED: u8 = 17;
 
     /// Returns the approximate size of the encoded change.
     fn approximate_bytes(&self) -> usize {
@@ -83,6 +85,7 @@ impl Change {
                 details,
             } => 16 + 4 * (scanned.len() + waiting.len()) + details.approximate_bytes(),
             Self::Redrive(records) => records.iter().map(size_of_record).sum(),
+            Self::Moved(ids) => 8 + 20 * ids.len(),
             Self::Park(runs) => 8 + 4 * runs.len(),
             Self::Forward(batch) => 16 + 4 * batch.ranges.len(),
             Self::Lock { ranges, .. } => 40 + 4 * ranges.len(),
@@ -174,6 +177,10 @@ impl Change {
                 writer.byte(Self::REDRIVE);
                 records.write(writer);
             }
+            Self::Moved(ids) => {
+                writer.byte(Self::MOVED);
+                ids.write(writer);
+            }
             Self::Delete => writer.byte(Self::DELETE),
             Self::Snapshot(chunk) => {
                 writer.byte(Self::SNAPSHOT);
@@ -230,6 +237,7 @@ impl Change {
             Self::FORWARD => Self::Forward(Field::read(reader)?),
             Self::PARK => Self::Park(Field::read(reader)?),
             Self::REDRIVE => Self::Redrive(Field::read(reader)?),
+            Self::MOVED => Self::Moved(Field::read(reader)?),
             _ => return Err(DecodeError::UnknownFormat),
         })
     }

@@ -13,6 +13,7 @@ use super::{
     coordinator::{Effects, QueueCoordinator},
     error::QueueError,
     group::Group,
+    moved::MoveId,
     order::Attributes,
     range::{OffsetRange, push_range},
     redriven_records::size_of_record,
@@ -24,12 +25,13 @@ use crate::{Now, group::GroupId};
 pub struct Redrive {
     pub record: Record,
     pub attributes: Attributes,
+    pub moved: Option<MoveId>,
 }
 
 /// What a group has done with a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redriven {
-    /// It delivers the letter.
+    /// It delivers the letter, or has got it from an earlier attempt of a move.
     Stored,
     /// Nothing, because it has yet to finish the record that the log has at this offset.
     Unfinished,
@@ -58,6 +60,7 @@ impl Group {
             Redrive {
                 record: record.clone(),
                 attributes: described.map(|it| it.1).unwrap_or_default(),
+                moved: None,
             }
         });
         let mut changes = vec![Change::Start(start)];
@@ -113,6 +116,7 @@ impl QueueCoordinator {
             let offset = letter.record.offset;
             let earlier = added.get(&offset).map(|it| &it.record);
             results.push(match earlier.or(known.redriven.get(offset)) {
+                _ if letter.moved.is_some_and(|it| known.moved.contains(it)) => Redriven::Stored,
                 Some(earlier) if is_same_letter(earlier, &letter.record) => Redriven::Stored,
                 _ if known.is_forwarding(offset) => break,
                 Some(_) => Redriven::Occupied,
@@ -171,8 +175,14 @@ impl QueueCoordinator {
 /// Returns the changes that make letters wait. They must be in ascending order.
 fn changes_for(letters: impl Iterator<Item = Redrive>) -> Vec<Change> {
     let (mut waiting, mut details) = (Vec::new(), Box::<Details>::default());
-    let mut records = Vec::new();
-    for Redrive { record, attributes } in letters {
+    let (mut records, mut ids) = (Vec::new(), Vec::new());
+    for Redrive {
+        record,
+        attributes,
+        moved,
+    } in letters
+    {
+        ids.extend(moved);
         push_range(&mut waiting, record.offset.into());
         if attributes != Attributes::default() {
             details.attributes.push((record.offset, attributes));
@@ -184,7 +194,7 @@ fn changes_for(letters: impl Iterator<Item = Redrive>) -> Vec<Change> {
         waiting,
         details,
     };
-    vec![scan, Change::Redrive(records)]
+    vec![scan, Change::Redrive(records), Change::Moved(ids)]
 }
 
 fn is_same_letter(first: &Record, second: &Record) -> bool {

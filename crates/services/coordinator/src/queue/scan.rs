@@ -13,6 +13,7 @@ use super::{
     error::QueueError,
     group::Group,
     message_ids::MessageId,
+    moved::MoveId,
     order::Attributes,
     range::{OffsetRange, covers, push_range},
     window::{MAX_SCAN_RECORDS, Sorted, Window},
@@ -61,6 +62,7 @@ pub struct ScannedRecord {
     pub attributes: Attributes,
     pub deliver_at: Option<TimestampMs>,
     pub id: Option<MessageId>,
+    pub moved: Option<MoveId>,
 }
 
 impl QueueCoordinator {
@@ -308,11 +310,18 @@ fn classify(
     time: TimestampMs,
     records: &[ScannedRecord],
     dedup_window: Duration,
-) -> [Change; 2] {
+) -> [Change; 3] {
     let (group, mut intake) = (window.group, window.intake(&scanned));
     let (mut details, mut new_ids) = (Box::<Details>::default(), HashMap::new());
+    let mut moved = Vec::new();
     for record in records.iter().filter(|it| covers(&scanned, it.offset)) {
         let offset = record.offset;
+        if let Some(id) = record.moved.filter(|_| offset >= group.next) {
+            if group.moved.contains(id) || moved.contains(&id) {
+                continue;
+            }
+            moved.push(id);
+        }
         if let Some(id) = record.id
             && offset >= group.next
             && !dedup_window.is_zero()
@@ -347,5 +356,5 @@ fn classify(
         waiting,
         details,
     };
-    [scan, Change::Park(parked)]
+    [scan, Change::Park(parked), Change::Moved(moved)]
 }

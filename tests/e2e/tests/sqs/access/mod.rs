@@ -186,6 +186,41 @@ async fn move_task_belongs_to_its_user_and_fails_without_its_rights() {
 }
 
 #[tokio::test]
+async fn another_server_continues_a_move_task_with_the_key_of_its_user() {
+    with_node(Enforce, async |node| {
+        node.create_queue("from", 1).await;
+        node.create_queue("to", 0).await;
+        node.allow("ada", "from", MOVER).await;
+        node.allow("ada", "to", SENDER).await;
+        let params = slow_move("from");
+        node.call("ada", "StartMessageMoveTask", &params)
+            .await
+            .unwrap();
+        let ending = async {
+            loop {
+                let listed = node.call("ada", "ListMessageMoveTasks", &params).await;
+                match listed.unwrap()["Results"][0].take() {
+                    task if task["Status"] != "RUNNING" => break task,
+                    _ => sleep(Duration::from_millis(50)).await,
+                }
+            }
+        };
+        // A second server looks like the node after a restart, and takes the task at once.
+        let port = quipu_broker::api::Port::bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let task = tokio::select! {
+            () = quipu_sqs::serve(port, node.api.clone(), Default::default()) => unreachable!(),
+            task = timeout(TIMEOUT, ending) => task.unwrap(),
+        };
+        assert_eq!(task["Status"], "COMPLETED", "{task}");
+        let count = "ApproximateNumberOfMessages";
+        let request = json!({"QueueUrl": "to", "AttributeNames": [count]});
+        let counted = node.call("admin", "GetQueueAttributes", &request).await;
+        assert_eq!(counted.unwrap()["Attributes"][count], "10");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn new_queue_ignores_the_default_number_of_partitions() {
     with_node(Enforce, async |node| {
         let set = [("num.partitions".to_owned(), "6".to_owned())].into();

@@ -12,7 +12,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use quipu_auth::{CertifiedClient, ExposeSecret, Origin, authority::CertificateAuthority};
 use quipu_broker::{
     Enforcement, SecurityConfig, TlsConfig, TlsMode,
-    api::{Session, UserChange},
+    api::{BrokerApi, Session, UserChange},
 };
 use quipu_model::{
     TimestampMs,
@@ -31,6 +31,7 @@ const SECRET: &str = "a secret access key";
 pub(super) struct Node {
     pub(super) endpoint: Endpoint,
     pub(super) admin: Session,
+    pub(super) api: BrokerApi,
 }
 
 fn certificates(directory: &Path) -> TlsConfig {
@@ -63,7 +64,7 @@ pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(N
     };
     let starting = TestNode::start(|config| config.security = Some(security));
     let mut broker = starting.await.unwrap();
-    let mut admin = None;
+    let (mut admin, mut handle) = (None, None);
     broker.attach(|api| {
         let certificate = Some(CertifiedClient {
             principal: Principal::admin(),
@@ -74,11 +75,13 @@ pub(super) async fn with_node(enforcement: Enforcement, test: impl AsyncFnOnce(N
             ..Origin::plaintext(anywhere.ip())
         };
         admin = Some(api.session(api.authenticator(origin).without_credentials().unwrap(), ""));
+        handle = Some(api.clone());
         quipu_sqs::serve(listener, api, SqsConfig::default())
     });
     let node = Node {
         endpoint,
         admin: admin.unwrap(),
+        api: handle.unwrap(),
     };
     for user in ["admin", "ada", "bob"] {
         node.set_key(user, SECRET).await;

@@ -10,6 +10,7 @@ mod limits;
 mod lock_starts;
 mod locks;
 mod model;
+mod moves;
 mod offsets;
 mod receipts;
 mod records;

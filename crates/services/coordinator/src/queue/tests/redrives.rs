@@ -33,6 +33,7 @@ fn redrive(harness: &mut Harness, records: impl IntoIterator<Item = Record>) -> 
     let letters = records.into_iter().map(|record| Redrive {
         record,
         attributes: Attributes::default(),
+        moved: None,
     });
     let letters = letters.collect();
     let results = harness.event(|it, now, fx| it.redrive(now, &group(), letters, END, fx));

@@ -1,0 +1,39 @@
+//! The copies that an interrupted move task repeats.
+
+use std::time::Duration;
+
+use super::{
+    harness::{Harness, group},
+    scanning::{Queue, settings},
+};
+use crate::queue::{MoveId, QueueNotification};
+
+/// Appends the copies of one step. Returns how many of them the group takes.
+fn copy(queue: &mut Queue, source: u64, step: u64) -> u64 {
+    let (before, count) = (queue.harness.view().waiting, MoveId::MAX_UNSETTLED as u64);
+    for message in step * count..(step + 1) * count {
+        queue.append(0, 0).moved = Some(MoveId { source, message });
+    }
+    queue.scan(32);
+    queue.harness.view().waiting - before
+}
+
+#[test]
+fn the_last_step_of_a_move_is_skipped_after_snapshots_other_moves_and_a_long_outage() {
+    let mut queue = Queue {
+        harness: Harness::adjusted(settings(), |it| it.snapshots.min_changed_bytes = 100),
+        log: Vec::new(),
+    };
+    queue.harness.create(&group(), 0);
+    for (source, steps) in [(1, 5), (2, 50)] {
+        for step in 0..steps {
+            assert_eq!(copy(&mut queue, source, step), 100);
+        }
+    }
+    let is_snapshot = |it: &QueueNotification| matches!(it, QueueNotification::Superseded(_));
+    assert!(queue.harness.notifications.iter().any(is_snapshot));
+    queue.harness.advance(Duration::from_secs(30 * 86_400));
+    queue.harness.restart();
+    assert_eq!(copy(&mut queue, 1, 4), 0);
+    assert_eq!(copy(&mut queue, 1, 5), 100);
+}
