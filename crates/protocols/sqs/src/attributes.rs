@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::{
     error::{Code, Result, invalid, missing},
     params::Params,
+    policies,
     queue::{Caller, ORDER, Queue, label},
     rights::Rights,
     wire::decode_json,
@@ -131,6 +132,7 @@ pub(crate) struct Changes {
 impl Changes {
     pub(crate) fn parse(
         caller: &Caller,
+        queue: &str,
         is_fifo: bool,
         given: &BTreeMap<&str, &str>,
     ) -> Result<Self> {
@@ -156,7 +158,14 @@ impl Changes {
                     .error(format!("the attribute {name} must be {expected}"))
             })?;
             match name {
-                "RedrivePolicy" => value = changes.set_redrive_policy(caller, is_fifo, &value)?,
+                "Policy" if !value.is_empty() => policies::check_access_policy(&value)?,
+                "RedriveAllowPolicy" if !value.is_empty() => _ = policies::allowed_sources(&value)?,
+                _ => {}
+            }
+            match name {
+                "RedrivePolicy" => {
+                    value = changes.set_redrive_policy(caller, queue, is_fifo, &value)?;
+                }
                 _ => changes.set_attribute(name, &value),
             }
             changes.attributes.insert(name, value);
@@ -167,6 +176,7 @@ impl Changes {
     /// Returns all settings of a new queue.
     pub(crate) fn for_new_queue(
         caller: &Caller,
+        queue: &str,
         is_fifo: bool,
         mut given: BTreeMap<&str, &str>,
     ) -> Result<Self> {
@@ -178,7 +188,7 @@ impl Changes {
                 given.entry(name).or_insert(default);
             }
         }
-        let mut changes = Self::parse(caller, is_fifo, &given)?;
+        let mut changes = Self::parse(caller, queue, is_fifo, &given)?;
         changes.set(
             &label("CreatedTimestamp"),
             caller.session.now().get() / 1000,
@@ -220,7 +230,13 @@ impl Changes {
     }
 
     /// Returns the canonical text of the policy.
-    fn set_redrive_policy(&mut self, caller: &Caller, is_fifo: bool, text: &str) -> Result<String> {
+    fn set_redrive_policy(
+        &mut self,
+        caller: &Caller,
+        queue: &str,
+        is_fifo: bool,
+        text: &str,
+    ) -> Result<String> {
         if text.is_empty() {
             self.set(MAX_FAILURES, -1);
             self.set(DEAD_LETTER_TOPIC, "");
@@ -243,6 +259,7 @@ impl Changes {
                 "a queue and its dead-letter queue must both be FIFO or standard",
             ));
         }
+        policies::check_source(&target, queue)?;
         self.set(MAX_FAILURES, count);
         self.set(DEAD_LETTER_TOPIC, target.name());
         Ok(redrive_policy(caller, target.name(), count))

@@ -18,6 +18,7 @@ mod message;
 mod message_attributes;
 mod move_task;
 mod params;
+mod policies;
 mod queue;
 mod receipt;
 mod rights;

@@ -57,6 +57,7 @@ pub(crate) fn to_record(
     all.push(headers::new(headers::SQS_ID, id.clone()));
     all.extend(delay_header(queue, params, now)?);
     check_delay(queue, &all, now)?;
+    check_expiry_and_priority(&all)?;
     all.extend(deduplication_header(queue, params, body)?);
     for (name, attribute) in &system {
         if *name != "AWSTraceHeader" {
@@ -97,6 +98,20 @@ fn check_delay(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<
         }
         _ => Ok(()),
     }
+}
+
+/// Rejects the attributes that a queue would ignore.
+fn check_expiry_and_priority(all: &[RecordHeader]) -> Result<()> {
+    let is_set = |name| headers::value(all, name).is_some();
+    if is_set(headers::EXPIRES_AT) && headers::time(all, headers::EXPIRES_AT).is_none() {
+        return Err(invalid(
+            "quipu-expires-at-ms is invalid: use milliseconds since the Unix epoch",
+        ));
+    }
+    if is_set(headers::PRIORITY) && headers::parse::<u64>(all, headers::PRIORITY).is_none() {
+        return Err(invalid("quipu-priority is invalid: use 0 to 9"));
+    }
+    Ok(())
 }
 
 pub(crate) fn token<'a>(params: Params<'a>, name: &str) -> Result<Option<&'a str>> {
@@ -148,6 +163,11 @@ fn deduplication_header(
             // Neither part can contain a space.
             *id = format!("{group} {id}");
         }
+    } else if id.is_some() && queue.config.queue.dedup_window.is_zero() {
+        return Err(invalid(format!(
+            "queue {} does not deduplicate: omit MessageDeduplicationId, or use a FIFO queue",
+            queue.name()
+        )));
     }
     Ok(id.map(|id| headers::new(headers::MESSAGE_ID, id)))
 }

@@ -3,6 +3,7 @@
 mod access;
 mod fifo;
 mod moves;
+mod options;
 mod retention;
 mod running;
 

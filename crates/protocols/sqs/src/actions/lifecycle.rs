@@ -25,9 +25,12 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
         Err(error) if error.code == Code::QueueDoesNotExist => None,
         found => Some(found?),
     };
-    let requested = Changes::parse(caller, is_fifo, &given)?;
+    let requested = Changes::parse(caller, name, is_fifo, &given)?;
     match found {
-        Some(queue) => check_same(caller, &queue, is_fifo, &requested)?,
+        Some(queue) => {
+            check_same(caller, &queue, is_fifo, &requested)?;
+            tags::add_missing(caller, &queue, params).await?;
+        }
         None => {
             let topics = caller.session.topics();
             if let Ok((topic, _)) = topics.describe_topic(name)
@@ -35,7 +38,7 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
             {
                 requested.check_foreign_topic(&topic)?;
             }
-            let mut changes = Changes::for_new_queue(caller, is_fifo, given)?;
+            let mut changes = Changes::for_new_queue(caller, name, is_fifo, given)?;
             changes.group.extend(tags::parse(params)?);
             create_new(caller, name, changes).await?;
         }

@@ -1,4 +1,5 @@
-//! `AddPermission` and `RemovePermission`. They edit the attribute `Policy`, which has no effect.
+//! `AddPermission` and `RemovePermission`. They edit the attribute `Policy`, which grants
+//! nothing.
 
 use serde_json::{Value, json};
 

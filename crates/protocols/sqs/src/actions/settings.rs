@@ -56,7 +56,7 @@ pub(super) async fn change(
     queue: &Queue,
     given: BTreeMap<&str, &str>,
 ) -> Result<Value> {
-    let changes = Changes::parse(caller, queue.is_fifo(), &given)?;
+    let changes = Changes::parse(caller, queue.name(), queue.is_fifo(), &given)?;
     if !queue.owns_topic {
         changes.check_foreign_topic(&queue.topic)?;
     } else if !changes.topic.is_empty() {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::{
     error::{Result, invalid, missing},
     params::Params,
-    queue::{Caller, label},
+    queue::{Caller, Queue, label},
     rights::Rights,
     wire::unless_empty,
 };
@@ -51,13 +51,28 @@ pub(super) async fn add(caller: &Caller, params: Params<'_>) -> Result<Value> {
     if tags.is_empty() {
         return Err(missing("Tags"));
     }
+    store(caller, &queue, tags).await?;
+    Ok(Value::Null)
+}
+
+/// Gives an existing queue the tags of `CreateQueue`. That needs no right if it has them already.
+pub(super) async fn add_missing(caller: &Caller, queue: &Queue, params: Params<'_>) -> Result<()> {
+    let mut tags = parse(params)?;
+    tags.retain(|name, value| queue.settings.get(name) != Some(value));
+    if tags.is_empty() {
+        return Ok(());
+    }
+    Rights::CONFIGURE.check(&caller.session, &queue.id)?;
+    store(caller, queue, tags).await
+}
+
+async fn store(caller: &Caller, queue: &Queue, tags: HashMap<String, String>) -> Result<()> {
     let added = tags
         .keys()
         .filter(|it| !queue.settings.contains_key(*it))
         .count();
     check_count(queue.labels(PREFIX).len() + added)?;
-    caller.alter(&queue, tags, Vec::new()).await?;
-    Ok(Value::Null)
+    caller.alter(queue, tags, Vec::new()).await
 }
 
 pub(super) async fn remove(caller: &Caller, params: Params<'_>) -> Result<Value> {
