@@ -567,7 +567,7 @@ def test_transaction_trims_no_entry_that_another_consumer_gets_after_it_has_used
 
 
 @pytest.mark.parametrize("way", ["XREAD", "new", "history", "XAUTOCLAIM", "XCLAIM"])
-def test_transaction_keeps_the_entries_that_do_not_fit_into_its_reply(connect, key, way):
+def test_transaction_removes_only_the_entries_of_its_reply(connect, key, way):
     wire, group = connect(1), ("XREADGROUP", "GROUP", "g", "c", "COUNT", 3, "STREAMS", key)
     ids = wire.pipeline([("XADD", key, "*", "job", "." * 900_000)] * 3)
     assert wire.call("XGROUP", "CREATE", key, "g", 0) == "+OK"
@@ -580,7 +580,9 @@ def test_transaction_keeps_the_entries_that_do_not_fit_into_its_reply(connect, k
         "XAUTOCLAIM": ("XAUTOCLAIM", key, "g", "d", 0, 0, "COUNT", 3),
         "XCLAIM": ("XCLAIM", key, "g", "d", 0, *ids),
     }[way]
-    for removal, returned, kept in (("XTRIM", key, "MAXLEN", 0), ids[:2], ids[2:]), (("DEL", key), ids[2:], []):
+    # The cursor of XAUTOCLAIM tells of further entries. The other replies are whole.
+    count = 2 if way == "XAUTOCLAIM" else 3
+    for removal, returned, kept in (("XTRIM", key, "MAXLEN", 0), ids[:count], ids[count:]), (("DEL", key), ids[count:], []):
         reply = repr(wire.pipeline([("MULTI",), read, removal, ("EXEC",)])[-1][0])
         assert [it for it in ids if f"{it!r}, [b'job'" in reply] == returned
         assert [it[0] for it in wire.call("XRANGE", key, "-", "+")] == kept
@@ -594,8 +596,8 @@ def test_transaction_does_not_settle_what_its_claim_has_left_out(connect, key):
     ids = wire.pipeline([("XADD", key, "*", "job", "." * 900_000)] * 3)
     wire.pipeline([("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "dead", "STREAMS", key, ">")])
     settlements = [("XACK", key, "g", *ids), ("XDEL", key, *ids), ("XGROUP", "DELCONSUMER", key, "g", "dead")]
-    claimed, *replies = wire.pipeline([("MULTI",), ("XCLAIM", key, "g", "c", 0, *ids), *settlements, ("EXEC",)])[-1]
-    assert len(claimed) == 2 and all(isinstance(it, Error) for it in replies)
+    claimed, *replies = wire.pipeline([("MULTI",), ("XAUTOCLAIM", key, "g", "c", 0, 0, "COUNT", 3), *settlements, ("EXEC",)])[-1]
+    assert len(claimed[1]) == 2 and all(isinstance(it, Error) for it in replies)
     assert (wire.call("XPENDING", key, "g")[0], wire.call("XLEN", key)) == (3, 3)
 
 

@@ -276,7 +276,7 @@ def test_transaction_does_not_acknowledge_after_a_refused_entry(wire, key):
 
 def test_read_of_many_streams_has_one_limit(wire, key):
     wire.call("XADD", key, "*", "a", b"x" * 1_000_000)
-    assert 1 <= len(wire.call("XREAD", "STREAMS", *[key] * 1000, *[0] * 1000)) <= 16
+    assert "too large for one reply" in refusal(wire.call("XREAD", "STREAMS", *[key] * 1000, *[0] * 1000))
 
 
 def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):

@@ -12,6 +12,7 @@ pub(crate) mod read;
 pub(crate) mod report;
 pub(crate) mod server;
 mod trim;
+mod whole;
 
 use futures::future::BoxFuture;
 

@@ -6,14 +6,14 @@ use quipu_tests::{Broker, Launch, free_address, scratch};
 
 use super::Wire;
 
-fn start(directory: &Path, prelude: &str) -> (Broker, SocketAddr) {
+pub(super) fn start(directory: &Path, prelude: &str) -> (Broker, SocketAddr) {
     let address = free_address().unwrap();
     let launch = Launch::dev(&directory.join("data")).prelude(prelude);
     let launch = launch.argument(&format!("--redis-listen={address}"));
     (launch.start().unwrap(), address)
 }
 
-fn run(broker: &Broker, line: &str) -> anyhow::Result<String> {
+pub(super) fn run(broker: &Broker, line: &str) -> anyhow::Result<String> {
     broker.client_ok(&Vec::from_iter(line.split(' ')), b"")
 }
 

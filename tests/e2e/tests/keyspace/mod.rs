@@ -2,6 +2,7 @@
 
 mod failover;
 mod front;
+mod replies;
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

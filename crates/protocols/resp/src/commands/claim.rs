@@ -7,7 +7,10 @@ use quipu_broker::api::redis::{
     page_bytes,
 };
 
-use super::group::{in_group, missing_key_or_group, reader_of};
+use super::{
+    group::{in_group, missing_key_or_group, reader_of},
+    whole::{ReplyMemory, size_of_entries, too_large},
+};
 use crate::{
     arguments::{Arguments, parse_first, parse_id},
     client::Context,
@@ -33,10 +36,11 @@ fn claimed(entries: Vec<StreamEntry>, terms: ClaimTerms) -> Value {
 /// Returns whether a claim has ended at the size of its page. A removed entry takes room too.
 fn fills(page: PageSize, entries: &[StreamEntry], removed: usize) -> bool {
     let removed = removed as u64 * page_bytes(&StreamEntry::default());
-    removed + entries.iter().map(page_bytes).sum::<u64>() >= page.bytes
+    removed + size_of_entries(entries) >= page.bytes
 }
 
-pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
+/// Parses `XCLAIM`. The claim has each id once, and no page yet.
+fn parse_named(request: &Request) -> Result<ClaimEntries, Error> {
     let (mut arguments, mut claim) = (Arguments::from(request, 4), ClaimEntries::default());
     let min_idle_ms = arguments.integer_or("Invalid min-idle-time argument for XCLAIM")?;
     claim.ids = request
@@ -44,10 +48,10 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
         .map_while(|it| parse_id(it, 0).ok())
         .collect();
     arguments.position += claim.ids.len();
-    let (page, _permit) = context.page(claim.ids.len() as u64);
+    let mut distinct = BTreeSet::new();
+    claim.ids.retain(|id| distinct.insert(*id));
     let mut terms = ClaimTerms {
         min_idle_ms,
-        page: Some(page),
         ..ClaimTerms::default()
     };
     while let Some((keyword, left)) = arguments.option() {
@@ -67,6 +71,11 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
         }
     }
     claim.terms = Some(terms);
+    Ok(claim)
+}
+
+pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
+    let claim = parse_named(request)?;
     let (seen, key) = (&context.client.seen, request.word(1));
     let reader = reader_of(request, (1, Some(3)));
     match claim.last_id {
@@ -76,19 +85,38 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
                 .await?
         }
     }
-    let mut missing = BTreeSet::from_iter(claim.ids.iter().copied());
-    let reply = in_group(context, request, (1, Some(3)), claim).await;
-    let entries = reply.or_missing(|| missing_key_or_group(request))?;
-    seen.note_delivered(key, &reader, &entries);
-    for id in entries.iter().filter_map(|it| it.id) {
-        missing.remove(&id);
+    let (mut rest, mut all, memory) = (&claim.ids[..], Vec::new(), ReplyMemory::default());
+    let mut terms = claim.terms.unwrap_or_default();
+    loop {
+        let (page, _permit) = context.page(rest.len() as u64);
+        // Removed entries alone must not fill the page, because the reply does not name them.
+        let max_ids = page.bytes / (2 * page_bytes(&StreamEntry::default()));
+        let ids = &rest[..rest.len().min(max_ids as usize)];
+        terms.page = Some(page);
+        let part = ClaimEntries {
+            terms: Some(terms),
+            ids: ids.to_vec(),
+            ..claim
+        };
+        let reply = in_group(context, request, (1, Some(3)), part).await;
+        let entries = reply.or_missing(|| missing_key_or_group(request))?;
+        seen.note_delivered(key, &reader, &entries);
+        let is_full = fills(page, &entries, ids.len() - entries.len())
+            || !terms.is_ids_only && entries.iter().any(|it| it.fields.is_empty());
+        let last = entries.last().and_then(|it| it.id).filter(|_| is_full);
+        let last = ids.iter().position(|id| Some(*id) == last);
+        rest = &rest[last.map_or(ids.len(), |at| at + 1)..];
+        let bytes = size_of_entries(&entries) as usize;
+        all.extend(entries);
+        if rest.is_empty() {
+            return Ok(claimed(all, terms));
+        }
+        if !memory.keep(context, bytes) {
+            return Err(too_large(
+                "the first ones are claimed, so read them with XREADGROUP and COUNT",
+            ));
+        }
     }
-    if let Some(id) = missing.first()
-        && fills(page, &entries, missing.len())
-    {
-        seen.keep_after(key, id.predecessor());
-    }
-    Ok(claimed(entries, terms))
 }
 
 pub(super) async fn idle(context: Context<'_>, request: &Request) -> Reply {

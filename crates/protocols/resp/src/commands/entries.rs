@@ -1,16 +1,13 @@
 //! `XLEN`, `XRANGE`, `XREVRANGE` and `XDEL`.
 
 use bytes::BytesMut;
-use quipu_broker::api::{
-    MemoryPermit,
-    redis::{DeleteEntries, IdExt, Length, Page, ReadRange},
-};
+use quipu_broker::api::redis::{DeleteEntries, IdExt, Length, Page, ReadRange};
 
+use super::whole::ReplyMemory;
 use crate::{
     arguments::{Arguments, parse_first, parse_last},
     client::Context,
     error::{Error, OrMissing, Reply},
-    socket::MAX_OUTPUT_BYTES,
     table::Command,
     wire::{Request, Value},
 };
@@ -68,7 +65,7 @@ pub(super) async fn read_range(
     mut range: ReadRange,
     count: u64,
 ) -> Reply {
-    let (mut encoded, mut length, mut memory) = (BytesMut::new(), 0, MemoryPermit::default());
+    let (mut encoded, mut length, memory) = (BytesMut::new(), 0, ReplyMemory::default());
     loop {
         let (page, permit) = context.page(count - length);
         let operation = ReadRange {
@@ -91,12 +88,10 @@ pub(super) async fn read_range(
             Some(last) => range.first = last.successor(),
             None => return Ok(Value::Encoded(length as usize, encoded)),
         }
-        let permit = context
-            .user
-            .reserve(encoded.len() - before)
-            .filter(|_| encoded.len() < MAX_OUTPUT_BYTES);
-        memory.merge(permit.ok_or_else(|| {
-            Error(format!("OOM the range has more than {length} entries, which is too large for one reply: read it in parts with COUNT"))
-        })?);
+        if !memory.keep(context, encoded.len() - before) {
+            return Err(Error(format!(
+                "OOM the range has more than {length} entries, which is too large for one reply: read it in parts with COUNT"
+            )));
+        }
     }
 }

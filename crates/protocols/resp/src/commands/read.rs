@@ -5,6 +5,7 @@
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
+    mem::take,
     sync::Arc,
     time::Duration,
 };
@@ -12,11 +13,12 @@ use std::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, select_all};
 use quipu_broker::api::redis::{
-    DescribeStream, EntryId, FindGroup, IdExt, ListPending, MAX_ID, Page, PageSize, ReadNew,
-    ReadPending, ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew, page_bytes,
+    DescribeStream, EntryId, FindGroup, IdExt, MAX_ID, Page, PageSize, ReadNew, ReadPending,
+    ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew,
 };
 use tokio::time::{Instant, timeout_at};
 
+use super::whole::{ReplyMemory, size_of_entries, too_large};
 use crate::{
     arguments::{Arguments, parse_id},
     client::{Context, PAGE_BYTES},
@@ -27,6 +29,7 @@ use crate::{
 
 const MAX_STREAMS: usize = 1000;
 const CONCURRENT_STREAMS: usize = 16;
+const IN_PARTS: &str = "read them in parts with COUNT";
 /// Longer waits would overflow the clock.
 const FOREVER: Duration = Duration::from_secs(20 * 365 * 86_400);
 
@@ -218,9 +221,10 @@ impl Read {
             self.count
         };
         page.bytes = page.bytes.div_ceil(streams);
+        let memory = ReplyMemory::default();
         let replies = match &self.sources[..] {
-            [only] => vec![self.read_stream(context, only, page).await],
-            _ => Box::pin(self.read_streams(context, page)).await,
+            [only] => vec![self.read_stream(context, only, page, &memory).await],
+            _ => Box::pin(self.read_streams(context, page, &memory)).await,
         };
         let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
         for ((key, start), reply) in self.sources.iter().zip(replies) {
@@ -231,10 +235,10 @@ impl Read {
                         seen.note_delivered(key, reader, &page.entries);
                         let (calls, entries) = (context.calls(), &page.entries);
                         Box::pin(seen.after_new_entries(calls, key, &reader.0, entries)).await;
-                    }
-                    let checking = Box::pin(self.is_shortened(context, (key, *start), page));
-                    if checking.await.unwrap_or(true) {
-                        seen.keep_after(key, page.entries.last().and_then(|it| it.id));
+                        let checking = Box::pin(self.is_shortened(context, key, page));
+                        if checking.await.unwrap_or(true) {
+                            seen.keep_after(key, page.entries.last().and_then(|it| it.id));
+                        }
                     }
                 }
                 Ok(_) => {}
@@ -242,7 +246,7 @@ impl Read {
             }
             let is_history = self.reader.is_some() && *start != Start::New;
             match reply {
-                Ok(Some(reply)) if is_history && !reply.is_full || !reply.entries.is_empty() => {
+                Ok(Some(reply)) if is_history || !reply.entries.is_empty() => {
                     found.push((key.clone(), Value::array(reply.entries, Value::Entry)));
                 }
                 Ok(reply) => ends.push(reply.map(|it| it.end)),
@@ -254,7 +258,7 @@ impl Read {
         match failure {
             Some(error)
                 if found.is_empty()
-                    || self.reader.is_none()
+                    || self.sources.iter().all(|it| it.1 != Start::New)
                     || error.is_indefinite() && !self.is_finished =>
             {
                 Err(error)
@@ -267,11 +271,11 @@ impl Read {
         }
     }
 
-    /// Returns whether a page lacks entries that Redis would have returned.
+    /// Returns whether a delivery lacks new entries that Redis would have returned.
     async fn is_shortened(
         &self,
         context: Context<'_>,
-        (key, start): (&[u8], Start),
+        key: &[u8],
         page: &Page,
     ) -> Result<bool, StreamError> {
         let Some(read) = page.entries.last().and_then(|it| it.id) else {
@@ -280,16 +284,6 @@ impl Read {
         let (first, last) = (read.successor(), context.client.seen.last(key));
         if page.entries.len() as u64 == self.count || first > last {
             return Ok(false);
-        }
-        if self.reader.is_some() && start != Start::New {
-            let list = ListPending {
-                first,
-                last,
-                count: 1,
-                is_of_consumer: true,
-                min_idle_ms: 0,
-            };
-            return Ok(!self.in_group(context, key, list).await?.0.is_empty());
         }
         let range = ReadRange {
             first,
@@ -300,18 +294,22 @@ impl Read {
         Ok(!context.calls().call(key, range).await?.entries.is_empty())
     }
 
-    /// Each stream returns at least one entry, so large entries can fill the reply. The streams
-    /// that are then left out have a full reply without entries. They differ from call to call.
+    /// If the reply gets too large, the other streams fail. For new entries, they have a full page
+    /// without entries instead, and differ from call to call.
     async fn read_streams(
         &self,
         context: Context<'_>,
         page: PageSize,
+        memory: &ReplyMemory,
     ) -> Vec<Result<Option<Page>, Error>> {
-        let left_out = Page {
-            is_full: true,
-            ..Page::default()
-        };
-        let (mut replies, mut bytes) = (vec![Ok(Some(left_out)); self.sources.len()], 0);
+        let left_out = self.sources.iter().map(|(_, start)| match start {
+            Start::New => Ok(Some(Page {
+                is_full: true,
+                ..Page::default()
+            })),
+            _ => Err(too_large(IN_PARTS)),
+        });
+        let (mut replies, mut bytes) = (Vec::from_iter(left_out), 0);
         let mut parts = Vec::from_iter(
             self.sources
                 .chunks(CONCURRENT_STREAMS)
@@ -320,24 +318,66 @@ impl Read {
         let first = context.client.shared.api.now().get().unsigned_abs() as usize % parts.len();
         parts.rotate_left(first);
         for (sources, places) in parts {
-            let read = join_all(sources.iter().map(|it| self.read_stream(context, it, page))).await;
-            let entries = read.iter().flatten().flatten().flat_map(|it| &it.entries);
-            bytes += entries.map(page_bytes).sum::<u64>();
+            if bytes > PAGE_BYTES && !memory.keep(context, take(&mut bytes) as usize) {
+                break;
+            }
+            let reading = sources
+                .iter()
+                .map(|it| self.read_stream(context, it, page, memory));
+            let read = join_all(reading).await;
+            let pages = read.iter().flatten().flatten();
+            bytes += pages.map(|it| size_of_entries(&it.entries)).sum::<u64>();
             places
                 .iter_mut()
                 .zip(read)
                 .for_each(|(place, reply)| *place = reply);
-            if bytes > PAGE_BYTES {
-                break;
-            }
         }
         replies
     }
 
+    /// Returns all requested entries, or an error. Only new entries of a group can be fewer,
+    /// because an error would hide those that are already delivered.
     async fn read_stream(
         &self,
         context: Context<'_>,
         (key, start): &(Bytes, Start),
+        mut page: PageSize,
+        memory: &ReplyMemory,
+    ) -> Result<Option<Page>, Error> {
+        let Some(mut whole) = self.read_page(context, key, start, page).await? else {
+            return Ok(None);
+        };
+        let (count, is_new, mut page_start) = (page.count, *start == Start::New, 0);
+        while let [.., last] = &whole.entries[page_start..] {
+            let entries = &whole.entries[page_start..];
+            let (bytes, left) = (size_of_entries(entries), count - whole.entries.len() as u64);
+            // A removed entry counts in its page with the size that it had.
+            let is_full = bytes >= page.bytes || entries.iter().any(|it| it.fields.is_empty());
+            if left == 0 || !is_full {
+                break;
+            }
+            let next = match memory.keep(context, bytes as usize) {
+                true if is_new => Start::New,
+                true => Start::After(last.id.unwrap_or_default()),
+                false if is_new => break,
+                false => return Err(too_large(IN_PARTS)),
+            };
+            let (size, _permit) = context.page(left);
+            (page, page_start) = (size, whole.entries.len());
+            match Box::pin(self.read_page(context, key, &next, page)).await {
+                Ok(more) => whole.entries.extend(more.unwrap_or_default().entries),
+                Err(error) if is_new && (self.is_finished || !error.is_indefinite()) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Some(whole))
+    }
+
+    async fn read_page(
+        &self,
+        context: Context<'_>,
+        key: &Bytes,
+        start: &Start,
         page: PageSize,
     ) -> Result<Option<Page>, Error> {
         let (page, first) = (
