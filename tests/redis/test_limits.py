@@ -131,6 +131,14 @@ def test_consumer_that_never_acknowledges_gets_an_error(wire, key):
     assert wire.call(*read)[0][1][0][0] == last
 
 
+def test_trimmed_entries_do_not_stop_a_consumer_that_never_acknowledges(wire, key):
+    wire.call("XGROUP", "CREATE", key, "g", 0, "MKSTREAM")
+    for _ in range(11):
+        wire.pipeline([("XADD", key, "*", "a", "")] * 10_000)
+        assert len(wire.call("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">")[0][1]) == 10_000
+        wire.call("XTRIM", key, "MAXLEN", 10)
+
+
 def test_full_keyspace_refuses_values_and_evicts_none(node, connect):
     wire, value = connect(node.port), b"x" * 10**6
     replies = [wire.call("SETEX", number, 600, value) for number in range(35)]

@@ -325,8 +325,13 @@ impl Led {
                 Some(plan) => plan,
                 None => {
                     let planner = reader.clone();
-                    self.peek(move |it| it.plan(&planner, is_finished))
-                        .await??
+                    let planning = self.call_unstored(move |it, effects| {
+                        if !is_finished {
+                            it.make_room(&planner.group, effects);
+                        }
+                        it.plan(&planner, is_finished)
+                    });
+                    planning.await??
                 }
             };
 

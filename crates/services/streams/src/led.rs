@@ -134,6 +134,14 @@ impl Led {
         &self,
         read: impl FnOnce(&mut Ledger) -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
+        self.call_unstored(|ledger, _| read(ledger)).await
+    }
+
+    /// Like [`Led::peek`], for an event whose records no client needs.
+    pub(crate) async fn call_unstored<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut Ledger, &mut Effects) -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
         let (start, recovered, gaps) = (self.log.start(), self.recovered, self.log.gaps.clone());
         let reading = self
             .state
@@ -141,7 +149,7 @@ impl Led {
             .handle
             .call_unstored(move |ledger, _, effects| {
                 ledger.follow_log(start, recovered, gaps, effects);
-                read(ledger)
+                event(ledger, effects)
             });
         reading.await
     }

@@ -131,6 +131,9 @@ impl Ledger {
         now_ms: i64,
         effects: &mut Effects,
     ) -> Result<Claimed, BrokerError> {
+        if !claim.forced.is_empty() {
+            self.make_room(&reader.group, effects);
+        }
         let (group, mut claiming) = (
             self.group(&reader.group)?,
             Claiming::new(reader, terms, now_ms),

@@ -84,6 +84,24 @@ impl Ledger {
         }
     }
 
+    /// Finishes the pending entries that the stream has lost, if the group can take no further one.
+    /// No command could deliver them again.
+    pub(crate) fn make_room(&mut self, name: &Bytes, effects: &mut Effects) {
+        let (Ok(group), Err(_)) = (self.group(name), self.pending_room(name)) else {
+            return;
+        };
+        let ids = group.pending.keys().copied();
+        let finished = Vec::from_iter(ids.filter(|id| !self.extent.contains(id.offset())));
+        if !finished.is_empty() {
+            self.tally(name).outcomes.lost += finished.len() as u64;
+            let change = StreamGroupChange {
+                finished,
+                ..change_of(name)
+            };
+            self.write(Change::Group(change), effects);
+        }
+    }
+
     pub(crate) fn plan(&self, reader: &Reader, is_finished: bool) -> Result<Plan, BrokerError> {
         let group = self.group(&reader.group)?;
         let last = group.consumers.get(&reader.consumer).map(|it| &it.stored);
@@ -117,6 +135,9 @@ impl Ledger {
         now_ms: i64,
         effects: &mut Effects,
     ) -> Result<bool, BrokerError> {
+        if delivery.is_assumed && !delivery.is_finished {
+            self.make_room(&reader.group, effects);
+        }
         if self.group(&reader.group)?.position != delivery.from
             || delivery.is_assumed && !delivery.fits(&self.plan(reader, delivery.is_finished)?)
         {

@@ -322,3 +322,19 @@ fn offsets_that_a_recovery_has_lost_are_delivered_again() {
     }
     assert_eq!(ledger.group(&[0]).unwrap().pending.len(), 6);
 }
+
+#[test]
+fn trimmed_entries_do_not_stop_a_full_group() {
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
+    let name = reader(0, 0, 0).group;
+    let pending = |it: &Ledger| it.group(&name).unwrap().pending.len();
+    read(&mut ledger, &reader(0, 0, 1), 99_999, &mut effects).unwrap();
+    ledger.trim_extent(99_000);
+    ledger.make_room(&name, &mut effects);
+    assert_eq!(pending(&ledger), 99_999);
+
+    read(&mut ledger, &reader(0, 0, 2), 1, &mut effects).unwrap();
+    ledger.make_room(&name, &mut effects);
+    assert_eq!(pending(&replayed(&effects.records)), 1000);
+    read(&mut ledger, &reader(0, 0, 3), 1, &mut effects).unwrap();
+}
