@@ -1,11 +1,11 @@
 //! Serves the keyspace while the replica of this node leads.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_coordinator::Now;
 use quipu_keyspace::{
-    Error, Host, Keyspace, Limits, Need, Outcome, Reply, Request, Statistics, Step,
+    Error, Host, Keyspace, Limits, Need, Outcome, Reply, Request, Statistics, Step, Ticket,
 };
 use quipu_metadata::{BrokerError, MetadataImage, Reason, stream_names::topic_of};
 use quipu_node::{CoordinatorHandle, Machine, Node, RunningReplica, Runtime};
@@ -21,6 +21,9 @@ use crate::{
     },
     statistics::encode,
 };
+
+/// The interval at which a request looks whether the waiters before it have popped.
+const DELAY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What the commands of a request see of the cluster.
 struct Surroundings<'a> {
@@ -124,13 +127,31 @@ impl Keys {
     ) -> Result<Outcome, BrokerError> {
         let replica = self.keys_replica()?;
         let handle = &replica.machine.handle;
-        let limits = self.keyspace_limits();
         // A request without steps withdraws an earlier one.
         if request.steps.is_empty() || request.steps.iter().any(writes) {
             handle.check_space()?;
             replica.learn_streams(&self.node).await?;
         }
-        let awaited = Arc::new((request, Arc::clone(&replica.leadership)));
+        let mut ticket = None;
+        loop {
+            let attempt = self.execute_or_delay(&replica, &request, user.clone(), ticket);
+            match attempt.await? {
+                ControlFlow::Break(outcome) => return Ok(outcome),
+                ControlFlow::Continue(delayed) => ticket = Some(delayed),
+            }
+            Box::pin(tokio::time::sleep(DELAY_INTERVAL)).await;
+        }
+    }
+
+    async fn execute_or_delay(
+        &self,
+        replica: &KeysReplica,
+        request: &Arc<Request>,
+        user: User,
+        ticket: Option<Ticket>,
+    ) -> Result<ControlFlow<Outcome, Ticket>, BrokerError> {
+        let (handle, limits) = (&replica.machine.handle, self.keyspace_limits());
+        let awaited = Arc::new((Arc::clone(request), Arc::clone(&replica.leadership)));
         let (examined, queued) = (Arc::downgrade(&awaited), Arc::downgrade(&awaited));
         let is_slow = move |keyspace: &Keyspace| {
             examined.upgrade().is_some_and(|it| {
@@ -141,9 +162,12 @@ impl Keys {
         let (node, max_bytes) = (Arc::clone(&self.node), self.max_keyspace_bytes());
         let executing = handle.call_maybe_slow(is_slow, move |keyspace, now, effects| {
             let Some(awaited) = queued.upgrade() else {
-                return (Outcome::default(), false);
+                return (ControlFlow::Break(Outcome::default()), false);
             };
             let (request, leadership) = &*awaited;
+            if let Some(ticket) = keyspace.delay(request, ticket, now) {
+                return (ControlFlow::Continue(ticket), false);
+            }
             let (node, audience) = (&*node, &leadership.audience);
             keyspace.set_max_bytes(max_bytes);
             keyspace.set_limits(limits);
@@ -167,7 +191,10 @@ impl Keys {
             }
             // A pop that is going to wait tells its client nothing.
             let only_waits = outcome.is_blocked && outcome.replies.is_empty();
-            (outcome, effects.records.is_empty() && !only_waits)
+            (
+                ControlFlow::Break(outcome),
+                effects.records.is_empty() && !only_waits,
+            )
         });
         executing.await
     }

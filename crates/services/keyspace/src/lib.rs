@@ -23,6 +23,7 @@ mod messages;
 mod outcomes;
 mod packing;
 mod pattern;
+mod promises;
 mod record;
 mod reply;
 mod request;
@@ -47,6 +48,7 @@ pub use self::{
     messages::Message,
     outcomes::session_of,
     pattern::Pattern,
+    promises::Ticket,
     record::Record,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},

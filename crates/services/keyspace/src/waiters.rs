@@ -8,7 +8,10 @@ use std::{
 
 use quipu_coordinator::{Now, RequestId};
 
-use crate::store::{Key, Kind, Object, Store};
+use crate::{
+    promises::Promises,
+    store::{Key, Kind, Object, Store},
+};
 
 /// The longest time for which an element is left to a woken waiter, whose client may be gone.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(100);
@@ -33,6 +36,7 @@ pub(crate) struct Waiters {
     /// The number of woken waiters that have not popped yet.
     offers: BTreeMap<Key, usize>,
     offers_end: Option<Duration>,
+    pub(crate) promises: Promises,
 }
 
 impl Waiters {
@@ -74,12 +78,14 @@ impl Waiters {
 
     /// Ends one offer, because an element has left.
     pub(crate) fn settle(&mut self, key: &Key) {
+        self.promises.settle(key);
         if let Some(offers) = self.offers.get_mut(key) {
             *offers = offers.saturating_sub(1);
         }
     }
 
     pub(crate) fn settle_all(&mut self, key: &Key) {
+        self.promises.settle_all(key);
         self.offers.remove(key);
     }
 
@@ -94,6 +100,7 @@ impl Waiters {
         for id in Vec::from_iter(self.line(key, queue.kind).take(free)) {
             self.remove(id);
             replies.push((id, ()));
+            self.promises.add(key, now.elapsed);
             *self.offers.entry(key.clone()).or_default() += 1;
             self.offers_end.get_or_insert(now.elapsed + OFFER_TIMEOUT);
         }
@@ -110,6 +117,7 @@ impl Waiters {
             replies.push((RequestId(id), ()));
         }
         if self.offers_end.take_if(|it| *it <= now.elapsed).is_some() {
+            self.promises.trim(now.elapsed);
             for key in mem::take(&mut self.offers).keys() {
                 self.wake(key, store, now, replies);
             }

@@ -180,3 +180,14 @@ fn endless_scripts_do_not_stop_the_topics() {
     }
     assert!(wire.call("GET runs").parse::<u32>().unwrap() < 40);
 }
+
+#[test]
+fn blocked_pop_gets_a_push_that_a_deletion_follows() {
+    let dir = scratch().unwrap();
+    let (_broker, address) = start(dir.path(), "true");
+    let [mut waiting, mut wire] = [address; 2].map(Wire::open);
+    waiting.send("BLPOP q 0");
+    wire.wait_for("INFO clients", "blocked_clients:1");
+    wire.expect("RPUSH q a; DEL q", ":1; :0");
+    assert_eq!(waiting.read(), "[q a]");
+}

@@ -13,6 +13,7 @@ use crate::{
     executor::{Abort, Executor},
     expiry::Expiry,
     host::Host,
+    promises::Ticket,
     record::Entry,
     reply::{Error, Reply},
     request::{Origin, Outcome, Request, Step},
@@ -65,6 +66,15 @@ impl Keyspace {
                 .saturating_add(self.visits(command, added));
             command.spec().has(SLOW) || work > MAX_QUICK_WORK
         })
+    }
+
+    /// Returns a ticket if the request must first let woken waiters pop. The caller asks again with
+    /// that ticket.
+    pub fn delay(&self, request: &Request, ticket: Option<Ticket>, now: Now) -> Option<Ticket> {
+        let promises = &self.waiters.promises;
+        let ticket = ticket.unwrap_or(promises.ticket());
+        let waits = promises.delay(request.steps.first()?, ticket, now.elapsed);
+        waits.then_some(ticket)
     }
 
     /// Estimates the elements that a command visits, if earlier ones have added some.
@@ -150,7 +160,10 @@ impl Keyspace {
         let (mut outcome, mut bytes, mut work) = (Outcome::default(), 0, 0_usize);
         outcome.due = context.request.due;
         for step in &context.request.steps {
-            let position = outcome.replies.len();
+            let (position, promises) = (outcome.replies.len(), &self.waiters.promises);
+            if position > 0 && promises.delay(step, promises.ticket(), context.now.elapsed) {
+                break;
+            }
             let (reply, progress, removal) =
                 self.run_atomically(step, position, &mut outcome.due, context);
             outcome.is_blocked = matches!(step, Step::Command(it) if it.spec().blocks())

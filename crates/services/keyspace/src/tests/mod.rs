@@ -1,6 +1,7 @@
 //! The promises of the keyspace. `tests/redis` compares the replies of its commands with Redis.
 
 mod limits;
+mod promises;
 mod properties;
 mod removals;
 mod requests;
