@@ -29,10 +29,10 @@ def run():
     for protocol in "23":
         with servers.start() as server:
             url = f"redis://127.0.0.1:{server.ports[1]}/0"
-            command = [PYTHON, "-B", "-m", "pytest", "-q", "--tb=line", "-p", "no:cacheprovider", "-p", "flush", "--junitxml", report]
+            command = [PYTHON, "-B", "-m", "pytest", "-q", "--tb=line", "-p", "no:cacheprovider", "--junitxml", report]
             command += ["-W", "ignore", "tests/test_commands.py", "-k", "test_x", "--protocol", protocol, "--redis-url", url, "--redis-mod-url", url]
             report.unlink(missing_ok=True)
-            done = subprocess.run(command, cwd=folder, env={**os.environ, "PYTHONPATH": HERE / "plugins"}, capture_output=True, text=True, timeout=900)
+            done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=900)
         assert report.exists(), done.stdout + done.stderr
         cases = {it.get("name"): {child.tag for child in it} for it in xml.etree.ElementTree.parse(report).iter("testcase")}
         failed = {name for name, tags in cases.items() if tags & {"failure", "error"}}

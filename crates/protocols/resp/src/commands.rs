@@ -3,6 +3,7 @@
 pub(crate) mod add;
 mod claim;
 mod entries;
+pub(crate) mod flush;
 pub(crate) mod group;
 mod inspect;
 pub(crate) mod keys;

@@ -25,7 +25,7 @@ use self::{
 };
 use crate::{
     client::{Client, Context},
-    commands::{self, keys::names_stream},
+    commands::{self, flush, keys::names_stream},
     error::{Error, Reply},
     socket::Socket,
     table::{Command, Kind, Spec},
@@ -269,8 +269,11 @@ impl Pipeline {
 
 /// Returns the number of the first commands that go to the keyspace together.
 fn keys_in_run(context: Context<'_>, commands: &[Command]) -> usize {
-    let belongs =
-        |it: &&Command| it.spec.kind.is_for_keyspace() && !names_stream(context, it, true);
+    let belongs = |it: &&Command| {
+        it.spec.kind.is_for_keyspace()
+            && !names_stream(context, it, true)
+            && !flush::deletes_streams(context, it)
+    };
     // The replies before a blocking pop must not wait with it.
     let shares = |it: &&Command| it.spec.kind != Kind::Blocking;
     let first = commands.iter().take(MAX_KEY_COMMANDS);
@@ -286,6 +289,9 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
     };
     match first.spec.kind {
         Kind::Report => vec![Box::pin(commands::report::perform(context, first)).await],
+        _ if flush::deletes_streams(context, first) => {
+            vec![Box::pin(flush::perform(context, first)).await]
+        }
         _ if names_stream(context, first, true) => {
             vec![Box::pin(commands::keys::perform(context, first)).await]
         }

@@ -51,6 +51,11 @@ impl Host for Surroundings<'_> {
         let image = self.node.metadata.image();
         topic_of(key).is_ok_and(|name| image.topic(&name).is_some_and(|it| it.enables_stream()))
     }
+
+    fn has_streams(&self) -> bool {
+        let image = self.node.metadata.image();
+        image.topics().any(|it| it.enables_stream())
+    }
 }
 
 impl Keys {

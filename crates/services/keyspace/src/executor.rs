@@ -40,6 +40,9 @@ impl Executor<'_> {
         }
         for command in step.commands() {
             self.authorize(command).map_err(Abort)?;
+            if matches!(step, Step::Transaction(..)) {
+                self.check_flush(command).map_err(Abort)?;
+            }
         }
         let (mut replies, mut bytes) = (Vec::new(), 0);
         for command in step.commands() {
@@ -79,6 +82,20 @@ impl Executor<'_> {
             self.event.host.check(need)?;
         }
         Ok(())
+    }
+
+    /// Only the node of a client deletes streams, so a flush inside a step would keep them.
+    fn check_flush(&self, command: &Command) -> Result<(), Error> {
+        let name = command.spec().name;
+        let has_database = name == "flushall" || name == "flushdb" && command.database() == 0;
+        match has_database && self.event.host.has_streams() {
+            true => Err(Error(
+                "REFUSED this flush cannot delete the streams of database 0: send it as a command \
+                 of its own"
+                    .into(),
+            )),
+            false => Ok(()),
+        }
     }
 
     fn run(&mut self, command: &Command) -> Result<Reply, Abort> {
@@ -148,6 +165,7 @@ impl Executor<'_> {
         }
         let command = caller.command(words)?;
         self.authorize(&command)?;
+        self.check_flush(&command)?;
         let reply = self.run(&command).map_err(|it| it.0)?;
         let has_read = &mut self.event.progress.has_script_read_values;
         if !*has_read && command.spec().has(READS) {

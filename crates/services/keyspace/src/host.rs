@@ -32,6 +32,9 @@ pub trait Host {
     /// Returns whether a stream has this key of database 0.
     fn is_stream(&self, key: &[u8]) -> bool;
 
+    /// Returns whether database 0 has any stream.
+    fn has_streams(&self) -> bool;
+
     /// Returns the number of subscriptions that match a channel.
     fn subscribers(&self, channel: &[u8]) -> usize;
 }

@@ -18,6 +18,14 @@ use crate::{
     streams::{Streams, partition_of},
 };
 
+pub(crate) fn deletion_of(topic: &Topic) -> Change {
+    Change::DeleteOwnedTopic(DeleteOwnedTopic {
+        topic_id: topic.id.as_bytes().to_vec().into(),
+        by: Kind::RedisStream.into(),
+        reader: String::new(),
+    })
+}
+
 /// The reply is whether the conditions hold.
 impl Operation for ExpireStream {
     type Reply = bool;
@@ -151,6 +159,12 @@ impl Streams {
         }
     }
 
+    /// # Errors
+    /// Returns the reason for which the metadata keeps the topic of a stream.
+    pub fn check_deletion(&self, topic: &Topic) -> Result<(), BrokerError> {
+        validate_change(&self.node.metadata.image(), deletion_of(topic)).map(drop)
+    }
+
     /// Like [`Streams::end_before_deletion`], but returns `false` if the stream has an entry
     /// after `last`.
     ///
@@ -204,11 +218,7 @@ impl Led {
     }
 
     pub(crate) fn deletion(&self) -> Change {
-        Change::DeleteOwnedTopic(DeleteOwnedTopic {
-            topic_id: self.topic.id.as_bytes().to_vec().into(),
-            by: Kind::RedisStream.into(),
-            reader: String::new(),
-        })
+        deletion_of(&self.topic)
     }
 
     /// The next attempt of the operation finds that the topic is gone.

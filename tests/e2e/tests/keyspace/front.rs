@@ -118,7 +118,7 @@ fn stream_keeps_its_key_and_another_topic_does_not() {
     )
     .unwrap();
     wire.expect("DEL retry; TYPE retry", ":1; +stream");
-    wire.expect("SELECT 0; FLUSHALL; DEL s; SET s 1", "+OK; +OK; :1; +OK");
+    wire.expect("SELECT 0; DEL s; SET s 1", "+OK; :1; +OK");
 }
 
 #[test]
@@ -190,4 +190,25 @@ fn blocked_pop_gets_a_push_that_a_deletion_follows() {
     wire.wait_for("INFO clients", "blocked_clients:1");
     wire.expect("RPUSH q a; DEL q", ":1; :0");
     assert_eq!(waiting.read(), "[q a]");
+}
+
+#[test]
+fn flush_deletes_the_streams_or_nothing() {
+    let dir = scratch().unwrap();
+    let (broker, address) = start(dir.path(), "true");
+    let mut wire = Wire::open(address);
+    run(&broker, "topic create log --partitions 1").unwrap();
+    let fill = "XADD s * a b; SET k 1";
+    for flush in ["FLUSHDB", "FLUSHALL ASYNC", "SELECT 1; FLUSHALL; SELECT 0"] {
+        wire.call(fill);
+        wire.call(flush);
+        wire.expect("EXISTS s k; TYPE log", ":0; +stream");
+    }
+    wire.call(fill);
+    wire.expect("SELECT 1; FLUSHDB; SELECT 0", "+OK; +OK; +OK");
+    wire.expect("FLUSHALL later", "-ERR syntax error");
+    wire.expect_part(r#"EVAL "return redis.call('flushall')" 0"#, "REFUSED");
+    run(&broker, "cluster config --set delete.topic.enable=false").unwrap();
+    wire.expect_part("FLUSHALL", "delete.topic.enable");
+    wire.expect("EXISTS s k", ":2");
 }

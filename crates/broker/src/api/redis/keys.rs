@@ -120,6 +120,41 @@ impl<'a> RedisCalls<'a> {
         })
     }
 
+    /// # Errors
+    /// Returns an error if a key has a stream that the client cannot delete.
+    pub fn check_deletion(self, key: &[u8]) -> Result<(), StreamError> {
+        let Some(topic) = self.stream_of(key) else {
+            return Ok(());
+        };
+        let services = self
+            .session
+            .authorize(Right::Delete, Resource::Topic(topic.name.as_str()))?;
+        self.check_enabled(&topic)?;
+        Ok(services.streams.check_deletion(&topic)?)
+    }
+
+    /// Returns the keys of all streams, or an error if the client cannot delete one of them.
+    pub fn flushed_streams(self) -> Reply<'a, Vec<Bytes>> {
+        Box::pin(async move {
+            self.learn_streams().await?;
+            let (image, mut keys) = (self.services().node.metadata.image(), Vec::new());
+            for topic in image.topics().filter(|it| it.enables_stream()) {
+                // The usual error would reveal the name of the stream.
+                if !self
+                    .session
+                    .may(Right::Delete, Resource::Topic(topic.name.as_str()))
+                {
+                    let message =
+                        "database 0 has streams that this user may not delete: use SCAN and DEL";
+                    return Err(BrokerError::new(Reason::TopicForbidden, message).into());
+                }
+                keys.extend(key_of(&topic.name).map(Bytes::from));
+            }
+            keys.iter().try_for_each(|it| self.check_deletion(it))?;
+            Ok(keys)
+        })
+    }
+
     /// Returns the keys of the streams that the client may describe.
     pub fn stream_keys(self) -> Vec<Bytes> {
         let image = self.services().node.metadata.image();

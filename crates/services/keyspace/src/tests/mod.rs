@@ -37,6 +37,10 @@ impl Host for User {
         key == b"stream"
     }
 
+    fn has_streams(&self) -> bool {
+        false
+    }
+
     fn subscribers(&self, _: &[u8]) -> usize {
         0
     }
