@@ -2,6 +2,7 @@
 
 mod failover;
 mod front;
+mod options;
 mod replies;
 
 use std::{
