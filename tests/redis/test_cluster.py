@@ -261,22 +261,22 @@ def test_unsent_reply_that_cannot_be_undone_is_kept(server, connect, key, way):
     assert (wire.call("LLEN", key), wire.call("LPOP", kept, 12)) == (0, jobs)
 
 
-def test_stream_command_must_not_separate_a_read_from_its_trim(connect, key):
+def test_stream_command_does_not_separate_a_read_from_its_trim(connect, key):
     wire, read, trim, add = connect(1), ("LRANGE", key, 0, 0), ("LTRIM", key, 1, -1), ("XADD", "audit", "*", "a", 1)
     assert wire.call("RPUSH", key, "a", "b") == 2
+    for commands in ([add, read, ("GET", "k" * 2000), trim], [read, add, ("FLUSHDB",)]):
+        assert isinstance(wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], Error)
+    assert (wire.call("LLEN", key), wire.call("XLEN", "audit")) == (2, 0)
     script = ("EVAL", "return redis.call('LRANGE', KEYS[1], 0, 0)", 1, key)
     for commands in (
         [read, add, trim],
-        [add, read, ("GET", "k" * 2000), trim],
         [add, read, add, trim],
         [add, read, *[("LLEN", key)] * 512, trim],
         [add, read, ("DEL", "audit"), trim],
         [script, add, trim],
-        [read, add, ("FLUSHDB",)],
-        [("SUNION", "other", f"{key}:set"), add, ("DEL", f"{key}:set")],
     ):
-        assert isinstance(wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], Error)
-    assert (wire.call("LLEN", key), wire.call("XLEN", "audit")) == (2, 0)
+        assert wire.call("LPUSH", key, "job") == 3
+        assert [b"job"] in wire.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
     assert wire.pipeline([("MULTI",), read, trim, add, ("EXEC",)])[-1][0] == [b"a"]
     assert wire.pipeline([("MULTI",), add, ("LPOP", key, 1), ("EXEC",)])[-1][1] == [b"b"]
     assert wire.pipeline([("MULTI",), read, add, ("RPUSH", key, "c"), ("EXEC",)])[-1][2] == 1
@@ -460,6 +460,24 @@ def start_transaction(wire, *commands):
     while not wire.file.readline().startswith(b"*"):
         pass
     return wire.read()
+
+
+def test_cluster_completes_the_transaction_of_a_paused_node_once(server, connect, key):
+    assert connect(1).call("SET", f"{key}:count", 0) == "+OK"
+    own = server.settled_leader("__redis_keys") % 3 + 1
+    wire, other, process = connect(own), connect(own % 3 + 1), server.cluster.nodes[own].process
+    steps = [*slow_steps(key), ("XTRIM", key, "MAXLEN", 0), ("XADD", key, "*", "n", "new")]
+    view = [("MULTI",), ("GET", f"{key}:count"), ("XLEN", f"{key}:steps"), ("XRANGE", key, "-", "+"), ("EXEC",)]
+    start_transaction(wire, ("XADD", key, "*", "n", "old"), *steps)
+    process.send_signal(signal.SIGSTOP)
+    try:
+        eventually(lambda: not isinstance(other.pipeline(view)[-1], Error), "the transaction is not completed", 90)
+        seen = other.pipeline(view)[-1]
+    finally:
+        process.send_signal(signal.SIGCONT)
+    assert (*seen[:2], [fields for _, fields in seen[2]]) == (b"300", 300, [[b"n", b"new"]])
+    assert "its transaction is stored" in [wire.read() for _ in steps][-1].text
+    assert other.pipeline(view)[-1] == seen
 
 
 @pytest.mark.parametrize("removal", ["DEL", "XTRIM MAXLEN 0", "EXPIRE 0", "PEXPIREAT 1 LT"])

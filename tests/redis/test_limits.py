@@ -278,7 +278,7 @@ def test_transaction_does_not_acknowledge_after_a_refused_entry(wire, key):
     added = wire.call("XADD", key, "*", "a", 1)
     wire.pipeline([("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "c", "STREAMS", key, ">")])
     replies = wire.pipeline([("MULTI",), ("XADD", f"{key}:out", "*", "a", b"x" * 2_000_000), ("XACK", key, "g", added), ("EXEC",)])[-1]
-    assert "max.message.bytes" in refusal(replies[0]) and "not run" in refusal(replies[1])
+    assert "max.message.bytes" in refusal(replies)
     assert wire.call("XPENDING", key, "g")[0] == 1
 
 

@@ -8,8 +8,13 @@ mod commands;
 mod keys;
 mod requests;
 mod rights;
+mod transactions;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -22,12 +27,16 @@ pub use quipu_streams::{
     Delivered, DescribeGroup, DescribeStream, DestroyGroup, EntryId, ExpireStream, FindGroup,
     IdExt, KeyExpiry, Length, ListPending, MAX_ID, MoveGroup, NewEntries, Page, PageSize,
     PendingSummary, ReadNew, ReadPending, ReadRange, RemoveConsumer, RemoveConsumerWith,
-    StreamEntry, StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed, TrimStream,
-    WaitForEnd, WaitForNew, page_bytes,
+    SealedEntries, StreamEntry, StreamGroupSummary, StreamPlace, TRIM_STEP, Threshold, Timed,
+    TrimStream, WaitForEnd, WaitForNew, page_bytes,
 };
 use quipu_streams::{NEW_STREAM_SETTINGS, Subject, group_resource, no_times_error, topic_of};
 
-pub use self::{channels::Subscriber, requests::StreamRequest};
+pub use self::{
+    channels::Subscriber,
+    requests::StreamRequest,
+    transactions::{OpenTransaction, Planned},
+};
 pub use super::redis_metrics::RedisMetrics;
 use super::{Resource, Services, Session};
 pub use crate::access::key_resource;
@@ -75,6 +84,28 @@ impl Writable {
         self.0.config.max_message_bytes as usize
     }
 
+    fn addition_error(&self, error: BrokerError) -> StreamError {
+        match error.reason {
+            Reason::BatchTooLarge => StreamError::Failed(BrokerError::new(
+                error.reason,
+                format!(
+                    "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
+                    self.max_bytes(),
+                    self.0.name
+                ),
+            )),
+            // A reader may have got the entries, so they must not go to the next stream unasked.
+            Reason::UnknownTopic if error.outcome == Outcome::Indefinite => {
+                let message = format!(
+                    "stream {} has expired or was deleted during the write: add the entry again if a duplicate is harmless",
+                    self.0.name
+                );
+                StreamError::Failed(BrokerError::indefinite(Reason::TimedOut, message))
+            }
+            _ => error.into(),
+        }
+    }
+
     /// Checks that an entry's trim can work, before the entry is stored.
     ///
     /// # Errors
@@ -94,6 +125,8 @@ pub struct RedisCalls<'a> {
     session: &'a Session,
     /// Any other stream counts as missing.
     only: Option<StreamId>,
+    /// Whether a value has each of these keys. The keyspace is not asked about them.
+    values: Option<&'a BTreeMap<Bytes, bool>>,
 }
 
 /// Tells a stream from the earlier and the later ones with its key.
@@ -106,6 +139,7 @@ impl Session {
         RedisCalls {
             session: self,
             only: None,
+            values: None,
         }
     }
 }
@@ -120,6 +154,16 @@ fn replaced_error(topic: &TopicName) -> StreamError {
 
 fn invalid(message: String) -> StreamError {
     StreamError::Failed(BrokerError::new(Reason::InvalidRequest, message))
+}
+
+fn check_one_partition(topic: &Topic) -> Result<(), StreamError> {
+    match topic.assignments.len() {
+        1 => Ok(()),
+        count => Err(invalid(format!(
+            "topic {} has {count} partitions, and a stream has one: use another key, or read the topic with a Kafka client",
+            topic.name
+        ))),
+    }
 }
 
 impl<'a> RedisCalls<'a> {
@@ -144,6 +188,13 @@ impl<'a> RedisCalls<'a> {
             only: Some(stream),
             ..self
         }
+    }
+
+    /// Returns requests for a transaction, whose later commands for keys have already run. `values`
+    /// says which keys had a value before those commands.
+    #[must_use]
+    pub fn knowing(self, values: Option<&'a BTreeMap<Bytes, bool>>) -> Self {
+        Self { values, ..self }
     }
 
     /// Checks that Redis clients may remove the records of a topic.
@@ -180,12 +231,7 @@ impl<'a> RedisCalls<'a> {
             Some(topic) => topic,
             None => Box::pin(self.find_elsewhere(key, name, creates)).await?,
         };
-        match topic.assignments.len() {
-            1 => Ok(topic),
-            count => Err(invalid(format!(
-                "topic {name} has {count} partitions, and a stream has one: use another key, or read the topic with a Kafka client"
-            ))),
-        }
+        check_one_partition(&topic).map(|()| topic)
     }
 
     async fn find_elsewhere(
@@ -254,21 +300,7 @@ impl<'a> RedisCalls<'a> {
             .throttle(entries.count().into(), entries.batch_bytes())
             .await;
         let storing = self.services().streams.add(stream.0.id, entries);
-        storing.await.map_err(|error| match error.reason {
-            Reason::BatchTooLarge => StreamError::Failed(BrokerError::new(error.reason, format!(
-                "the entry exceeds the {} bytes that topic {} accepts: send a smaller one, or raise max.message.bytes",
-                stream.max_bytes(), stream.0.name
-            ))),
-            // A reader may have got the entries, so they must not go to the next stream unasked.
-            Reason::UnknownTopic if error.outcome == Outcome::Indefinite => {
-                let message = format!(
-                    "stream {} has expired or was deleted during the write: add the entry again if a duplicate is harmless",
-                    stream.0.name
-                );
-                StreamError::Failed(BrokerError::indefinite(Reason::TimedOut, message))
-            }
-            _ => error.into(),
-        })
+        storing.await.map_err(|error| stream.addition_error(error))
     }
 
     /// Performs an operation on a stream.

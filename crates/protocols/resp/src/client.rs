@@ -1,13 +1,14 @@
 //! What the commands of a listener and of a connection share.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
+use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use quipu_broker::api::{
@@ -119,6 +120,7 @@ impl Client {
             client: self,
             user: self.user.as_ref().ok_or_else(Error::unauthenticated)?,
             may_block,
+            values: None,
         })
     }
 }
@@ -130,11 +132,13 @@ pub(crate) struct Context<'a> {
     pub(crate) user: &'a User,
     /// The commands of `EXEC` do not wait for entries.
     pub(crate) may_block: bool,
+    /// Whether some keys have a value at this place of a transaction.
+    pub(crate) values: Option<&'a BTreeMap<Bytes, bool>>,
 }
 
 impl<'a> Context<'a> {
     pub(crate) fn calls(self) -> RedisCalls<'a> {
-        self.user.session.redis()
+        self.user.session.redis().knowing(self.values)
     }
 
     /// Returns the limits of a reply with up to `count` entries, or any number for 0. The page is

@@ -1,7 +1,7 @@
 //! The commands, by subject.
 
 pub(crate) mod add;
-mod claim;
+pub(crate) mod claim;
 mod entries;
 pub(crate) mod flush;
 pub(crate) mod group;
@@ -11,8 +11,9 @@ pub(crate) mod keyspace;
 pub(crate) mod login;
 pub(crate) mod read;
 pub(crate) mod report;
+pub(crate) mod sealed;
 pub(crate) mod server;
-mod trim;
+pub(crate) mod trim;
 mod whole;
 
 use futures::future::BoxFuture;

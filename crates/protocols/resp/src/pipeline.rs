@@ -6,6 +6,7 @@
 mod order;
 mod removals;
 mod rights;
+mod spanning;
 mod subscriptions;
 mod transaction;
 
@@ -229,6 +230,13 @@ impl Pipeline {
         self.client.keys.has_given_up() && !matches!(command.spec.kind, Kind::Add | Kind::Server)
     }
 
+    /// Tells the socket if the reply of a command can have entries that no client reads again.
+    fn note_taken_entries(&mut self, command: &Command) {
+        let is_noack = |it: &[u8]| it.eq_ignore_ascii_case(b"noack");
+        self.socket.takes_entries |= !self.client.seen.is_empty()
+            || command.spec.kind == Kind::Read && command.request.words(1).any(is_noack);
+    }
+
     /// `is_abandoned` is `None` outside a transaction.
     async fn run(&mut self, mut commands: &[Command], is_abandoned: &mut Option<bool>) {
         while let Some(first) = commands.first() {
@@ -236,9 +244,7 @@ impl Pipeline {
             if self.has_given_up && is_abandoned.is_none() {
                 return;
             }
-            let is_noack = |it: &[u8]| it.eq_ignore_ascii_case(b"noack");
-            self.socket.takes_entries |= !self.client.seen.is_empty()
-                || first.spec.kind == Kind::Read && first.request.words(1).any(is_noack);
+            self.note_taken_entries(first);
             let replies = match self.client.context(is_abandoned.is_none()) {
                 Err(error) => vec![Err(error)],
                 Ok(_) if *is_abandoned == Some(true) => vec![Err(Error::refused(ABANDONED))],

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use quipu_broker::api::redis::{DescribeStream, EntryId, RedisCalls, StreamEntry, StreamId};
 
 use self::groups::Groups;
+pub(crate) use self::groups::pending_of;
 use crate::error::{Error, OrMissing, shown};
 
 /// A command that can remove or skip the entries of a stream.

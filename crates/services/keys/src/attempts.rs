@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use quipu_keyspace::{Outcome, Request};
+use quipu_keyspace::{Outcome, Request, Step};
 use quipu_metadata::BrokerError;
 use quipu_model::PartitionKey;
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
@@ -14,10 +14,7 @@ use quipu_proto::peer::v1::{ExecuteCommands, stream_call::Operation};
 use crate::{
     keys::Keys,
     peer,
-    state::{
-        client::{User, writes},
-        numbers::repeated,
-    },
+    state::{client::User, numbers::repeated},
 };
 
 pub(crate) struct Attempts<'a> {
@@ -41,7 +38,7 @@ impl<'a> Attempts<'a> {
     /// The leader logs the outcome of a repeated write even if it changes nothing. An earlier
     /// attempt could otherwise arrive later, and pop a job for nobody.
     fn next_attempt(&self) -> Arc<Request> {
-        match self.is_in_doubt.swap(true, Relaxed) && self.request.steps.iter().any(writes) {
+        match self.is_in_doubt.swap(true, Relaxed) && self.request.steps.iter().any(Step::writes) {
             true => Arc::new(Request {
                 origin: repeated(self.request.origin),
                 ..Request::clone(&self.request)

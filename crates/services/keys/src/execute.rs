@@ -17,7 +17,7 @@ use crate::{
     flight::Flight,
     keys::{KEYS, Keys},
     peer::{self, MAX_WAIT, TIMEOUT},
-    state::client::{KeyClient, KeyUser, User, writes},
+    state::client::{KeyClient, KeyUser, User},
     withdrawal,
 };
 
@@ -41,7 +41,7 @@ fn needs_partition(step: &Step) -> bool {
     // A user of streams also sends the commands for keys of any type.
     let is_for_any_key =
         |it: &str| matches!(it, "del" | "unlink" | "persist") || it.contains("expire");
-    writes(step) && !names.clone().all(is_for_any_key)
+    step.writes() && !names.clone().all(is_for_any_key)
         || matches!(step, Step::Transaction(_, watches) if !watches.is_empty())
         || names.any(|it| it == "watch" || it.starts_with("eval"))
 }

@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, Weak},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use parking_lot::RwLock;
@@ -13,8 +13,8 @@ use quipu_node::Node;
 use quipu_storage::{Store, io::Disk};
 
 use crate::state::{
-    numbers::Numbers, replica::KeysReplica, room::Room, subscriptions::Subscriptions,
-    withdrawals::Withdrawals,
+    completer::Completer, numbers::Numbers, replica::KeysReplica, room::Room,
+    subscriptions::Subscriptions, withdrawals::Withdrawals,
 };
 
 /// The partition that stores the keyspace.
@@ -32,6 +32,8 @@ pub struct Keys {
     pub(crate) withdrawals: Withdrawals,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) default_max_bytes: usize,
+    /// Completes the transactions whose nodes have failed.
+    pub completer: OnceLock<Weak<dyn Completer>>,
 }
 
 impl fmt::Debug for Keys {
@@ -55,6 +57,7 @@ impl Keys {
             withdrawals: Withdrawals::new(Room::new(store, disk)),
             subscriptions: Subscriptions::new(memory_bytes / 8),
             default_max_bytes: memory_bytes / 4,
+            completer: OnceLock::new(),
             node,
         })
     }

@@ -16,7 +16,7 @@ use crate::{
     peer::MAX_WAIT,
     state::{
         audience::Audience,
-        client::{User, writes},
+        client::User,
         replica::{KeysReplica, Leadership},
     },
     statistics::encode,
@@ -85,6 +85,7 @@ impl Keys {
             measured: Mutex::default(),
         });
         *self.replica.write() = Arc::downgrade(&replica);
+        self.start_completion(&replica);
         let own = Arc::clone(&replica);
         replica
             .machine
@@ -117,7 +118,7 @@ impl Keys {
         Some(figures)
     }
 
-    fn keys_replica(&self) -> Result<Arc<KeysReplica>, BrokerError> {
+    pub(crate) fn keys_replica(&self) -> Result<Arc<KeysReplica>, BrokerError> {
         self.replica.read().upgrade().ok_or_else(|| {
             let message = "the keyspace is starting or stopping on its leader: retry shortly";
             BrokerError::new(Reason::CoordinatorLoading, message)
@@ -133,7 +134,7 @@ impl Keys {
         let replica = self.keys_replica()?;
         let handle = &replica.machine.handle;
         // A request without steps withdraws an earlier one.
-        if request.steps.is_empty() || request.steps.iter().any(writes) {
+        if request.steps.is_empty() || request.steps.iter().any(Step::writes) {
             handle.check_space()?;
             replica.learn_streams(&self.node).await?;
         }

@@ -4,9 +4,11 @@
 #![forbid(unsafe_code)]
 
 mod attempts;
+mod completion;
 mod execute;
 mod feed;
 mod flight;
+mod holds;
 mod keys;
 mod leader;
 mod peer;
@@ -26,6 +28,7 @@ pub use self::{
     state::{
         audience::Interest,
         client::{KeyClient, KeyUser, KeyUsers},
+        completer::Completer,
         popped::Popped,
         subscriptions::Delivery,
     },

@@ -26,6 +26,9 @@ pub(crate) fn unknown_operation() -> BrokerError {
     BrokerError::new(Reason::UpgradeRequired, message)
 }
 
+/// The reply to a call about a hold.
+pub(crate) struct IsGranted(pub(crate) bool);
+
 impl PeerService for Keys {
     type Call = Operation;
     type Reply = StreamReply;
@@ -76,5 +79,15 @@ impl WireReply<Keys> for KeyItem {
 
     fn decode(mut reply: StreamReply) -> Result<Self, BrokerError> {
         reply.keys.pop().ok_or_else(unknown_operation)
+    }
+}
+
+impl WireReply<Keys> for IsGranted {
+    fn encode(self, reply: &mut StreamReply) {
+        reply.count = self.0.into();
+    }
+
+    fn decode(reply: StreamReply) -> Result<Self, BrokerError> {
+        Ok(Self(reply.count != 0))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use quipu_keyspace::{Outcome, Request};
+use quipu_keyspace::{HoldCall, Outcome, Request};
 use quipu_metadata::BrokerError;
 use quipu_node::WireReply;
 use quipu_proto::peer::v1::{
@@ -31,7 +31,10 @@ impl KeysService {
     ) -> BoxFuture<'_, Result<StreamReply, BrokerError>> {
         Box::pin(async move {
             match operation {
-                Some(Operation::Execute(commands)) => self.execute(commands).await.map(message),
+                Some(Operation::Execute(commands)) => match HoldCall::unpack(&commands.request) {
+                    Some(call) => Box::pin(self.keys.hold_here(call)).await.map(message),
+                    None => self.execute(commands).await.map(message),
+                },
                 Some(Operation::Keyspace(call)) => {
                     let action = call.action.ok_or_else(unknown_operation)?;
                     Box::pin(self.keys.answer_here(action)).await.map(message)

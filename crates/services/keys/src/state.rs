@@ -2,6 +2,7 @@
 
 pub(crate) mod audience;
 pub(crate) mod client;
+pub(crate) mod completer;
 pub(crate) mod numbers;
 pub(crate) mod popped;
 pub(crate) mod replica;

@@ -262,7 +262,7 @@ fn only_pops(step: &Step) -> Step {
     };
     match step {
         _ if !step.can_be_undone() => Step::Transaction(Vec::new(), Vec::new()),
-        Step::Transaction(commands, _) => {
+        Step::Transaction(commands, _) | Step::Leading(commands, ..) => {
             Step::Transaction(commands.iter().map(pop_or_ping).collect(), Vec::new())
         }
         Step::Command(_) => step.clone(),

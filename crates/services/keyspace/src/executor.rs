@@ -33,14 +33,14 @@ pub(crate) struct Executor<'a> {
 
 impl Executor<'_> {
     pub(crate) fn run_step(&mut self, step: &Step) -> Result<Reply, Abort> {
-        if let Step::Transaction(_, watches) = step
+        if let Step::Transaction(_, watches) | Step::Leading(_, watches, _) = step
             && !watches.iter().all(|it| self.is_unchanged(it))
         {
             return Ok(Reply::NullArray);
         }
         for command in step.commands() {
             self.authorize(command).map_err(Abort)?;
-            if matches!(step, Step::Transaction(..)) {
+            if !matches!(step, Step::Command(_)) {
                 self.check_flush(command).map_err(Abort)?;
             }
         }
@@ -48,10 +48,20 @@ impl Executor<'_> {
         for command in step.commands() {
             let reply = self.run(command)?;
             // A script or a flush finds its missing right only when it runs.
-            if let (Step::Transaction(..), Reply::Error(text)) = (step, &reply)
+            if let (Step::Transaction(..) | Step::Leading(..), Reply::Error(text)) = (step, &reply)
                 && text.starts_with("NOPERM")
             {
                 return Err(Abort(Error(text.clone())));
+            }
+            // A later `XACK` would otherwise finish a message that the write has not stored.
+            if let Reply::Error(text) = &reply
+                && step.remainder().is_some_and(|it| !it.steps.is_empty())
+                && command.spec().writes()
+                && !text.starts_with("WRONGTYPE")
+            {
+                return Err(Abort(Error(format!(
+                    "EXECABORT nothing was changed, because a write has failed: {text}"
+                ))));
             }
             bytes += reply.size();
             let limit = self.event.limits.reply_bytes() + self.event.progress.written_bytes;
@@ -67,7 +77,7 @@ impl Executor<'_> {
         }
         Ok(match step {
             Step::Command(_) => replies.remove(0),
-            Step::Transaction(..) => Reply::Array(replies),
+            Step::Transaction(..) | Step::Leading(..) => Reply::Array(replies),
         })
     }
 

@@ -16,6 +16,8 @@ mod due;
 mod event;
 mod executor;
 mod expiry;
+mod hold;
+mod holds;
 mod host;
 mod keyspace;
 mod limits;
@@ -42,6 +44,8 @@ pub use self::{
     commands::pops::MAX_PUSHES_FOR_POP,
     due::DueJobs,
     expiry::Expiry,
+    hold::{Access, Hold, HoldCall, HoldId, LOST_HOLD, Remainder},
+    holds::HOLD_TIMEOUT,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics},
     limits::Limits,

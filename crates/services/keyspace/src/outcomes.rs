@@ -19,6 +19,11 @@ pub fn session_of(node: u64, random: u32) -> u64 {
     (node << 32) | u64::from(random)
 }
 
+/// Returns whether two sessions belong to different starts of one node.
+pub(crate) fn is_other_start(one: u64, other: u64) -> bool {
+    one != other && one | START_BITS == other | START_BITS
+}
+
 #[derive(Debug, Default)]
 struct Session {
     confirmed_below: u64,

@@ -16,7 +16,10 @@
 //! | `b` | XXH3 of a list's name, seeded with its database | whether it is popped at the back |
 //! | `a` | session | first number that is not confirmed |
 //! | `o` | session | first number that is not confirmed, number, outcome |
+//! | `h` | | hold of a transaction on its streams, its remaining steps |
+//! | `z` | | id of that hold: the transaction is complete |
 //!
+//! The kinds `h` and `z` need the feature level 13.
 //! Only releases up to 0.6 have written the kind `k`.
 
 use bytes::Bytes;
@@ -25,12 +28,13 @@ use quipu_coordinator::{DecodeError, StoredRecord};
 use quipu_proto::internal::v1::StoredKey;
 
 use crate::{
+    hold::{Hold, HoldId},
     messages::Message,
     packing::{Packer, Unpacker},
     store::{Change, DATABASES, Element, KEY_BYTES, Key, Kind, Place},
 };
 
-const KINDS: &[u8] = b"ksdepcflumnbao";
+const KINDS: &[u8] = b"ksdepcflumnbaohz";
 /// An upper bound for the bytes of a record beside its names and payloads.
 const RECORD_BYTES: usize = 64;
 /// The same for an element.
@@ -59,6 +63,9 @@ pub(crate) enum Entry {
         /// The number of a request, and its packed outcome.
         outcome: Option<(u64, Bytes)>,
     },
+    /// A transaction with streams has run its first step, and owes these.
+    Begun(Hold, Bytes),
+    Completed(HoldId),
 }
 
 impl Entry {
@@ -69,9 +76,15 @@ impl Entry {
             Self::Script(source) => source.len(),
             Self::Message(message) => message.channel.len() + message.payload.len(),
             Self::Session { outcome, .. } => outcome.as_ref().map_or(0, |it| it.1.len()),
-            Self::Flush(_) | Self::FlushScripts | Self::LastMessage(_) | Self::PoppedEnd { .. } => {
-                0
+            Self::Begun(hold, steps) => {
+                let names = hold.streams.iter().map(|it| ELEMENT_BYTES + it.len());
+                steps.len() + names.sum::<usize>()
             }
+            Self::Completed(_)
+            | Self::Flush(_)
+            | Self::FlushScripts
+            | Self::LastMessage(_)
+            | Self::PoppedEnd { .. } => 0,
         };
         RECORD_BYTES + payload
     }
@@ -186,6 +199,8 @@ fn unpack_entry(kind: u8, mut key: Unpacker<'_>, mut value: Unpacker<'_>) -> Opt
             list: key.number()?,
             at_back: value.flag()?,
         },
+        b'h' => Entry::Begun(Hold::unpack(&mut value)?, value.rest()),
+        b'z' => Entry::Completed(HoldId::unpack(&mut value)?),
         b'a' | b'o' => Entry::Session {
             session: key.number()?,
             confirmed_below: value.number()?,
@@ -223,6 +238,14 @@ impl StoredRecord for Record {
                 key.byte(b'l')
             }
             Entry::FlushScripts => key.byte(b'u'),
+            Entry::Begun(hold, steps) => {
+                hold.pack(&mut value).rest(steps);
+                key.byte(b'h')
+            }
+            Entry::Completed(id) => {
+                id.pack(&mut value);
+                key.byte(b'z')
+            }
             Entry::Message(message) => {
                 value.number(message.number).rest(&message.payload);
                 key.byte(b'm').rest(&message.channel)

@@ -8,6 +8,7 @@ use crate::{
     command::Command,
     due::DueJobs,
     expiry::Expiry,
+    hold::{HoldId, Remainder},
     packing::{Packer, Unpacker},
     record::unpack_database,
     reply::Reply,
@@ -27,6 +28,8 @@ pub enum Step {
     /// The reply is an array, a null array if a watched key has changed, or an error if the whole
     /// transaction was undone.
     Transaction(Vec<Command>, Vec<Watch>),
+    /// The first step of a transaction with streams. If it runs, the others are stored with it.
+    Leading(Vec<Command>, Vec<Watch>, Remainder),
 }
 
 /// Lets a request take effect once, although its node sends it several times.
@@ -124,14 +127,26 @@ impl Step {
     pub fn is_compound(&self) -> bool {
         match self {
             Self::Command(command) => matches!(command.spec().name, "eval" | "evalsha"),
-            Self::Transaction(..) => true,
+            Self::Transaction(..) | Self::Leading(..) => true,
+        }
+    }
+
+    /// Returns whether the step can add records.
+    pub fn writes(&self) -> bool {
+        self.remainder().is_some() || self.commands().iter().any(|it| it.spec().writes())
+    }
+
+    pub(crate) fn remainder(&self) -> Option<&Remainder> {
+        match self {
+            Self::Leading(.., remainder) => Some(remainder),
+            _ => None,
         }
     }
 
     pub fn commands(&self) -> &[Command] {
         match self {
             Self::Command(command) => slice::from_ref(command),
-            Self::Transaction(commands, _) => commands,
+            Self::Transaction(commands, _) | Self::Leading(commands, ..) => commands,
         }
     }
 
@@ -142,6 +157,11 @@ impl Step {
                 .byte(b't')
                 .list(commands, pack_command)
                 .list(watches, pack_watch),
+            Self::Leading(commands, watches, remainder) => {
+                let out = out.byte(b'l').list(commands, pack_command);
+                let out = remainder.hold.pack(out.list(watches, pack_watch));
+                out.bytes(&remainder.steps)
+            }
         }
     }
 
@@ -150,6 +170,14 @@ impl Step {
         Some(match input.byte()? {
             b'c' => Self::Command(command(input)?),
             b't' => Self::Transaction(input.list(command)?, input.list(unpack_watch)?),
+            b'l' => Self::Leading(
+                input.list(command)?,
+                input.list(unpack_watch)?,
+                Remainder {
+                    hold: HoldId::unpack(input)?,
+                    steps: whole.slice_ref(input.bytes()?),
+                },
+            ),
             _ => return None,
         })
     }
@@ -162,7 +190,7 @@ impl Request {
 
     /// Returns whether the request can run any number of times.
     pub(crate) fn only_reads(&self) -> bool {
-        !self.steps.is_empty() && !self.commands().any(|it| it.spec().writes())
+        !self.steps.is_empty() && !self.steps.iter().any(Step::writes)
     }
 
     pub fn pack(&self) -> Bytes {

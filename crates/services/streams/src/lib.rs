@@ -5,6 +5,7 @@
 #![forbid(unsafe_code)]
 
 mod add;
+mod completion;
 mod cursor;
 mod expiry;
 mod extent;
@@ -19,8 +20,10 @@ mod log;
 mod operations;
 mod page;
 mod peer;
+mod producers;
 mod rivalry;
 mod streams;
+mod transaction;
 mod upkeep;
 
 pub use quipu_metadata::stream_names::{escape, group_resource, key_of, topic_of};
@@ -39,6 +42,7 @@ pub use self::{
     peer::{Served, StreamsService},
     rivalry::NEW_STREAM_SETTINGS,
     streams::{StreamLag, Streams},
+    transaction::{Destination, SealedEntries, Transaction},
 };
 pub use quipu_proto::{
     internal::v1::EntryId,

@@ -237,23 +237,27 @@ impl<O: Served> LeaderCall for Call<'_, O> {
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<O::Reply> {
-        let mut operation = self.operation.encode();
-        if let OnStream::Group(call) = &mut operation {
-            call.group = self.subject.group.clone();
-            call.consumer = self.subject.consumer.clone();
-        }
         let call = StreamCall {
             topic_id: Bytes::copy_from_slice(key.topic.as_bytes()),
             token: self.token,
-            operation: Some(operation),
+            operation: Some(message_of(&self.operation, &self.subject)),
         };
         let reply = exchange(channel, call).await?;
         Ok(O::Reply::receive(reply.into_inner()))
     }
 }
 
+pub(crate) fn message_of(operation: &impl Served, subject: &Subject) -> OnStream {
+    let mut message = operation.encode();
+    if let OnStream::Group(call) = &mut message {
+        call.group = subject.group.clone();
+        call.consumer = subject.consumer.clone();
+    }
+    message
+}
+
 /// The box lets all operations share the code of the client.
-fn exchange(
+pub(crate) fn exchange(
     channel: PeerChannel,
     call: StreamCall,
 ) -> BoxFuture<'static, Result<Response<StreamReply>, Status>> {
@@ -277,7 +281,7 @@ impl Streams {
             .on_leader(partition_of(topic), call, Instant::now() + TIMEOUT)
     }
 
-    async fn serve(&self, call: StreamCall) -> Result<StreamReply, BrokerError> {
+    pub(crate) async fn serve(&self, call: StreamCall) -> Result<StreamReply, BrokerError> {
         let at = Target {
             streams: self,
             topic: TopicId::from_bytes(call.topic_id[..].try_into().unwrap_or_default()),

@@ -22,6 +22,7 @@ use crate::{
     cursor::Cursor,
     extent::Hidden,
     ledger::{Deadline, Ledger, LedgerMemory, Plan},
+    producers::Producers,
 };
 
 pub(crate) const fn partition_of(topic: TopicId) -> PartitionKey {
@@ -43,6 +44,7 @@ pub struct Streams {
     pub(crate) last_lags: Mutex<Vec<StreamLag>>,
     pub(crate) lanes: Lanes<Self>,
     pub(crate) ledger_memory: LedgerMemory,
+    pub(crate) producers: Producers,
 }
 
 impl std::fmt::Debug for Streams {
@@ -112,7 +114,10 @@ impl Streams {
             last_lags: Mutex::default(),
             lanes: Lanes::new(writer),
             ledger_memory: LedgerMemory::new(memory_bytes / 8),
+            producers: Producers::default(),
         });
+        let completer = Arc::downgrade(&streams);
+        streams.keys.completer.get_or_init(|| completer);
         let owner = Arc::downgrade(&streams);
         streams
             .appender

@@ -102,9 +102,9 @@ fn stream_keeps_its_key_and_another_topic_does_not() {
         "MULTI; XLEN s; RPUSH chat a b; LRANGE chat 0 0; LTRIM chat 1 0; EXEC",
         "+OK; [:1 :2 [a] +OK]",
     );
-    wire.expect_part(
+    wire.expect(
         "WATCH list; MULTI; XLEN s; LREM list 1 b; EXEC",
-        "-EXECABORT WATCH",
+        "+OK; +OK; [:1 :0]",
     );
     wire.expect("MULTI; XLEN s; BRPOP list 0; EXEC", "+OK; [:1 nil]");
     wire.expect_part(
@@ -205,6 +205,7 @@ fn flush_deletes_the_streams_or_nothing() {
         wire.expect("EXISTS s k; TYPE log", ":0; +stream");
     }
     wire.call(fill);
+    wire.expect_part("MULTI; FLUSHDB; EXEC", "-REFUSED");
     wire.expect("SELECT 1; FLUSHDB; SELECT 0", "+OK; +OK; +OK");
     wire.expect("FLUSHALL later", "-ERR syntax error");
     wire.expect_part(r#"EVAL "return redis.call('flushall')" 0"#, "REFUSED");

@@ -4,6 +4,7 @@ mod failover;
 mod front;
 mod options;
 mod replies;
+mod transactions;
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

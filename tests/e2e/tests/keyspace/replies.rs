@@ -13,6 +13,8 @@ fn reply_of_many_pages_has_all_entries() {
     let add = format!("XADD s * job {}", "x".repeat(15_000));
     let ids = Vec::from_iter((0..ENTRIES).map(|_| wire.call(&add))).join(" ");
     wire.call("XGROUP CREATE s g 0; XGROUP CREATE t g 0 MKSTREAM");
+    let many = format!("XREAD STREAMS {}{}", "s ".repeat(300), "0 ".repeat(300));
+    wire.expect_part(many.trim_end(), "-OOM the entries are too large");
     for (read, count) in [
         ("XRANGE s - +", ENTRIES),
         ("XREVRANGE s + -", ENTRIES),
@@ -26,6 +28,4 @@ fn reply_of_many_pages_has_all_entries() {
     ] {
         assert_eq!(wire.call(read).matches("[job x").count(), count, "{read}");
     }
-    let many = format!("XREAD STREAMS {}{}", "s ".repeat(300), "0 ".repeat(300));
-    wire.expect_part(many.trim_end(), "-OOM the entries are too large");
 }

@@ -111,6 +111,9 @@ impl<'a> RedisCalls<'a> {
 
     /// Returns whether database 0 has a key. It ignores streams and the client's rights.
     pub(super) async fn has_value(self, key: &[u8]) -> Result<bool, BrokerError> {
+        if let Some(known) = self.values.and_then(|it| it.get(key)) {
+            return Ok(*known);
+        }
         let (keys, words) = (
             &self.services().keys,
             vec!["exists".into(), Bytes::copy_from_slice(key)],

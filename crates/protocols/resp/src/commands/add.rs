@@ -17,18 +17,35 @@ use crate::{
 };
 
 /// The number of streams of a run that are written at the same time.
-const MAX_STREAMS: usize = 256;
+pub(super) const MAX_STREAMS: usize = 256;
 
-struct Addition<'a> {
+pub(super) struct Addition<'a> {
     /// The place of the command in its run.
-    index: usize,
-    request: &'a Request,
-    first_field: usize,
-    creates: bool,
-    trim: Option<TrimStream>,
+    pub(super) index: usize,
+    pub(super) request: &'a Request,
+    pub(super) first_field: usize,
+    pub(super) creates: bool,
+    pub(super) trim: Option<TrimStream>,
 }
 
-fn parse(index: usize, request: &Request) -> Result<Addition<'_>, Error> {
+impl Addition<'_> {
+    /// Returns the reply, if the batch has `number` entries before this one.
+    pub(super) fn reply(&self, first: &Result<EntryId, StreamError>, number: u64) -> Reply {
+        match first {
+            Ok(id) => Ok(Value::Id(EntryId {
+                sequence: id.sequence + number,
+                ..*id
+            })),
+            Err(StreamError::NoStream) if !self.creates => Ok(Value::Null),
+            Err(StreamError::NoStream) => Err(Error(
+                "TRYAGAIN the stream was deleted while the entry was added".into(),
+            )),
+            Err(error) => Err(Error::from(error.clone()).into_refusal()),
+        }
+    }
+}
+
+pub(super) fn parse(index: usize, request: &Request) -> Result<Addition<'_>, Error> {
     let mut arguments = Arguments::from(request, 2);
     let (trim, needs_stream) = parse_options(&mut arguments)?;
     let id = arguments.word();
@@ -108,18 +125,7 @@ async fn add_to_stream(
     while !rest.is_empty() {
         let (count, first) = add_batch(context, rest).await;
         for (number, addition) in (0..).zip(&rest[..count]) {
-            let result = match &first {
-                Ok(id) => Ok(Value::Id(EntryId {
-                    sequence: id.sequence + number,
-                    ..*id
-                })),
-                Err(StreamError::NoStream) if !addition.creates => Ok(Value::Null),
-                Err(StreamError::NoStream) => Err(Error(
-                    "TRYAGAIN the stream was deleted while the entry was added".into(),
-                )),
-                Err(error) => Err(Error::from(error.clone()).into_refusal()),
-            };
-            reply(addition.index, result);
+            reply(addition.index, addition.reply(&first, number));
         }
         rest = &rest[count..];
     }
@@ -191,7 +197,12 @@ async fn add_to_successor(
 }
 
 /// Performs the trims of stored entries. Of consecutive equal ones, only the last has an effect.
-async fn trim(context: Context<'_>, stream: StreamId, added: &[Addition<'_>], first_sequence: u64) {
+pub(super) async fn trim(
+    context: Context<'_>,
+    stream: StreamId,
+    added: &[Addition<'_>],
+    first_sequence: u64,
+) {
     let mut end = first_sequence - 1;
     let kind = |it: &Addition<'_>| {
         it.trim.map(|it| {

@@ -40,7 +40,7 @@ fn fills(page: PageSize, entries: &[StreamEntry], removed: usize) -> bool {
 }
 
 /// Parses `XCLAIM`. The claim has each id once, and no page yet.
-fn parse_named(request: &Request) -> Result<ClaimEntries, Error> {
+pub(crate) fn parse_named(request: &Request) -> Result<ClaimEntries, Error> {
     let (mut arguments, mut claim) = (Arguments::from(request, 4), ClaimEntries::default());
     let min_idle_ms = arguments.integer_or("Invalid min-idle-time argument for XCLAIM")?;
     claim.ids = request

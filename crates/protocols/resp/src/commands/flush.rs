@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Returns whether a command is a valid flush that includes database 0.
-fn reaches_streams(database: u8, Command { spec, request }: &Command) -> bool {
+pub(crate) fn reaches_streams(database: u8, Command { spec, request }: &Command) -> bool {
     let is_valid = || match request.count() {
         1 => true,
         2 => matches!(Keyword::of(request.word(1)).get(), b"sync" | b"async"),

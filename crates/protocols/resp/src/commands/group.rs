@@ -14,7 +14,7 @@ use crate::{
     wire::{Request, Value},
 };
 
-const SUBCOMMANDS: [(&str, i8); 6] = [
+pub(crate) const SUBCOMMANDS: [(&str, i8); 6] = [
     ("create", -5),
     ("setid", -5),
     ("destroy", 4),
@@ -79,7 +79,7 @@ pub(super) async fn acknowledge(context: Context<'_>, request: &Request) -> Repl
 }
 
 /// Also returns whether the command has `MKSTREAM`.
-async fn find_place(
+pub(crate) async fn find_place(
     context: Context<'_>,
     command: &Command,
     is_new: bool,

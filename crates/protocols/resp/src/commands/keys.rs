@@ -107,6 +107,40 @@ pub(crate) fn names_stream(context: Context<'_>, command: &Command, sees_topics:
     }
 }
 
+/// Returns whether a valid command for keys of any type means a stream by a key of database 0.
+pub(crate) fn means_stream(context: Context<'_>, command: &Command, key: &[u8]) -> bool {
+    Action::parse(context, command).is_ok_and(|action| {
+        context.calls().owns_key(key) || action.is_only_for_stream(context, key)
+    })
+}
+
+/// Returns the change of a valid command that deletes a stream or sets its expiry.
+pub(crate) fn change_of(context: Context<'_>, command: &Command) -> Option<ExpireStream> {
+    match Action::parse(context, command).ok()? {
+        Action::Delete => Some(ExpireStream {
+            expiry: Some(KeyExpiry::default()),
+            ..ExpireStream::default()
+        }),
+        Action::Expire(change) => Some(change),
+        _ => None,
+    }
+}
+
+/// Performs a command for those of its keys that can be streams. `sum` is the reply for the others.
+pub(crate) async fn on_streams(
+    context: Context<'_>,
+    command: &Command,
+    keys: &[&[u8]],
+    sum: Option<Answer>,
+) -> Reply {
+    let action = Action::parse(context, command)?;
+    let mut sum = sum.unwrap_or_else(|| action.reply_if_missing());
+    for key in keys {
+        add(&mut sum, on_either(context, command, key, action).await?);
+    }
+    Ok(Value::Keys(sum))
+}
+
 /// Adds the reply for a further key of a command.
 fn add(sum: &mut Answer, part: Answer) {
     *sum = match (&*sum, part) {
@@ -127,14 +161,24 @@ pub(crate) async fn perform(context: Context<'_>, command: &Command) -> Reply {
     let (topics, values): (Vec<_>, Vec<_>) = keys_of(command)
         .into_iter()
         .partition(|it| action.may_mean_topic(context, it));
-    let mut sum = action.reply_if_missing();
-    if !values.is_empty() {
-        sum = on_values(context, command, &values).await?;
+    let sum = match values.is_empty() {
+        true => None,
+        false => Some(on_values(context, command, &values).await?),
+    };
+    on_streams(context, command, &topics, sum).await
+}
+
+/// Returns a command for some of its keys.
+pub(crate) fn for_keys(command: &Command, keys: &[&[u8]]) -> Result<keyspace::Command, Error> {
+    let request = &command.request;
+    match command.spec.kind {
+        Kind::AnyKey(true) => {
+            let words = [&[request.word(0)][..], keys].concat();
+            let words = words.into_iter().map(|it| request.share(it));
+            Ok(keyspace::Command::new(0, words.collect())?)
+        }
+        _ => convert(0, command),
     }
-    for key in topics {
-        add(&mut sum, on_either(context, command, key, action).await?);
-    }
-    Ok(Value::Keys(sum))
 }
 
 /// Runs a command in the keyspace for some of its keys.
@@ -143,15 +187,7 @@ async fn on_values(
     command: &Command,
     keys: &[&[u8]],
 ) -> Result<Answer, Error> {
-    let request = &command.request;
-    let command = match command.spec.kind {
-        Kind::AnyKey(true) => {
-            let words = [&[request.word(0)][..], keys].concat();
-            keyspace::Command::new(0, words.into_iter().map(|it| request.share(it)).collect())?
-        }
-        _ => convert(0, command)?,
-    };
-    execute(context, Step::Command(command)).await
+    execute(context, Step::Command(for_keys(command, keys)?)).await
 }
 
 /// A stream comes before the keyspace, and the topic of another protocol after it.

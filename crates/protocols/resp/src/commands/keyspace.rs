@@ -25,7 +25,7 @@ fn flatten(result: Result<Answer, BrokerError>) -> Result<Answer, Error> {
     }
 }
 
-pub(super) async fn execute(context: Context<'_>, step: Step) -> Result<Answer, Error> {
+pub(crate) async fn execute(context: Context<'_>, step: Step) -> Result<Answer, Error> {
     let mut results = context
         .calls()
         .execute(vec![step], &context.client.keys)
@@ -103,7 +103,7 @@ pub(crate) async fn watch(context: Context<'_>, command: &Command) -> Result<Vec
     Ok(watches)
 }
 
-fn complete(
+pub(crate) fn complete(
     context: Context<'_>,
     (database, command): (u8, &Command),
     result: Result<Answer, BrokerError>,

@@ -125,6 +125,12 @@ fn parse_start(word: &[u8], has_group: bool) -> Result<Start, Error> {
     }
 }
 
+/// Returns the keys of the streams. An invalid command has none.
+pub(crate) fn keys_of(command: &Command) -> Vec<Bytes> {
+    let sources = parse(command).unwrap_or_default().sources;
+    sources.into_iter().map(|it| it.0).collect()
+}
+
 /// Checks the rights to the streams of a command. An invalid command needs none.
 pub(crate) fn check_rights(context: Context<'_>, command: &Command) -> Result<(), StreamError> {
     let (read, calls) = (parse(command).unwrap_or_default(), context.calls());

@@ -59,11 +59,16 @@ fn not_negative(arguments: &mut Arguments<'_>, name: &str) -> Result<u64, Error>
         .map_err(|_| Error::new(format!("The {name} argument must be >= 0.")))
 }
 
-pub(super) async fn perform(context: Context<'_>, request: &Request) -> Reply {
+pub(crate) fn parse(request: &Request) -> Result<TrimStream, Error> {
     let mut arguments = Arguments::from(request, 2);
-    let ((Some(mut trim), false), 0) = (parse_options(&mut arguments)?, arguments.left()) else {
-        return Err(Error::syntax());
-    };
+    match (parse_options(&mut arguments)?, arguments.left()) {
+        ((Some(trim), false), 0) => Ok(trim),
+        _ => Err(Error::syntax()),
+    }
+}
+
+pub(super) async fn perform(context: Context<'_>, request: &Request) -> Reply {
+    let mut trim = parse(request)?;
     let (calls, last) = context.client.seen.limit(context.calls(), request.word(1));
     trim.end = last.map(|it| it.sequence);
     let trimmed = calls.call(request.word(1), trim).await;

@@ -37,7 +37,7 @@ pub(super) fn removals_after_read(commands: &[Command]) -> impl Iterator<Item = 
 }
 
 /// `XPENDING`, `XINFO GROUPS` and `XINFO CONSUMERS` show only the state of groups.
-fn returns_entries(Command { spec, request }: &Command) -> bool {
+pub(super) fn returns_entries(Command { spec, request }: &Command) -> bool {
     match spec.kind {
         Kind::Inspect => request.word(1).eq_ignore_ascii_case(b"stream"),
         kind => kind != Kind::Pending,

@@ -1,14 +1,16 @@
 //! `MULTI`, `EXEC` and `WATCH`.
 //!
-//! The commands before the first one for a stream are one atomic step of the keyspace. The others
-//! follow in order, because each stream has its own log. After `WATCH`, the later commands for keys
-//! join the first step.
+//! A transaction on keys is one atomic step of the keyspace. One with streams has several steps,
+//! which [`super::spanning`] makes whole.
+//!
+//! Below the feature level 13, the commands before the first one for a stream are one step, and the
+//! others follow in order. After `WATCH`, the later commands for keys join the first step.
 
 use std::{iter::from_fn, mem::take, pin::pin};
 
 use quipu_broker::api::redis::keyspace::Watch;
 
-use super::{DROPPED, Pipeline, metered, order, removals::removals_after_read};
+use super::{DROPPED, Pipeline, metered, order, removals::removals_after_read, spanning};
 use crate::{
     commands::{keys, keyspace, report, server},
     error::{Error, Reply},
@@ -112,6 +114,9 @@ impl Pipeline {
         }
         if commands.iter().any(|it| self.is_dropped(it)) {
             return Err(Error::refused(DROPPED));
+        }
+        if spanning::is_needed(self.client.context(false)?, &commands, &watches) {
+            return Box::pin(self.run_spanning(&commands, watches)).await;
         }
         let database = self.client.database;
         let replies = match self.run_atomic_part(&commands, watches).await {

@@ -29,7 +29,7 @@ impl Groups {
     }
 }
 
-async fn pending_of(calls: RedisCalls<'_>, key: &[u8], reader: Reader) -> Pending {
+pub(crate) async fn pending_of(calls: RedisCalls<'_>, key: &[u8], reader: Reader) -> Pending {
     let list = ListPending {
         first: None,
         last: Some(MAX_ID),

@@ -46,10 +46,6 @@ pub trait KeyUsers: Debug + Send + Sync {
 /// `None` has all rights.
 pub(crate) type User = Option<Arc<dyn KeyUser>>;
 
-pub(crate) fn writes(step: &Step) -> bool {
-    step.commands().iter().any(|it| it.spec().writes())
-}
-
 /// What the keyspace knows about a connection.
 #[derive(Debug)]
 pub struct KeyClient {
@@ -99,7 +95,7 @@ impl KeyClient {
     /// Notes that steps have failed. A client that has left cannot react, and its later commands
     /// can depend on them.
     pub(crate) fn fail(&self, steps: &[Step]) {
-        let is_needed = |it: &Step| writes(it) && !it.can_be_undone();
+        let is_needed = |it: &Step| it.writes() && !it.can_be_undone();
         if self.left.is_cancelled() && steps.iter().any(is_needed) {
             self.has_given_up.store(true, Relaxed);
         }

@@ -20,6 +20,10 @@ impl Numbers {
         Self { session, state }
     }
 
+    pub(crate) fn session(&self) -> u64 {
+        self.session
+    }
+
     /// Also reserves the `spares` following numbers, for the pushes that undo the request.
     pub(crate) fn take(&self, spares: u64) -> Origin {
         let (last, open) = &mut *self.state.lock();

@@ -12,6 +12,7 @@ use crate::{
     event::{Event, Progress},
     executor::{Abort, Executor},
     expiry::Expiry,
+    hold::LOST_HOLD,
     host::Host,
     promises::Ticket,
     record::Entry,
@@ -204,6 +205,10 @@ impl Keyspace {
         due: &mut DueJobs,
         context: Context<'_>,
     ) -> (Reply, Progress, Option<Removal>) {
+        let begun = step.remainder().map(|it| self.holds.entry_for(it));
+        if matches!(begun, Some(None)) {
+            return (Reply::Error(LOST_HOLD.into()), Progress::default(), None);
+        }
         let (bytes, sources) = (self.store.bytes(), self.scripts.sources.clone());
         let (result, mut progress) = self.attempt(step, context);
         let reply = result.as_ref().ok();
@@ -226,6 +231,9 @@ impl Keyspace {
                 self.credit.earn(progress.taken_elements);
                 if let Step::Command(command) = step {
                     self.returns.observe(command, &mut progress.entries);
+                }
+                if reply != Reply::NullArray {
+                    progress.entries.extend(begun.flatten());
                 }
                 (reply, progress, removal)
             }
@@ -282,6 +290,7 @@ impl Keyspace {
                         _ => {}
                     }
                 }
+                Entry::Begun(hold, steps) => self.holds.begin(hold, steps.clone()),
                 Entry::Message(message) => {
                     self.messages.add(message.clone(), now.elapsed);
                     effects

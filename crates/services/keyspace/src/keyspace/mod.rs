@@ -4,6 +4,7 @@ mod execute;
 mod rewrite;
 mod room;
 mod statistics;
+mod transactions;
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,6 +15,7 @@ use crate::{
     command::Command,
     commands::members::kind_of,
     credit::Credit,
+    holds::Holds,
     limits::Limits,
     messages::{Message, Messages},
     outcomes::Outcomes,
@@ -34,7 +36,8 @@ type Effects = EffectsOf<Keyspace>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The keyspace was loaded, or has looked for expired keys or sessions.
+    /// The keyspace was loaded, has looked for expired keys or sessions, or has a transaction to
+    /// complete.
     Swept,
     Published(Message),
 }
@@ -48,6 +51,7 @@ pub struct Keyspace {
     messages: Messages,
     watches: Watches,
     waiters: Waiters,
+    holds: Holds,
     pub(crate) limits: Limits,
     max_bytes: usize,
     /// The used memory at the last change of the limit, or at a load that exceeds twice the limit.
@@ -212,6 +216,8 @@ impl StateMachine for Keyspace {
             Entry::PoppedEnd { list, at_back } => {
                 self.returns.set(list, at_back);
             }
+            Entry::Begun(hold, steps) => self.holds.begin(&hold, steps),
+            Entry::Completed(id) => drop(self.holds.end(id, &mut Vec::new())),
             Entry::Session {
                 session,
                 confirmed_below,
@@ -233,6 +239,7 @@ impl StateMachine for Keyspace {
         }
         self.outcomes.renew(now.elapsed);
         self.messages.renew(now.elapsed);
+        self.holds.renew_all(now.elapsed);
         self.sweep(now, false, effects);
     }
 
@@ -243,6 +250,7 @@ impl StateMachine for Keyspace {
             self.sweep_deadline(),
             self.waiters.deadline(),
             self.messages.deadline(),
+            self.holds.deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -255,6 +263,9 @@ impl StateMachine for Keyspace {
     fn tick(&mut self, now: Now, effects: &mut Effects) {
         self.waiters.tick(&self.store, now, &mut effects.replies);
         self.messages.trim(now.elapsed);
+        if self.holds.tick(now.elapsed, &mut effects.replies) {
+            effects.notifications.push(Notice::Swept);
+        }
         if self.sweep_deadline().is_some_and(|it| it <= now.elapsed) {
             self.sweep(now, self.is_tick_slow(), effects);
         }

@@ -97,9 +97,10 @@ impl Portion {
 impl Rewritten for Keyspace {
     /// Returns the weight of the log since the start of the last rewrite, and the bytes in memory.
     fn sizes(&self) -> (usize, usize) {
+        let owed: usize = self.holds.entries().map(|it| it.weight()).sum();
         (
             self.logged_bytes,
-            self.used_bytes() + self.outcomes.parked_bytes(),
+            self.used_bytes() + self.outcomes.parked_bytes() + owed,
         )
     }
 
@@ -114,6 +115,7 @@ impl Rewritten for Keyspace {
                 portion.add(Entry::LastMessage(self.messages.last()));
             }
             self.returns.entries().for_each(|it| portion.add(it));
+            self.holds.entries().for_each(|it| portion.add(it));
         }
         let next = match cursor {
             None => self.fill_from_key(&Key::default(), &Place::default(), &mut portion),

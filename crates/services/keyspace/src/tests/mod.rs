@@ -1,5 +1,6 @@
 //! The promises of the keyspace. `tests/redis` compares the replies of its commands with Redis.
 
+mod holds;
 mod limits;
 mod promises;
 mod properties;

@@ -1,4 +1,4 @@
-//! The commands of Redis, as calls of `api::Session`. Only this file knows the types of that API.
+//! The commands of Redis, as calls of `api::Session`.
 
 use std::time::Duration;
 
@@ -40,7 +40,7 @@ pub(super) enum Removal {
     Entry(Id),
 }
 
-fn failure(error: StreamError) -> BrokerError {
+pub(super) fn failure(error: StreamError) -> BrokerError {
     match error {
         StreamError::Failed(error) => error,
         StreamError::NoStream => BrokerError::new(Reason::UnknownTopic, "no such stream"),

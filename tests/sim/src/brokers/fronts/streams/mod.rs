@@ -10,6 +10,7 @@
 //! | `removed` | An entry is gone after a trim, an `XDEL` or a `DEL` was confirmed, and after its stream has expired |
 //! | `drained` | The `DEL`, `EXPIRE` or `XTRIM` after an `XRANGE` removes no entry that a client of any protocol has added in between |
 //! | `retired` | The `DELCONSUMER` after a claim drops no entry that the consumer has got in between |
+//! | `whole` | A transaction that adds to a set and to two streams does all of it once or nothing, and no other transaction sees a part |
 //! | `keys` | A read is not outdated, and `SET NX` has one winner, whose reply says so |
 //! | `unshared` | A stream and a value never get one key, even if the leader of the keyspace lacks metadata |
 //! | `returned` | A node that stops during a pop returns the job once, also if it crashes after its next start or the key has another type. A full disk does not hold up its stop |
@@ -21,6 +22,7 @@ mod expiry;
 mod keys;
 mod rivals;
 mod stops;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -87,12 +89,18 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     sources.spawn(work("again").recreate(client.fork()));
     sources.spawn(work("brief").expire(client.fork()));
     keys.start(client, &ending, &mut sources);
+    transactions::start(client, &ending, &mut sources);
     faults.await;
     ending.begin(sources).await?;
     for (work, _) in &lasting {
         in_time("the reading of a stream", work.finish(client)).await?;
     }
     in_time("the reading of the keys", keys.finish(client)).await?;
+    in_time(
+        "the completion of transactions",
+        transactions::finish(client),
+    )
+    .await?;
     stops::check(client).await?;
     drains::check(client).await?;
     rivals::check(client).await?;
