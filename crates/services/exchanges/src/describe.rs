@@ -57,7 +57,8 @@ impl Exchanges {
             .filter(|it| only.is_empty() || it.0 == only)
         {
             add_vhost(&mut all, name, vhost);
-            queues.extend(vhost.queues.values().filter(|it| it.is_live()).cloned());
+            let usable = vhost.queues.values().filter(|it| it.delays_for().is_none());
+            queues.extend(usable.filter(|it| it.is_live()).cloned());
         }
         if only.is_empty() || only == DEFAULT_VHOST {
             let image = self.node.metadata.image();
