@@ -231,10 +231,10 @@ test("a search finds an old record, and the tail shows new ones after a pause", 
 });
 
 test("times can be shown in the local zone", async () => {
-  await node.produce("odd", [{ value: "dated", timestamp: Date.parse("2030-01-01T00:00:00Z") }]);
+  await node.produce("odd", [{ value: "dated", timestamp: Date.parse("2027-01-01T00:00:00Z") }]);
   const tab = await openTab(browser, node, { timezoneId: "Asia/Kolkata" });
   await tab.goto("/topics/odd/records/0/6");
-  assert.equal(await tab.locator("time").innerText(), "2030-01-01 00:00:00.000 UTC");
+  assert.equal(await tab.locator("time").innerText(), "2027-01-01 00:00:00.000 UTC");
   await tab.getByRole("button", { name: "Time: UTC" }).click();
-  assert.equal(await tab.locator("time").innerText(), "2030-01-01 05:30:00.000 +05:30");
+  assert.equal(await tab.locator("time").innerText(), "2027-01-01 05:30:00.000 +05:30");
 });

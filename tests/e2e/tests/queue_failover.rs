@@ -140,7 +140,7 @@ async fn schedules_are_published_exactly_once_when_each_node_is_killed() {
     }
     // A late duplicate would arrive before this record.
     assert_eq!(
-        schedule(&client, 1).await,
+        schedule(&client, 1_000_000_000_000).await,
         next_published(&mut consumer).await
     );
 }

@@ -49,6 +49,8 @@ fn produce_timed(fixture: &Fixture, partition: u32, numbers: Range<i64>, padding
             serde_json::json!({"key": format!("k{n}"), "timestamp": timestamp, "value": value});
         format!("{record}\n")
     };
+    let any_time = format!("message.timestamp.after.max.ms={}", i64::MAX);
+    fixture.ok(&format!("topic alter t --config {any_time}"));
     let command = format!("produce t --partition {partition} --format json --compression none");
     let (arguments, lines): (Vec<_>, String) =
         (command.split(' ').collect(), numbers.map(line).collect());

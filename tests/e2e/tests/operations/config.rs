@@ -38,7 +38,7 @@ fn settings_of_the_cluster_apply_at_once_and_survive_a_restart() {
     }
     refused(shorten, "of topic first\nerror: nothing was changed");
     ok(&format!("{shorten} --dry-run"));
-    assert!(!ok("topic describe first").contains("60000"));
+    assert!(!ok("topic describe first").contains("=60000"));
     ok(&format!("{shorten} --yes"));
     broker.kill().unwrap();
 

@@ -149,7 +149,10 @@ fn an_exact_hour_of_an_ordered_month_fetches_no_more_than_its_offsets() -> Resul
     const MINUTE: i64 = 60_000;
     let dir = scratch()?;
     let fronts = Fronts::start(dir.path())?;
-    fronts.cli("topic create t --partitions 1 --config retention.ms=-1")?;
+    let any_time = format!("--config message.timestamp.after.max.ms={}", i64::MAX);
+    fronts.cli(&format!(
+        "topic create t --partitions 1 --config retention.ms=-1 {any_time}"
+    ))?;
     let times = Vec::from_iter((0..30 * 24 * 60).map(|it| it * MINUTE));
     for day in times.chunks(24 * 60) {
         produce(&fronts, 0, day)?;
