@@ -18,7 +18,9 @@ use quipu_model::{
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::{
-    CurrentTransaction, ProducerConfig, ProducerStatistics, Record, delivery::BatchState,
+    CurrentTransaction, ProducerConfig, ProducerStatistics, Record,
+    compressor::{Compressor, Contents},
+    delivery::BatchState,
     unreported::UnreportedFailures,
 };
 use crate::{Result, error::Error, partition_for_key, topics::TopicSummary};
@@ -120,7 +122,7 @@ struct Pending {
 /// A batch that was not sent yet.
 #[derive(Debug)]
 pub(crate) struct PendingBatch {
-    pub(crate) builder: BatchBuilder,
+    pub(crate) contents: Contents,
     pub(crate) state: Arc<BatchState>,
     pub(crate) reserved: Reserved,
     pub(crate) opened_at: Instant,
@@ -343,7 +345,7 @@ impl Partition {
             return Err(Error::closed());
         }
         let limit = config.batch_bytes.min(self.max_batch_bytes());
-        let fits = |open: &PendingBatch| open.builder.len_bytes() + bytes <= limit;
+        let fits = |open: &PendingBatch| open.contents.builder.len_bytes() + bytes <= limit;
         if pending.open.as_ref().is_some_and(|open| !fits(open)) {
             self.close_batch(&mut pending);
             self.move_on(&mut pending);
@@ -353,18 +355,18 @@ impl Partition {
         let expected = pending.expected_bytes + pending.expected_bytes / 16;
         let capacity = expected.min(limit).max(BatchHeader::LEN + bytes);
         let open = pending.open.get_or_insert_with(|| PendingBatch {
-            builder: BatchBuilder::with_capacity(config.compression, capacity),
+            contents: Contents::new(BatchBuilder::with_capacity(config.compression, capacity)),
             state: Arc::default(),
             reserved: Reserved::default(),
             opened_at: Instant::now(),
         });
-        let index = record.append_to(&mut open.builder, timestamp);
+        let index = record.append_to(&mut open.contents.builder, timestamp);
         open.reserved.records += 1;
         open.reserved.bytes += bytes;
         let batch = Arc::clone(&open.state);
         // Another record of this size would not fit. Waiting for a smaller one is not worth the
         // delay.
-        let full = open.builder.len_bytes() + bytes > limit;
+        let full = open.contents.builder.len_bytes() + bytes > limit;
         if full {
             self.close_batch(&mut pending);
             self.move_on(&mut pending);
@@ -381,7 +383,7 @@ impl Partition {
 
     fn close_batch(&self, pending: &mut Pending) {
         if let Some(open) = pending.open.take() {
-            pending.expected_bytes = open.builder.len_bytes();
+            pending.expected_bytes = open.contents.builder.len_bytes();
             pending.sticky_bytes += pending.expected_bytes;
             pending.full.push_back(open);
             if pending.sticky_bytes >= MIN_STICKY_BYTES {
@@ -416,6 +418,20 @@ impl Partition {
         pending.full.pop_front()
     }
 
+    /// Like [`Self::take`], but leaves a batch that is still being compressed.
+    pub(crate) fn take_ready(&self) -> Option<PendingBatch> {
+        let mut pending = self.pending.lock();
+        pending.sender_notified = false;
+        pending.full.pop_front_if(|it| it.contents.is_ready())
+    }
+
+    /// Passes the closed batches to the compressor.
+    pub(crate) fn compress(&self, compressor: &Compressor) {
+        for batch in &mut self.pending.lock().full {
+            compressor.start(&mut batch.contents, self.index);
+        }
+    }
+
     /// Returns when the oldest batch was opened, and whether it still takes records.
     pub(crate) fn oldest(&self) -> Option<(Instant, bool)> {
         let pending = self.pending.lock();
@@ -429,9 +445,7 @@ impl Partition {
     pub(crate) fn records(&self) -> usize {
         let pending = self.pending.lock();
         let batches = pending.full.iter().chain(&pending.open);
-        batches
-            .map(|batch| batch.builder.len_records() as usize)
-            .sum()
+        batches.map(|batch| batch.reserved.records as usize).sum()
     }
 
     /// Returns the state of each buffered batch.
@@ -481,7 +495,7 @@ mod tests {
         let partition = &topic.partitions[0];
         assert!(partition.take().is_none());
         partition.flush();
-        assert_eq!(partition.take().unwrap().builder.len_records(), 1);
+        assert_eq!(partition.take().unwrap().reserved.records, 1);
         assert!(partition.take().is_none());
     }
 
@@ -494,7 +508,7 @@ mod tests {
             .collect();
         let mut batches = Vec::new();
         while let Some(batch) = topic.partitions[0].take() {
-            assert!(batch.builder.len_bytes() <= config.batch_bytes);
+            assert!(batch.contents.builder.len_bytes() <= config.batch_bytes);
             batches.push(batch);
         }
         assert_eq!(batches.len(), 3, "each batch has room for two records");

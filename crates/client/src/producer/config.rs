@@ -39,7 +39,7 @@ pub struct ProducerConfig {
     /// The compression of batches. Default: none.
     ///
     /// Compression saves network bandwidth and disk space, and costs CPU time in producers and
-    /// consumers. It works best on large batches.
+    /// consumers. It works best on large batches, which the producer compresses on all cores.
     pub compression: Compression,
     /// The minimum time for which a batch waits for more records. Default: zero.
     ///

@@ -10,6 +10,10 @@ use crate::{Result, error::Error, topics::PartitionLeader};
 #[derive(Debug)]
 pub(super) enum Event {
     Response(ProduceResponse),
+    /// A batch of the pipeline is ready to be sent.
+    Compressed {
+        pipeline: usize,
+    },
     Disconnected {
         address: Box<str>,
         generation: u64,

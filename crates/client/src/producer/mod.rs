@@ -6,6 +6,7 @@
 //! application.
 
 mod accumulator;
+mod compressor;
 mod config;
 mod connection;
 mod current_transaction;

@@ -199,7 +199,7 @@ impl PartitionPipeline {
         }
         loop {
             match self.queue.get(in_flight) {
-                None => self.enqueue(self.partition.take()?, accumulator),
+                None => self.enqueue(self.partition.take_ready()?, accumulator),
                 Some(entry) if self.must_split(entry) => self.split(in_flight, accumulator),
                 Some(_) => break,
             }
@@ -257,25 +257,22 @@ impl PartitionPipeline {
     /// Assigns a sequence to a batch and adds it to the queue.
     fn enqueue(&mut self, pending: PendingBatch, accumulator: &Accumulator) {
         let PendingBatch {
-            mut builder,
+            mut contents,
             state,
             reserved,
             opened_at,
         } = pending;
-        let records = builder.len_records();
         if let Some(transaction) = &accumulator.transaction {
-            builder.set_transactional();
+            contents.builder.set_transactional();
             let identity = transaction.identity();
             if self.identity != Some(identity) {
                 debug_assert!(self.queue.is_empty(), "batches end with their transaction");
                 self.set_identity(identity);
             }
         }
-        if let Some(identity) = self.identity {
-            builder.set_producer(identity.id, identity.epoch, self.next_sequence);
-        }
-        match builder.build() {
+        match contents.finish(self.identity, self.next_sequence) {
             Ok(batch) => {
+                let records = batch.header().record_count;
                 self.next_sequence = self.next_sequence.plus(records);
                 self.queue.push_back(QueuedBatch {
                     batch,
@@ -287,10 +284,7 @@ impl PartitionPipeline {
                     was_sent: false,
                 });
             }
-            Err(error) => {
-                let error = Error::invalid(format_args!("the batch could not be encoded: {error}"));
-                settle(accumulator, &state, reserved, Err(error));
-            }
+            Err(error) => settle(accumulator, &state, reserved, Err(error)),
         }
     }
 

@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     Acks,
     accumulator::{Accumulator, Partition},
+    compressor::Compressor,
     connection::Connection,
     delivery::BatchState,
     event::Event,
@@ -61,6 +62,7 @@ struct Sender {
     /// The partitions that have or had a pipeline, by topic and number. A partition gets another
     /// pipeline if its topic is looked up again after its first pipeline was removed.
     known_partitions: HashSet<(Arc<str>, u32)>,
+    compressor: Option<Compressor>,
     connections: HashMap<Box<str>, Connection>,
     generations: u64,
     requests: u32,
@@ -92,7 +94,9 @@ impl Sender {
         identity: Option<ProducerIdentity>,
         events: mpsc::UnboundedSender<Event>,
     ) -> Self {
+        let is_transactional = accumulator.transaction.is_some();
         Self {
+            compressor: Compressor::new(&accumulator.config, is_transactional, &events),
             accumulator,
             cluster,
             identity,
@@ -256,6 +260,7 @@ impl Sender {
     fn on_event(&mut self, event: Event) {
         match event {
             Event::Response(response) => self.on_response(response),
+            Event::Compressed { pipeline } => self.drive(pipeline),
             Event::Disconnected {
                 address,
                 generation,
@@ -436,6 +441,9 @@ impl Sender {
         let Some(pipeline) = self.pipelines.get_mut(&index) else {
             return;
         };
+        if let Some(compressor) = &self.compressor {
+            pipeline.partition.compress(compressor);
+        }
         pipeline.finish_draining(&self.accumulator.config, now);
         if let Phase::BackingOff(until) = pipeline.phase
             && now >= until

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use quipu_client::{ProducerConfig, Record};
+use quipu_client::{Compression, ProducerConfig, Record};
 use tokio::time::Instant;
 
 use crate::{
@@ -71,4 +71,24 @@ async fn a_partition_without_an_answer_holds_up_no_other_of_its_leader() {
     let (record, started) = (Record::new(TOPIC).partition(1), Instant::now());
     producer.send(record.value(b"v")).await.unwrap();
     assert!(started.elapsed() < ROUND_TRIP);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_that_are_compressed_side_by_side_are_stored_once_and_in_order() {
+    let broker = Broker::start(1, |n| match n {
+        3 | 9 => ProduceBehavior::Ignored,
+        _ => ProduceBehavior::Normal,
+    });
+    let config = ProducerConfig {
+        batch_bytes: 64 << 10,
+        compression: Compression::Zstd,
+        ..ProducerConfig::default()
+    };
+    let producer = producer(&broker, config).await;
+    // The last batch is too small for another thread, and must not overtake the others.
+    let values = values(10_000);
+    let deliveries = send_all(&producer, &values).await;
+    producer.close().await.unwrap();
+    futures::future::try_join_all(deliveries).await.unwrap();
+    assert_eq!(broker.values(0), values);
 }
