@@ -2,6 +2,13 @@
 
 use std::time::Duration;
 
+/// The defaults suit a machine with this much memory. A larger one usually has faster disks.
+const USUAL_MEMORY_BYTES: u64 = 16 << 30;
+/// A start after a crash replays the log, so its size stays limited.
+const MAX_SCALE: u64 = 8;
+/// A log that exceeds the default takes at most this part of the free space of its disk.
+const FREE_SPACE_DIVISOR: u64 = 32;
+
 /// The settings of a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
@@ -53,11 +60,27 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
-    /// Sets the limits of the caches for a machine or a control group with this much memory.
+    /// Sets the sizes of the caches and the log for a machine or a control group with this much
+    /// memory.
     pub fn fit_to_memory(&mut self, bytes: u64) {
-        self.tail_bytes = self.tail_bytes.min(bytes / 16);
+        let scale = (bytes / (USUAL_MEMORY_BYTES / 2)).div_ceil(2);
+        let scale = scale.clamp(1, MAX_SCALE);
+        self.checkpoint_bytes *= scale;
+        self.wal_max_bytes *= scale;
+        self.tail_bytes = (self.tail_bytes * scale).min(bytes / 16);
         self.cached_bytes = self.cached_bytes.min(bytes / 4);
         self.max_cached_bytes = bytes / 2;
+    }
+
+    /// Shrinks a log that is larger than the default, if its disk has little space.
+    pub(crate) fn fit_to_wal_disk(&mut self, free_bytes: u64) {
+        let usual = Self::default();
+        let most = usual.wal_max_bytes.max(free_bytes / FREE_SPACE_DIVISOR);
+        if self.wal_max_bytes > most {
+            let checkpoints = usual.wal_max_bytes / usual.checkpoint_bytes;
+            self.wal_max_bytes = most;
+            self.checkpoint_bytes = self.checkpoint_bytes.min(most / checkpoints);
+        }
     }
 }
 
@@ -80,6 +103,34 @@ impl Default for StoreConfig {
             compaction_bytes_per_second: 32 << 20,
             compaction_memory_bytes: 56_000_000,
             erase_within: Duration::from_secs(60 * 60),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_follow_the_memory_as_far_as_the_disk_allows() {
+        // The memory and the free space in GiB, and the checkpoint, the log and the tails in MiB.
+        for (memory, free, expected) in [
+            (1, 4000, [256, 1024, 64]),
+            (15, 4000, [256, 1024, 64]),
+            (31, 4000, [512, 2048, 128]),
+            (1024, 4000, [2048, 8192, 512]),
+            (1024, 64, [512, 2048, 512]),
+            (1024, 2, [256, 1024, 512]),
+        ] {
+            let mut config = StoreConfig::default();
+            config.fit_to_memory(memory << 30);
+            config.fit_to_wal_disk(free << 30);
+            let sizes = [
+                config.checkpoint_bytes,
+                config.wal_max_bytes,
+                config.tail_bytes,
+            ];
+            assert_eq!(sizes.map(|it| it >> 20), expected, "{memory}, {free}");
         }
     }
 }

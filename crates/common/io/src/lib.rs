@@ -139,6 +139,10 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn fmt::Debug + Send + Sync>>;
     /// Returns the number of bytes that an unprivileged process can still write.
     fn free_bytes(&self) -> io::Result<u64>;
+    /// Returns the same for the disk of the write-ahead log, or 0 if that is unknown.
+    fn free_wal_bytes(&self) -> u64 {
+        0
+    }
 }
 
 /// An open file.

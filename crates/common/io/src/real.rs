@@ -246,13 +246,23 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
-        let free = |path: &Path| statvfs(path).map(|it| it.f_bavail.saturating_mul(it.f_frsize));
         // The write-ahead log can be on another disk. That disk is full only if it has no room for
         // another file of the log.
-        let for_wal = free(&self.root.join("wal")).ok();
+        let for_wal = free_space(&self.root.join("wal")).ok();
         let for_wal = for_wal.filter(|bytes| *bytes < MIN_WAL_DISK_BYTES);
-        Ok(free(&self.root)?.min(for_wal.unwrap_or(u64::MAX)))
+        Ok(free_space(&self.root)?.min(for_wal.unwrap_or(u64::MAX)))
     }
+
+    fn free_wal_bytes(&self) -> u64 {
+        // A new data directory has no log yet.
+        let free = free_space(&self.root.join("wal")).or_else(|_| free_space(&self.root));
+        free.unwrap_or(0)
+    }
+}
+
+fn free_space(path: &Path) -> io::Result<u64> {
+    let space = statvfs(path)?;
+    Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
 struct RealFile {

@@ -132,8 +132,9 @@ impl UnrecoveredStore {
     /// # Errors
     /// Returns an error if a file that all partitions share is corrupt, or if the disk fails.
     /// Damage of a single partition is in the report instead.
-    pub fn recover(self) -> Result<(Store, RecoveryReport), OpenError> {
+    pub fn recover(mut self) -> Result<(Store, RecoveryReport), OpenError> {
         let started = self.clock.monotonic();
+        self.config.fit_to_wal_disk(self.disk.free_wal_bytes());
         let found = self.list_partitions()?;
         self.sync_directories(&found)?;
         // Delete removed partitions first, because a full disk may have no other space.
