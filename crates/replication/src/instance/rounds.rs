@@ -37,6 +37,10 @@ pub(crate) const MAX_HELD_BYTES: usize = 256 << 10;
 /// Held batches have reserved room in the write-ahead log, which followers need too.
 const MAX_NODE_HELD_BYTES: usize = 32 << 20;
 
+/// A node with more batches in flight is busy, however many threads it has. Idle threads would
+/// otherwise begin a round for each batch.
+const MAX_UNHELD_BATCHES: usize = 32;
+
 /// Puts the batches of a partition in order.
 pub(crate) type AppendLock = Mutex<Appends>;
 
@@ -111,7 +115,7 @@ impl<Group> Rounds<Group> {
     pub(crate) fn new(groups: usize) -> Self {
         Self {
             groups_per_turn: groups.max(1),
-            in_flight: Gauge::new(groups / 2),
+            in_flight: Gauge::new(MAX_UNHELD_BATCHES.min(groups / 2)),
             line: parking_lot::Mutex::default(),
             held_bytes: AtomicUsize::new(0),
         }
