@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use quipu_broker::api::{MemoryPermit, Origin};
 use quipu_transport::{ConnectionSlot, Stream};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -74,6 +74,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
             api.stopping().await;
             sleep(STOP_TIMEOUT).await;
         };
+        // The set polls it only when it is woken, and not for each command.
+        let mut ending = FuturesUnordered::from_iter([ending]);
         let running = async {
             let result = connection.run().await;
             connection.pipeline.socket.send_popped().await;
@@ -82,7 +84,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         tokio::select! {
             biased;
             result = running => result,
-            () = ending => Ok(()),
+            _ = ending.next() => Ok(()),
         }
     };
     connection.pipeline.give_back();
