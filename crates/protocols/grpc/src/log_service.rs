@@ -1,6 +1,6 @@
 //! The service `quipu.v1.Log`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
 use quipu_broker::{
@@ -16,6 +16,7 @@ use quipu_proto::v1::{
     InitProducerIdResponse, ListOffsetsRequest, ListOffsetsResponse, ProduceRequest,
     ProduceResponse, log_server::Log,
 };
+use quipu_transport::ConnectionPermit;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
@@ -65,6 +66,9 @@ impl Log for LogService {
         &self,
         request: Request<FetchStreamRequest>,
     ) -> Result<Response<Self::FetchStreamStream>, Status> {
+        if let Some(connection) = request.extensions().get::<Arc<ConnectionPermit>>() {
+            connection.note_fetch_stream();
+        }
         let (session, request) = accept(request)?;
         let fetch = Fetch {
             waits_for_bucket: true,

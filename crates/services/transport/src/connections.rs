@@ -10,6 +10,7 @@
 
 mod frame_budget;
 mod permit;
+mod shared_writes;
 
 use std::{
     collections::VecDeque,
@@ -17,7 +18,7 @@ use std::{
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -37,6 +38,7 @@ pub use self::permit::ConnectionPermit;
 use self::{
     frame_budget::{FrameBudget, PREFACE_BYTES},
     permit::{ConnectionLimits, PermitState},
+    shared_writes::SharedWrites,
 };
 use crate::{listener::Listener, stream::Stream};
 
@@ -57,6 +59,8 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: Stream,
+    /// `None` until the client opens a second stream of records.
+    shared_writes: Option<SharedWrites>,
     /// `None` once the connection is authenticated.
     budget: Option<FrameBudget>,
     permit: Arc<ConnectionPermit>,
@@ -155,6 +159,7 @@ impl Admission {
         let calls = permit.unauthenticated_call();
         Connection {
             stream,
+            shared_writes: None,
             budget: calls.map(|calls| FrameBudget::new(Arc::downgrade(&calls))),
             permit: Arc::new(permit),
             expiry,
@@ -209,33 +214,47 @@ impl AsyncRead for Connection {
 
 impl AsyncWrite for Connection {
     fn poll_write(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write(cx, bytes);
-        self.record_activity(polled)
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
-        self.record_activity(polled)
+        let this = self.get_mut();
+        if this.permit.has_several_fetch_streams() {
+            this.shared_writes.get_or_insert_default();
+        }
+        let polled = match &mut this.shared_writes {
+            Some(shared) => shared.poll_write(&mut this.stream, cx, slices),
+            None => Pin::new(&mut this.stream).poll_write_vectored(cx, slices),
+        };
+        this.record_activity(polled)
     }
 
     fn is_write_vectored(&self) -> bool {
         self.stream.is_write_vectored()
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        match &mut this.shared_writes {
+            Some(shared) => shared.poll_flush(&mut this.stream, cx),
+            None => Pin::new(&mut this.stream).poll_flush(cx),
+        }
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        if let Some(shared) = &mut this.shared_writes {
+            ready!(shared.poll_send(&mut this.stream, cx))?;
+        }
+        Pin::new(&mut this.stream).poll_shutdown(cx)
     }
 }
 

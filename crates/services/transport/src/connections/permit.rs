@@ -2,7 +2,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, Ordering},
+    atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
 use futures::future::AbortHandle;
@@ -77,6 +77,7 @@ pub struct ConnectionPermit {
     pending: PendingConnection,
     calls: Arc<()>,
     is_peer: AtomicBool,
+    fetch_streams: AtomicUsize,
     state: Mutex<PermitState>,
     values: Mutex<Extensions>,
 }
@@ -94,6 +95,7 @@ impl ConnectionPermit {
             pending,
             calls: Arc::default(),
             is_peer: AtomicBool::new(false),
+            fetch_streams: AtomicUsize::new(0),
             state: Mutex::new(state),
             values: Mutex::default(),
         }
@@ -102,6 +104,15 @@ impl ConnectionPermit {
     /// Returns the address and the certificate of the client.
     pub fn origin(&self) -> &Origin {
         &self.origin
+    }
+
+    /// Counts a stream of records to the client. From the second one on, they share their writes.
+    pub fn note_fetch_stream(&self) {
+        self.fetch_streams.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_several_fetch_streams(&self) -> bool {
+        self.fetch_streams.load(Ordering::Relaxed) > 1
     }
 
     /// Returns the connection's value of type `T`. The first call creates it with `init`.
