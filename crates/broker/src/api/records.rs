@@ -153,6 +153,12 @@ impl<'a> RecordCalls<'a> {
         self.session.unrestricted().fetcher.fetch_memory.take(bytes)
     }
 
+    /// Takes memory for batches that a client may ask for soon, unless responses may need it.
+    pub fn take_spare_memory(self, bytes: usize) -> Option<MemoryPermit> {
+        let budget = &self.session.unrestricted().fetcher.fetch_memory;
+        budget.take_spare(bytes)
+    }
+
     /// Returns batches from an offset on. Waits until there are enough bytes or the maximum wait
     /// time has passed. The batches include markers and aborted records, as Kafka clients expect;
     /// see [`Fetched::into_visible`].

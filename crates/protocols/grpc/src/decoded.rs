@@ -5,10 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use quipu_broker::{BrokerError, api::encode_record};
 use quipu_model::{
-    Offset,
+    Offset, PartitionId,
     batch::{Compression, Record, split_batches},
 };
-use quipu_proto::v1::FetchedRecord;
+use quipu_proto::v1::{FetchedRecord, StoredRecord};
 use tokio::sync::Semaphore;
 
 /// Limits the number of batches that are decompressed at the same time. Each may use
@@ -83,4 +83,21 @@ fn size(record: &Record) -> usize {
         .map(|header| header.key.len() + length(&header.value))
         .sum();
     length(&record.key) + length(&record.value) + headers
+}
+
+pub(crate) fn stored_records(
+    partition: PartitionId,
+    records: Vec<FetchedRecord>,
+) -> impl Iterator<Item = StoredRecord> {
+    records.into_iter().map(move |fetched| {
+        let record = fetched.record.unwrap_or_default();
+        StoredRecord {
+            partition: partition.get(),
+            offset: fetched.offset,
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+            timestamp_ms: record.timestamp_ms,
+        }
+    })
 }

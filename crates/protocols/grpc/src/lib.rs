@@ -22,6 +22,7 @@ mod mirrors_service;
 mod monitor_service;
 mod operations_service;
 mod plans_service;
+mod polls;
 mod produce;
 mod produce_body;
 mod produce_stream;

@@ -1,41 +1,40 @@
 //! The service `quipu.v1.Records`.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use quipu_broker::{
     BrokerError, Reason,
-    api::{Fetch, GroupId, PartitionRead, ReadBatches, ReadFrom, Resource, Traffic, decode_record},
+    api::{Fetch, GroupId, PartitionRead, ReadFrom, Resource, Traffic, decode_record},
 };
 use quipu_model::{
     Baseline, Cursor, Offset, PartitionId, TimestampMs, acl::Operation, batch::Record,
 };
 use quipu_proto::v1::{
     AppendRequest, AppendResponse, AppendedRecord, CloseConsumerRequest, CloseConsumerResponse,
-    FetchedRecord, OpenConsumerRequest, OpenConsumerResponse, OpenProducerRequest,
-    OpenProducerResponse, PlainRecord, PollRequest, PollResponse, ReadRequest, ReadResponse,
-    StoredRecord, read_request::Start, records_server::Records,
+    OpenConsumerRequest, OpenConsumerResponse, OpenProducerRequest, OpenProducerResponse,
+    PlainRecord, PollRequest, PollResponse, ReadRequest, ReadResponse, read_request::Start,
+    records_server::Records,
 };
 use tonic::{Request, Response, Status};
 
 use crate::{
     convert::{self, invalid_request_error},
-    decoded::DecodedRecords,
+    decoded::{DecodedRecords, stored_records},
+    polls::Polls,
     produce,
     session::accept,
     throttle::ResponseMemory,
     tokens,
 };
 
-/// The maximum number of records that one call appends or polls.
+/// The maximum number of records that one call appends.
 const MAX_RECORDS: usize = 10_000;
-const DEFAULT_POLL_RECORDS: usize = 500;
-const MAX_POLL_BYTES: usize = 1 << 20;
-/// A poll reads at most this much for each record that it may return, because it drops the rest.
-const MAX_READ_BYTES_PER_RECORD: usize = 2 << 10;
 
 /// Serves plain records.
 #[derive(Clone, Debug)]
-pub(crate) struct RecordsService;
+pub(crate) struct RecordsService {
+    pub(crate) polls: Arc<Polls>,
+}
 
 impl Records for RecordsService {
     async fn open_producer(
@@ -130,45 +129,7 @@ impl Records for RecordsService {
 
     async fn poll(&self, request: Request<PollRequest>) -> Result<Response<PollResponse>, Status> {
         let (session, request) = accept(request)?;
-        let token = tokens::decode_consumer(&request.consumer)?;
-        let max_records = match request.max_records {
-            0 => DEFAULT_POLL_RECORDS,
-            records => MAX_RECORDS.min(records as usize),
-        };
-        let max_bytes = MAX_POLL_BYTES.min(session.records().max_fetch_bytes());
-        let read_bytes = max_bytes.min(max_records * MAX_READ_BYTES_PER_RECORD);
-        let (mut token, reads) = session.plain().poll(token, read_bytes).await?;
-        let read_bytes = reads.iter().map(|(_, read)| read.batches.len()).sum();
-        let _read = session.records().take_response_memory(read_bytes)?;
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        for (
-            partition,
-            ReadBatches {
-                batches,
-                offsets,
-                baseline,
-                ..
-            },
-        ) in reads
-        {
-            let (free_bytes, free_records) = (max_bytes - bytes, max_records - records.len());
-            let decoded = DecodedRecords::new(batches, offsets, free_bytes, free_records).await?;
-            token.advance(partition, Cursor::with_baseline(decoded.next, baseline));
-            records.extend(stored_records(partition, decoded.records));
-            bytes += decoded.bytes;
-            if bytes >= max_bytes || records.len() >= max_records {
-                break;
-            }
-        }
-        let held = ResponseMemory::from(session.records().take_response_memory(bytes)?);
-        let mut response = Response::new(PollResponse {
-            consumer: tokens::encode_consumer(&token),
-            records,
-            partitions: token.member.owned.keys().map(|it| it.get()).collect(),
-            throttle_time_ms: convert::throttle_ms(session.records().charge_fetch(bytes)),
-        });
-        response.extensions_mut().insert(held);
-        Ok(response)
+        self.polls.answer(&session, &request).await
     }
 
     async fn close_consumer(
@@ -246,21 +207,4 @@ fn with_advice(mut error: BrokerError, request: &ReadRequest) -> BrokerError {
         error.message += "; to pass over what is lost, set skip_deleted";
     }
     error
-}
-
-fn stored_records(
-    partition: PartitionId,
-    records: Vec<FetchedRecord>,
-) -> impl Iterator<Item = StoredRecord> {
-    records.into_iter().map(move |fetched| {
-        let record = fetched.record.unwrap_or_default();
-        StoredRecord {
-            partition: partition.get(),
-            offset: fetched.offset,
-            key: record.key,
-            value: record.value,
-            headers: record.headers,
-            timestamp_ms: record.timestamp_ms,
-        }
-    })
 }

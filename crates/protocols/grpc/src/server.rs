@@ -1,6 +1,6 @@
 //! Adds the public services to the gRPC port of a node.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_broker::api::BrokerApi;
@@ -30,9 +30,10 @@ use crate::{
     cluster_id_check::ClusterIdCheck, dead_letters_service::DeadLettersService,
     groups_service::GroupsService, log_service::LogService, mirrors_service::MirrorsService,
     monitor_service::MonitorService, operations_service::OperationsService,
-    plans_service::PlansService, queue_service::QueueService, records_service::RecordsService,
-    repairs_service::RepairsService, schemas_service::SchemasService, session::Authenticated,
-    throttle::ThrottledService, transactions_service::TransactionsService,
+    plans_service::PlansService, polls::Polls, queue_service::QueueService,
+    records_service::RecordsService, repairs_service::RepairsService,
+    schemas_service::SchemasService, session::Authenticated, throttle::ThrottledService,
+    transactions_service::TransactionsService,
 };
 
 /// Health checks need no authentication. Their requests contain only the name of a service.
@@ -51,10 +52,13 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             api: api.clone(),
             service: log,
         };
+        let polls = Arc::<Polls>::default();
         let records = ThrottledService {
             api: api.clone(),
-            service: RecordsServer::new(RecordsService)
-                .max_decoding_message_size(MAX_MESSAGE_BYTES),
+            service: RecordsServer::new(RecordsService {
+                polls: Arc::clone(&polls),
+            })
+            .max_decoding_message_size(MAX_MESSAGE_BYTES),
         };
         let admin =
             AdminServer::new(AdminService).max_decoding_message_size(MAX_ADMIN_MESSAGE_BYTES);
@@ -110,7 +114,11 @@ pub fn serve(api: BrokerApi, server: GrpcServer) -> BoxFuture<'static, ()> {
             }
         };
         report_health(&reporter, ServingStatus::Serving).await;
-        tokio::join!(follow_health(&api, &reporter), server.serve());
+        let serving = async { tokio::join!(follow_health(&api, &reporter), server.serve()) };
+        tokio::select! {
+            _ = serving => {}
+            () = polls.expire_rests() => {}
+        }
     })
 }
 

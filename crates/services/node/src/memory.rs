@@ -215,7 +215,7 @@ impl MemoryBudget {
 
     /// Takes bytes for optional work. It never uses more than half of the budget, so that the other
     /// half remains for requests that cannot wait.
-    pub(crate) fn take_spare(&self, bytes: usize) -> Option<MemoryPermit> {
+    pub fn take_spare(&self, bytes: usize) -> Option<MemoryPermit> {
         if self.used().saturating_add(bytes) > self.total / 2 {
             return None;
         }

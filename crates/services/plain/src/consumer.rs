@@ -71,7 +71,7 @@ impl ConsumerToken {
         Read::new(plain, request)
     }
 
-    /// Reads the partitions in turn, up to `max_bytes`. It passes over those without a leader.
+    /// Reads the partitions in turn, until it has `max_bytes`. It passes over those without a leader.
     async fn sweep(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
         let owned = &self.member.owned;
         let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
@@ -92,9 +92,9 @@ impl ConsumerToken {
                 };
                 bytes += read.batches.len();
                 reads.push((*partition, read));
-                if bytes >= max_bytes {
-                    return Ok(reads);
-                }
+            }
+            if bytes >= max_bytes {
+                break;
             }
         }
         Ok(reads)
@@ -169,8 +169,8 @@ impl Plain {
     }
 
     /// Commits the offsets in a token, keeps the member in its group, and reads about `max_bytes`.
-    /// The server calls [`ConsumerToken::advance`] for the records that it delivers, in the order
-    /// of the result.
+    /// With 0, it reads nothing. The server calls [`ConsumerToken::advance`] for the records that
+    /// it delivers, in the order of the result.
     ///
     /// # Errors
     /// Returns an error if the consumer has lost its partitions, if the topic was deleted, or if an
@@ -191,7 +191,7 @@ impl Plain {
                 ..*token
             };
             // Other members may wait for the next step of this one.
-            if next.member.epoch != before.epoch {
+            if next.member.epoch != before.epoch || max_bytes == 0 {
                 return Ok((next, Vec::new()));
             }
             let mut reads = until_stop(node, next.sweep(self, max_bytes)).await?;

@@ -191,3 +191,24 @@ async fn a_group_shares_its_partitions_with_a_member_of_the_rust_client() {
     drop((member, rust));
     node.stop().await;
 }
+
+#[tokio::test]
+async fn small_polls_read_a_large_batch_once() {
+    let texts = Vec::from_iter((0..3000).map(|it| format!("{it:0>100}")));
+    let texts = Vec::from_iter(texts.iter().map(String::as_str));
+    let (node, client, mut consumer) = start(3, &texts).await;
+    let mut received = Vec::new();
+    while received.len() < texts.len() {
+        let polled = client.records(&mut consumer, 100).await.unwrap();
+        received.extend(values(&polled.records));
+    }
+    received.sort();
+    assert_eq!(received, texts);
+    let (_, metrics) = node.http("/metrics").await;
+    let read = metrics
+        .lines()
+        .find_map(|it| it.strip_prefix("quipu_fetched_bytes_total "));
+    let read: usize = read.unwrap().trim().parse().unwrap();
+    assert!((300_000..360_000).contains(&read), "{read} bytes");
+    node.stop().await;
+}

@@ -1,0 +1,184 @@
+//! Answers `Poll`, and keeps the batches that it has read and not returned for the next one.
+//!
+//! A batch can have twenty times the records of a response, and each poll would otherwise get it
+//! from its leader again. A poll that finds no rest, for example on another node, reads anew.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
+
+use bytes::{Buf, Bytes};
+use parking_lot::Mutex;
+use quipu_broker::{
+    BrokerError,
+    api::{ConsumerToken, MemoryPermit, PollingMember, ReadBatches, Session},
+};
+use quipu_model::{Cursor, Offset, PartitionId, batch::BatchHeader};
+use quipu_proto::v1::{PollRequest, PollResponse, StoredRecord};
+use tokio::time::{Instant, sleep};
+use tonic::{Response, Status};
+
+use crate::{
+    convert,
+    decoded::{DecodedRecords, stored_records},
+    throttle::ResponseMemory,
+    tokens,
+};
+
+const DEFAULT_RECORDS: usize = 500;
+const MAX_RECORDS: usize = 10_000;
+const MAX_BYTES: usize = 1 << 20;
+/// A poll asks for at most this much for each record that it may return.
+const MAX_READ_BYTES_PER_RECORD: usize = 2 << 10;
+/// A rest lasts between one and two of these.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The polls of a port.
+#[derive(Debug, Default)]
+pub(crate) struct Polls {
+    /// The key is the token of the response that has left the rest.
+    rests: Mutex<HashMap<Bytes, Rest>>,
+}
+
+#[derive(Debug)]
+struct Rest {
+    unreturned: Unreturned,
+    kept_at: Instant,
+    _memory: MemoryPermit,
+}
+
+/// The reads of a consumer, in the order of their delivery.
+#[derive(Debug)]
+struct Unreturned(VecDeque<(PartitionId, ReadBatches)>);
+
+/// The records of a response, and their approximate size in bytes.
+#[derive(Default)]
+struct Returned {
+    records: Vec<StoredRecord>,
+    bytes: usize,
+}
+
+impl Polls {
+    pub(crate) async fn answer(
+        &self,
+        session: &Session,
+        request: &PollRequest,
+    ) -> Result<Response<PollResponse>, Status> {
+        let (token, log) = (
+            tokens::decode_consumer(&request.consumer)?,
+            session.records(),
+        );
+        let max_records = match request.max_records {
+            0 => DEFAULT_RECORDS,
+            records => MAX_RECORDS.min(records as usize),
+        };
+        let max_bytes = MAX_BYTES.min(log.max_fetch_bytes());
+        let rest = self.rests.lock().remove(&request.consumer);
+        let read_bytes = match rest {
+            Some(_) => 0,
+            None => max_bytes.min(max_records * MAX_READ_BYTES_PER_RECORD),
+        };
+        let epoch = token.member.epoch;
+        let (mut token, reads) = session.plain().poll(token, read_bytes).await?;
+        let mut unreturned = match rest.filter(|_| token.member.epoch == epoch) {
+            Some(rest) => rest.unreturned.that_continue(&token.member),
+            None => Unreturned(reads.into()),
+        };
+        let read = log.take_response_memory(unreturned.bytes().min(max_bytes))?;
+        let returned = unreturned.take(&mut token, max_bytes, max_records).await?;
+        let held = ResponseMemory::from(log.take_response_memory(returned.bytes)?);
+        drop(read);
+        let consumer = tokens::encode_consumer(&token);
+        self.keep(session, &consumer, unreturned);
+        let mut response = Response::new(PollResponse {
+            consumer,
+            records: returned.records,
+            partitions: token.member.owned.keys().map(|it| it.get()).collect(),
+            throttle_time_ms: convert::throttle_ms(log.charge_fetch(returned.bytes)),
+        });
+        response.extensions_mut().insert(held);
+        Ok(response)
+    }
+
+    fn keep(&self, session: &Session, token: &Bytes, mut unreturned: Unreturned) {
+        unreturned.0.retain(|(_, read)| !read.offsets.is_empty());
+        let bytes = unreturned.bytes() + token.len();
+        if !unreturned.0.is_empty()
+            && let Some(memory) = session.records().take_spare_memory(bytes)
+        {
+            let rest = Rest {
+                unreturned,
+                kept_at: Instant::now(),
+                _memory: memory,
+            };
+            self.rests.lock().insert(token.clone(), rest);
+        }
+    }
+
+    /// Frees the rests of consumers that are slow or gone. Never returns.
+    pub(crate) async fn expire_rests(&self) {
+        loop {
+            sleep(EXPIRY_INTERVAL).await;
+            let is_recent = |rest: &Rest| rest.kept_at.elapsed() < EXPIRY_INTERVAL;
+            self.rests.lock().retain(|_, rest| is_recent(rest));
+        }
+    }
+}
+
+impl Unreturned {
+    fn bytes(&self) -> usize {
+        self.0.iter().map(|(_, read)| read.batches.len()).sum()
+    }
+
+    /// Keeps the reads that begin at the committed offsets. A late copy of a request finds later
+    /// ones.
+    fn that_continue(mut self, member: &PollingMember) -> Self {
+        self.0.retain(|(partition, read)| {
+            let next = member.owned.get(partition);
+            next.is_some_and(|next| next.is_none_or(|it| it.offset == read.offsets.start))
+        });
+        self
+    }
+
+    /// Decodes the records of a response, and moves the token past them.
+    async fn take(
+        &mut self,
+        token: &mut ConsumerToken,
+        max_bytes: usize,
+        max_records: usize,
+    ) -> Result<Returned, BrokerError> {
+        let mut taken = Returned::default();
+        while taken.bytes < max_bytes
+            && taken.records.len() < max_records
+            && let Some((partition, mut read)) = self.0.pop_front()
+        {
+            let (bytes, records) = (max_bytes - taken.bytes, max_records - taken.records.len());
+            let (batches, offsets) = (read.batches.clone(), read.offsets.clone());
+            let decoded = DecodedRecords::new(batches, offsets, bytes, records).await?;
+            let next = Cursor::with_baseline(decoded.next, read.baseline);
+            token.advance(partition, next);
+            taken.bytes += decoded.bytes;
+            let stored = stored_records(partition, decoded.records);
+            taken.records.extend(stored);
+            if decoded.next < read.offsets.end {
+                // The other partitions have their turn first.
+                pass_over(&mut read, decoded.next);
+                self.0.push_back((partition, read));
+                break;
+            }
+        }
+        Ok(taken)
+    }
+}
+
+/// Removes the offsets before `next` from a read, and the batches that have no others.
+fn pass_over(read: &mut ReadBatches, next: Offset) {
+    read.offsets.start = next;
+    while let Ok(header) = BatchHeader::parse(&read.batches)
+        && header.next_offset() <= next
+    {
+        let len = header.total_len().min(read.batches.len());
+        read.batches.advance(len);
+    }
+}
