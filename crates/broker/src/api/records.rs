@@ -135,14 +135,14 @@ impl<'a> RecordCalls<'a> {
     }
 
     /// Returns the maximum size of a fetch response, in bytes. It depends on the client's quota and
-    /// the memory of the node.
+    /// the free memory of the node.
     pub fn max_fetch_bytes(self) -> usize {
         let (services, client) = (self.session.unrestricted(), self.session.quota_client());
         let quota = services
             .fetcher
             .quotas
             .max_burst_bytes(&client, Traffic::Fetch);
-        quota.min(services.fetcher.fetch_memory.total())
+        quota.min(services.fetcher.fetch_memory.response_room())
     }
 
     /// Takes memory for a fetch response. The caller keeps the permit until the response is sent.

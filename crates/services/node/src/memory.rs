@@ -66,6 +66,15 @@ pub const MAX_SMALL_REQUEST_BYTES: usize = 1 << 20;
 /// and produce requests with a few records. They may use the reserve of the budget.
 pub const MAX_TINY_REQUEST_BYTES: usize = 16 << 10;
 
+/// Returns how large a response may be, if `free` of `total` bytes are unused.
+///
+/// Large responses share one half of the memory, and shrink as they fill it. However slow their
+/// clients are, the other half thus remains for readers that need little.
+fn response_room(free: usize, total: usize) -> usize {
+    let least = (total >> 10).max(MAX_TINY_REQUEST_BYTES);
+    (free.saturating_sub(total / 2) / 2).max(least).min(total)
+}
+
 /// A permit for bytes of one or more budgets.
 #[derive(Debug, Default)]
 pub struct MemoryPermit {
@@ -146,6 +155,11 @@ impl MemoryBudget {
     /// Returns the size of the budget, which is also the limit for one request.
     pub fn total(&self) -> usize {
         self.total
+    }
+
+    /// Returns the size to which a response should limit itself now. One batch may exceed it.
+    pub fn response_room(&self) -> usize {
+        response_room(self.semaphore.available_permits(), self.total)
     }
 
     /// Takes bytes, or returns an error if they are not available now.
@@ -291,6 +305,17 @@ mod tests {
         budget.take(1).unwrap_err();
         drop(held);
         assert!(budget.take(100).is_ok());
+    }
+
+    #[test]
+    fn stalled_responses_shrink_the_next_ones_and_leave_memory_for_them() {
+        let (budget, mut stalled) = (MemoryBudget::new(256 << 20), Vec::new());
+        assert_eq!(budget.response_room(), 64 << 20);
+        for _ in 0..300 {
+            stalled.push(budget.take(budget.response_room()).unwrap());
+        }
+        assert_eq!(budget.response_room(), 256 << 10);
+        budget.take(32 << 20).unwrap();
     }
 
     #[test]

@@ -69,6 +69,16 @@ pub struct AddressShare {
 }
 
 impl AddressShare {
+    /// Returns the size of the share.
+    pub fn total(&self) -> usize {
+        self.amount as usize
+    }
+
+    /// Returns the part of the share that is unused.
+    pub fn free(&self) -> usize {
+        self.semaphore.available_permits()
+    }
+
     /// Takes one unit, or returns `None` if the share is used up.
     pub fn take_one(&self) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.semaphore).try_acquire_owned().ok()

@@ -70,6 +70,7 @@ pub(crate) async fn fetch(
         max_bytes: usize::try_from(request.max_bytes)
             .unwrap_or(0)
             .min(MAX_RESPONSE_BYTES)
+            .min(client.memory.response_room())
             .min(client.session.records().max_fetch_bytes()),
         max_wait: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
     };
@@ -178,12 +179,17 @@ async fn read(
     {
         limits.max_wait = Duration::ZERO;
     }
-    let mut reads = client
-        .session
-        .records()
-        .poll(&readers, limits)
-        .await
-        .into_iter();
+    let mut reads = client.session.records().poll(&readers, limits).await;
+    // Other responses can have taken the room while this one waited for the disk.
+    let (room, mut bytes) = (client.memory.response_room(), 0);
+    for (reader, read) in readers.iter().zip(&mut reads) {
+        let Ok(fetched) = read else { continue };
+        if bytes > 0 && bytes + fetched.batches.len() > room {
+            fetched.withhold(reader);
+        }
+        bytes += fetched.batches.len();
+    }
+    let mut reads = reads.into_iter();
     let results = resolved.iter().zip(opened).filter_map(|(it, opened)| {
         let read = match opened {
             Ok(()) => reads.next()?.map_err(|error| it.refusal(client, &error)),

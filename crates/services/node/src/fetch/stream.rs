@@ -185,6 +185,7 @@ impl FetchStream {
         let quotas = &self.fetcher.quotas;
         self.reader
             .max_bytes
+            .min(self.fetcher.fetch_memory.response_room())
             .min(quotas.max_burst_bytes(&self.client, Traffic::Fetch))
     }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use quipu_metadata::BrokerError;
 use quipu_transport::{AddressShare, AddressShares};
 
-use super::{MAX_SMALL_REQUEST_BYTES, MemoryBudget, MemoryPermit};
+use super::{MAX_SMALL_REQUEST_BYTES, MemoryBudget, MemoryPermit, response_room};
 
 /// The memory budgets of a node that its clients use.
 #[derive(Clone, Debug)]
@@ -97,6 +97,12 @@ impl ClientMemory {
     /// Returns an error if the request exceeds the total memory for requests.
     pub async fn reserve_for_request(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
         self.budgets.requests.wait(bytes).await
+    }
+
+    /// Like [`MemoryBudget::response_room`], also within the share of the client's address.
+    pub fn response_room(&self) -> usize {
+        let in_share = response_room(self.responses.free(), self.responses.total());
+        in_share.min(self.budgets.responses.response_room())
     }
 
     /// Waits for memory for a fetch response. The caller keeps the permit until the response is
