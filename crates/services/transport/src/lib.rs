@@ -23,6 +23,7 @@ mod guard;
 mod http1;
 mod listener;
 mod log_limit;
+mod name_lookups;
 pub mod peer;
 mod pending;
 mod protocol;

@@ -3,7 +3,7 @@
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
-use crate::connector::dial;
+use crate::Connector;
 
 #[tokio::test]
 async fn handshake_selects_the_protocol_and_identifies_the_client() {
@@ -111,11 +111,10 @@ async fn node_refuses_an_invalid_server_even_during_a_migration() {
         let mut server = Setup::new(ca);
         server.install(&certificate);
         server.settings.hosts.clear();
+        let connector = &Connector::new(Some(Arc::clone(&node.security)));
         let dialing = |address| {
-            dial(
-                Arc::clone(&node.security),
-                format!("http://{address}").parse().unwrap(),
-            )
+            let uri = format!("http://{address}").parse().unwrap();
+            connector.stream(uri, std::time::Duration::MAX)
         };
         let (_, dialed) = server.load().unwrap().accept(Alpn::Http2, dialing).await;
         assert_mentions(dialed.unwrap_err(), reason);
