@@ -29,6 +29,10 @@ impl Latencies {
         self.0.saturating_record(micros.max(1));
     }
 
+    pub(super) fn add(&mut self, other: &Self) -> Result<()> {
+        Ok(self.0.add(&other.0)?)
+    }
+
     fn ms(&self, quantile: f64) -> f64 {
         self.0.value_at_quantile(quantile) as f64 / 1000.0
     }
