@@ -19,6 +19,9 @@ HERE = pathlib.Path(__file__).resolve().parent
 CACHE = HERE.parent.parent / "target/peers"
 KAFKA, NATS = f"Kafka {tools.KAFKA}", f"NATS {tools.NATS}"
 START_TIMEOUT = 180
+# A JVM's rate can pause on its way up. It is warm when its compilers take less than this share.
+COMPILER_SHARE = 0.05
+NODE_CERTS = "certs/nodes/127.0.0.1"
 PASSWORD = "a password of this benchmark"
 # The options of Kafka's start script.
 BROKER_JVM = [
@@ -61,6 +64,13 @@ def program(name: str) -> pathlib.Path:
     return CACHE / name
 
 
+@functools.cache
+def rdkafka_row() -> pathlib.Path:
+    prefix, binary = tools.librdkafka(HERE.parent.parent), CACHE / "rdkafka_row"
+    tools.sh("cc", "-O2", "-pthread", f"-I{prefix}/include", "-o", binary, HERE / "rdkafka_row.c", f"-L{prefix}/lib", f"-Wl,-rpath,{prefix}/lib", "-lrdkafka")
+    return binary
+
+
 def java(*arguments: object) -> list[object]:
     return ["java", "-cp", tools.jars(CACHE), *arguments]
 
@@ -84,6 +94,7 @@ class Cluster:
         self.processes: list[subprocess.Popen[bytes]] = []
         self.brokers: list[int] = []
         self.commands: list[list[object]] = []
+        self.kafka_settings: list[str] = []
         stack.callback(self.stop)
         # `inner` has Quipu's gRPC ports, Kafka's controllers or the routes of NATS.
         self.clients, self.inner, self.http = ([next(addresses) for _ in range(setup.nodes)] for _ in range(3))
@@ -156,6 +167,11 @@ class Cluster:
     def processor_seconds(self) -> float:
         return sum(map(machine.process_seconds, self.brokers))
 
+    def compiler_seconds(self) -> float:
+        """Returns the time of the JVMs' compilers."""
+        threads = (thread for it in self.brokers for thread in machine.thread_nanoseconds(it).items())
+        return float(sum(used for (name, _), used in threads if "CompilerThre" in name)) / 1e9
+
     def settle(self) -> None:
         """Waits until the brokers use under a fifth of a core, so that they do not disturb the next turn."""
         for _ in range(100):
@@ -170,13 +186,17 @@ class Cluster:
         while any(map(machine.has_deleted_segments, self.brokers)) and time.monotonic() < end:
             time.sleep(0.2)
 
+    def create_certificates(self, quipu: pathlib.Path) -> None:
+        """All peers get the same kind of keys. With TLS, this precedes the start of Kafka and NATS."""
+        self.run(quipu, "cert", "init", self.folder / "certs", "--node=127.0.0.1")
+
     def start_quipu(self, binary: pathlib.Path) -> None:
         advertised = [self.behind_link(it) for it in self.inner]
         secure, admin = list[str](), list[str]()
         if self.setup.tls:
-            self.run(binary, "cert", "init", self.folder / "certs", "--node=127.0.0.1")
+            self.create_certificates(binary)
             (self.folder / "password").write_text(PASSWORD)
-            secure = [f"--certs-dir={self.folder}/certs/nodes/127.0.0.1", f"--admin-password-file={self.folder}/password"]
+            secure = [f"--certs-dir={self.folder / NODE_CERTS}", f"--admin-password-file={self.folder}/password"]
             admin = [f"--certs-dir={self.folder}/certs/users/admin"]
         self.start([
             [
@@ -192,19 +212,29 @@ class Cluster:
     def light_client(self) -> list[object]:
         """Returns the start of a command of the light client."""
         command: list[object] = [program("light"), f"-broker={self.clients[0]}"]
-        if self.setup.tls:
-            return ["env", f"QUIPU_PASSWORD={PASSWORD}", *command, "-tls", f"-ca={self.folder}/certs/ca.crt", "-user=admin"]
-        return command
+        if not self.setup.tls:
+            return command
+        command += ["-tls", f"-ca={self.folder}/certs/ca.crt"]
+        return command if self.name in (KAFKA, NATS) else ["env", f"QUIPU_PASSWORD={PASSWORD}", *command, "-user=admin"]
 
     def start_kafka(self) -> None:
         nodes, majority = self.setup.nodes, self.setup.nodes // 2 + 1
         files = [self.folder / f"{index}.properties" for index in range(nodes)]
+        protocol, secure = "SSL" if self.setup.tls else "PLAINTEXT", list[str]()
+        if self.setup.tls:
+            certs = self.folder / NODE_CERTS
+            (certs / "node.pem").write_text((certs / "node.key").read_text() + (certs / "node.crt").read_text())
+            secure = [
+                "listener.security.protocol.map=SSL:SSL,CONTROLLER:SSL", "inter.broker.listener.name=SSL",
+                "ssl.keystore.type=PEM", f"ssl.keystore.location={certs}/node.pem",
+                "ssl.truststore.type=PEM", f"ssl.truststore.location={certs}/ca.crt",
+            ]  # fmt: skip
         for index, file in enumerate(files):
             lines = [
                 f"node.id={index + 1}", f"controller.quorum.voters={voters(self.inner)}", f"log.dirs={self.folder}/{index}",
-                f"listeners=PLAINTEXT://{self.clients[index]},CONTROLLER://{self.inner[index]}",
-                f"advertised.listeners=PLAINTEXT://{self.behind_link(self.clients[index])}",
-                f"min.insync.replicas={majority}", f"offsets.topic.replication.factor={nodes}",
+                f"listeners={protocol}://{self.clients[index]},CONTROLLER://{self.inner[index]}",
+                f"advertised.listeners={protocol}://{self.behind_link(self.clients[index])}",
+                f"min.insync.replicas={majority}", f"offsets.topic.replication.factor={nodes}", *secure,
             ]  # fmt: skip
             for state in ("transaction.state.log", "share.coordinator.state.topic"):
                 lines += [f"{state}.replication.factor={nodes}", f"{state}.min.isr={majority}"]
@@ -215,15 +245,20 @@ class Cluster:
     def configure_kafka(self, syncs: bool, fetchers: int) -> None:
         """A leader syncs on a thread for requests, and a follower on a fetcher, one partition after another."""
         settings = [f"log.flush.interval.messages={1 if syncs else 2**63 - 1}", f"num.io.threads={32 if syncs else 8}", f"num.replica.fetchers={fetchers}"]
-        self.run(program("light"), f"-broker={self.clients[0]}", f"-replicas={self.setup.nodes}", "configure", *settings)
+        if settings != self.kafka_settings:
+            self.run(*self.light_client(), f"-replicas={self.setup.nodes}", "configure", *settings)
+            self.kafka_settings = settings
 
     def start_nats(self) -> None:
         files = [self.folder / f"{index}.conf" for index in range(self.setup.nodes)]
+        routes, certs = [self.behind_link(it) for it in self.inner], self.folder / NODE_CERTS
+        keys = {"cert_file": f"{certs}/node.crt", "key_file": f"{certs}/node.key", "ca_file": f"{certs}/ca.crt", "timeout": 30}
+        secure = {"tls": keys} if self.setup.tls else {}
         for index, file in enumerate(files):
             settings = {
-                "server_name": str(port_of(self.clients[index])), "listen": self.clients[index],
+                "server_name": str(port_of(self.behind_link(self.clients[index]))), "listen": self.clients[index], **secure,
                 "jetstream": {"store_dir": f"{self.folder}/{index}", "sync_interval": "always"},
-                "cluster": {"name": "bench", "listen": self.inner[index], "routes": [f"nats://{it}" for it in self.inner]},
+                "cluster": {"name": "bench", "listen": self.inner[index], "advertise": routes[index], "routes": [f"nats://{it}" for it in routes], **secure},
             }  # fmt: skip
             file.write_text(json.dumps(settings, indent=1))
         self.start([[tools.nats_server(CACHE), "-c", file] for file in files])

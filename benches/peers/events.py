@@ -16,8 +16,9 @@ from machine import Figures
 # The arguments of `perf stat`, by the name of the figure.
 Events = dict[str, list[str]]
 INSTRUCTIONS = {"instructions": ["-e", "instructions"]}
+SYSTEM_CALLS = {"system calls": ["-e", "raw_syscalls:sys_enter"]}
 # A thread that leaves its core in one of the two sleeping states needs a wakeup.
-KERNEL = {"system calls": ["-e", "raw_syscalls:sys_enter"], "wakeups": ["-e", "sched:sched_switch", "--filter", "prev_state & 3"]}
+KERNEL = SYSTEM_CALLS | {"wakeups": ["-e", "sched:sched_switch", "--filter", "prev_state & 3"]}
 # The functions that Rust's global allocator calls.
 ALLOCATING = ("mi_malloc_aligned", "mi_zalloc_aligned", "mi_realloc_aligned")
 PROBES = "/sys/kernel/tracing/uprobe_events"

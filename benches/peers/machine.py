@@ -1,5 +1,6 @@
 """Reads the kernel's counters, and measures the bare disk."""
 
+import collections
 import contextlib
 import os
 import pathlib
@@ -50,6 +51,15 @@ def thread_nanoseconds(pid: int) -> dict[tuple[str, str], int]:
     for task in pathlib.Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(OSError):
             found[(task / "comm").read_text().strip(), task.name] = int((task / "schedstat").read_text().split()[0])
+    return found
+
+
+def sleeps(pids: list[int]) -> collections.Counter[str]:
+    """Returns how often each thread has left its core to wait. It needs a wakeup each time."""
+    found = collections.Counter[str]()
+    for task in (task for pid in pids for task in pathlib.Path(f"/proc/{pid}/task").iterdir()):
+        with contextlib.suppress(OSError):
+            found[task.name] = int((task / "status").read_text().partition("\nvoluntary_ctxt_switches:")[2].split()[0])
     return found
 
 

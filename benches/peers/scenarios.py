@@ -272,7 +272,7 @@ SCENARIOS = {
     "disk-bytes": Scenario("Batches of 16 KiB", light, ("disk bytes per byte",), ALL_LOGS),
     "large-batches": Scenario("Batches of 256 kB", light, peers=ALL_LOGS, batch=250, request=1),
     "many-partitions": Scenario("1,000 partitions", light, ("MB/s",), partitions=1000, batch=1, request=64),
-    "single-records": Scenario("One record in each request", light, ("records/s",), ALL_LOGS, size=100, producers=32, batch=1, request=1),
+    "single-records": Scenario("One record in each request", light, ("records/s",), ("quipu", "kafka", "kafka-sync"), size=100, producers=32, batch=1, request=1),
     "java": Scenario("Java's default producer", java_producer, ("MB/s",)),
     "java-steady": Scenario("Java at 3,000 records/s", java_producer, ("p50 ms", "p99 ms"), rate=3000),
     "grpc": Scenario("The Rust client, with a group reading along", rust_client, ("MB/s", "replay MB/s"), ("quipu",)),

@@ -7,6 +7,7 @@ import subprocess
 KAFKA = "4.4.0"
 NATS = "2.15.3"
 RDKAFKA_SYS = "4.10.0"
+LIBRDKAFKA = "2.14.1"
 
 POM = f"""<project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
@@ -58,6 +59,12 @@ def nats_server(cache: pathlib.Path) -> pathlib.Path:
     if not binary.exists():
         sh("env", f"GOBIN={binary.parent}", "go", "install", f"github.com/nats-io/nats-server/v2@v{NATS}")
     return binary
+
+
+def librdkafka(repository: pathlib.Path) -> pathlib.Path:
+    """Returns the prefix of conda-forge's build, which has TLS."""
+    output = sh("bash", "-c", f"source tests/tools.sh && conda_environment librdkafka={LIBRDKAFKA}", cwd=repository)
+    return pathlib.Path(output.splitlines()[-1])
 
 
 def rdkafka_performance(cache):

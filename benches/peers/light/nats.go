@@ -96,15 +96,27 @@ func publish(leader *nats.Conn, subject string, window int, end time.Time) (time
 	return times
 }
 
-// publishAll has as many records in flight as the Kafka producers with the same flags.
-func publishAll(connection *nats.Conn, names []string) map[string]float64 {
-	window := max(1, *producers**replicas*maxInFlight**maxBatches**batchRecords/len(names))
+func connectToNATS(address string) *nats.Conn {
+	options := []nats.Option{nats.NoReconnect(), nats.Timeout(timeout)}
+	if *usesTLS {
+		options = append(options, nats.Secure(tlsConfig()))
+	}
+	return must(nats.Connect(address, options...))
+}
+
+func connectToLeaders(connection *nats.Conn, names []string) map[string]*nats.Conn {
 	leaders := map[string]*nats.Conn{}
 	for _, name := range names {
 		// The harness names each server after its port.
 		address := "127.0.0.1:" + callStream(connection, "INFO", name, nil).Cluster.Leader
-		leaders[name] = must(nats.Connect(address, nats.NoReconnect()))
+		leaders[name] = connectToNATS(address)
 	}
+	return leaders
+}
+
+// publishAll divides the messages in flight among the streams.
+func publishAll(leaders map[string]*nats.Conn, inFlight int) map[string]float64 {
+	window := max(1, inFlight/len(leaders))
 	start, finished := time.Now(), make(chan []float64)
 	for name, leader := range leaders {
 		go func() { finished <- publish(leader, name, window, start.Add(*duration)) }()
@@ -118,7 +130,7 @@ func publishAll(connection *nats.Conn, names []string) map[string]float64 {
 
 // jetStream runs a command on the streams of the topic. The subject of each is its name.
 func jetStream(command string) {
-	connection := must(nats.Connect("nats://"+*broker, nats.NoReconnect()))
+	connection := connectToNATS(*broker)
 	var names []string
 	for index := range *natsStreams {
 		names = append(names, fmt.Sprintf("%s-%d", *topic, index))
@@ -130,7 +142,11 @@ func jetStream(command string) {
 			callStream(connection, "CREATE", name, must(json.Marshal(settings)))
 		}
 	case "produce":
-		check(json.NewEncoder(os.Stdout).Encode(publishAll(connection, names)))
+		// As many records as the Kafka producers with the same flags have in flight.
+		inFlight := *producers * *replicas * maxInFlight * *maxBatches * *batchRecords
+		check(json.NewEncoder(os.Stdout).Encode(publishAll(connectToLeaders(connection, names), inFlight)))
+	case "row":
+		natsRow(connection, names)
 	case "count":
 		records := 0
 		for _, name := range names {
@@ -142,6 +158,6 @@ func jetStream(command string) {
 			callStream(connection, "DELETE", name, nil)
 		}
 	default:
-		log.Fatalf("unknown command %q for NATS: use create, produce, count or delete", command)
+		log.Fatalf("unknown command %q for NATS: use create, produce, row, count or delete", command)
 	}
 }

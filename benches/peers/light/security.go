@@ -21,7 +21,7 @@ import (
 const dialTimeout = 10 * time.Second
 
 var (
-	usesTLS   = flag.Bool("tls", false, "whether Kafka connections use TLS")
+	usesTLS   = flag.Bool("tls", false, "whether connections use TLS")
 	caFile    = flag.String("ca", "", "the PEM file that verifies brokers, instead of the system's")
 	user      = flag.String("user", "", "the user for SCRAM, whose password is $QUIPU_PASSWORD")
 	mechanism = flag.String("mechanism", "SCRAM-SHA-512", "SCRAM-SHA-256 or SCRAM-SHA-512")
