@@ -11,6 +11,7 @@ mod bucket;
 mod cluster;
 mod finished;
 mod groups;
+mod last_key;
 mod listener;
 mod mirrors;
 mod monitor;

@@ -11,9 +11,9 @@ use quipu_model::{
     acl::{Operation, ResourceType},
 };
 use quipu_node::{
-    ClientMemory, EpochEnd, Fetch, Fetched, ListedOffset, MemoryPermit, OffsetQuery,
-    PartitionReader, PollLimits, Prepared, Produce, QuotaClient, RangeBound, RangeQuery, Ticket,
-    Work,
+    ClientMemory, EpochEnd, Fetch, Fetched, Holder, ListedOffset, MemoryPermit, OffsetQuery,
+    PartitionReader, PollLimits, Prepared, Produce, QuotaClient, Quotas, RangeBound, RangeQuery,
+    Ticket, Work,
 };
 
 use super::{
@@ -44,7 +44,7 @@ impl ChargedProduce<'_> {
         services
             .appender
             .prepare(request, &*services.queues)
-            .inspect(|it| self.count(it))
+            .and_then(|it| self.admit(it))
     }
 
     /// Like [`Self::prepare`], for a batch of a transaction. It is always acknowledged by a quorum.
@@ -66,12 +66,14 @@ impl ChargedProduce<'_> {
             services
                 .appender
                 .prepare_in(Some((id, version)), request, &*services.queues);
-        prepared.inspect(|it| self.count(it))
+        prepared.and_then(|it| self.admit(it))
     }
 
-    fn count(&self, prepared: &Prepared) {
-        let traffic = self.session.traffic();
+    fn admit(&self, prepared: Prepared) -> Result<Prepared, BrokerError> {
+        let (caller, traffic) = (self.session.caller(), self.session.traffic());
+        let prepared = prepared.of_holder(|| Holder::of(caller.principal(), caller.address()))?;
         traffic.produced(prepared.records(), prepared.size() as u64);
+        Ok(prepared)
     }
 }
 
@@ -94,6 +96,15 @@ impl Session {
         }
     }
 
+    /// Returns the throttle time that `ask` finds. A cluster without quotas skips the search.
+    fn ask_quotas(&self, ask: impl FnOnce(&Quotas, &QuotaClient) -> Duration) -> Duration {
+        let services = self.unrestricted();
+        match services.node.metadata.has_quotas() {
+            true => ask(&services.fetcher.quotas, &self.quota_client()),
+            false => Duration::ZERO,
+        }
+    }
+
     /// Returns the memory budget that all clients with this IP address share.
     pub fn memory(&self) -> ClientMemory {
         self.unrestricted()
@@ -111,10 +122,10 @@ impl<'a> RecordCalls<'a> {
     /// Charges the batches of a produce request to the client's quota. Pass each batch to
     /// [`ChargedProduce::prepare`] afterwards.
     pub fn charge_produce(self, bytes: usize) -> ChargedProduce<'a> {
-        let quotas = &self.session.unrestricted().fetcher.quotas;
+        let session = self.session;
         ChargedProduce {
-            session: self.session,
-            throttle: quotas.charge(&self.session.quota_client(), Traffic::Produce, bytes),
+            session,
+            throttle: session.ask_quotas(|it, client| it.charge(client, Traffic::Produce, bytes)),
         }
     }
 
@@ -124,14 +135,14 @@ impl<'a> RecordCalls<'a> {
     /// [`RecordCalls::fetch`] charges nothing, because a server may filter or decode the batches.
     pub fn charge_fetch(self, bytes: usize) -> Duration {
         self.session.traffic().fetched(bytes);
-        let quotas = &self.session.unrestricted().fetcher.quotas;
-        quotas.charge(&self.session.quota_client(), Traffic::Fetch, bytes)
+        self.session
+            .ask_quotas(|it, client| it.charge(client, Traffic::Fetch, bytes))
     }
 
     /// Returns the remaining throttle time of the client, at most 30 s.
     pub fn throttle_time(self, traffic: Traffic) -> Duration {
-        let quotas = &self.session.unrestricted().fetcher.quotas;
-        quotas.throttle_time(&self.session.quota_client(), traffic)
+        self.session
+            .ask_quotas(|it, client| it.throttle_time(client, traffic))
     }
 
     /// Returns the maximum size of a fetch response, in bytes. It depends on the client's quota and

@@ -38,7 +38,7 @@ pub use self::{
     transactions::{OpenTransaction, Planned},
 };
 pub use super::redis_metrics::RedisMetrics;
-use super::{Resource, Services, Session};
+use super::{Resource, Services, Session, last_key::Located};
 pub use crate::access::key_resource;
 
 /// The limit for the name of a group or a consumer.
@@ -173,12 +173,24 @@ impl<'a> RedisCalls<'a> {
 
     fn known_topic(self, name: &TopicName) -> Option<Arc<Topic>> {
         let topic = self.services().node.metadata.image().topic(name).cloned();
-        topic.filter(|it| self.only.is_none_or(|only| only.0 == it.id))
+        topic.filter(|it| self.reaches(it))
+    }
+
+    fn reaches(self, topic: &Topic) -> bool {
+        self.only.is_none_or(|only| only.0 == topic.id)
+    }
+
+    /// Like [`Self::known_topic`], for a key.
+    fn locate(self, key: &[u8]) -> Result<Located, BrokerError> {
+        let metadata = &self.services().node.metadata;
+        let mut located = self.session.last_key.locate(metadata, key)?;
+        located.topic.take_if(|it| !self.reaches(it));
+        Ok(located)
     }
 
     /// Returns the stream that this node knows for a key.
     pub fn stream_id(self, key: &[u8]) -> Option<StreamId> {
-        Some(StreamId(self.known_topic(&topic_of(key).ok()?)?.id))
+        Some(StreamId(self.locate(key).ok()?.topic?.id))
     }
 
     /// Returns requests that do not reach a successor of a stream, whose offsets start again.
@@ -223,13 +235,13 @@ impl<'a> RedisCalls<'a> {
     async fn find(
         self,
         key: &[u8],
-        name: &TopicName,
+        Located { name, topic }: Located,
         creates: bool,
     ) -> Result<Arc<Topic>, StreamError> {
         self.services().node.check_ready()?;
-        let topic = match self.known_topic(name).filter(|it| !self.is_unclaimed(it)) {
+        let topic = match topic.filter(|it| !self.is_unclaimed(it)) {
             Some(topic) => topic,
-            None => Box::pin(self.find_elsewhere(key, name, creates)).await?,
+            None => Box::pin(self.find_elsewhere(key, &name, creates)).await?,
         };
         check_one_partition(&topic).map(|()| topic)
     }
@@ -277,14 +289,13 @@ impl<'a> RedisCalls<'a> {
         creates: bool,
         trims: bool,
     ) -> Result<Writable, StreamError> {
-        let name = topic_of(key)?;
-        self.session
-            .check(Right::Write, Resource::Topic(name.as_str()))?;
+        let located = self.locate(key)?;
+        let resource = Resource::Topic(located.name.as_str());
+        self.session.check(Right::Write, resource)?;
         if trims {
-            self.session
-                .check(Right::Delete, Resource::Topic(name.as_str()))?;
+            self.session.check(Right::Delete, resource)?;
         }
-        let topic = self.find(key, &name, creates).await?;
+        let topic = self.find(key, located, creates).await?;
         if trims {
             self.check_enabled(&topic)?;
         }
@@ -319,14 +330,15 @@ impl<'a> RedisCalls<'a> {
         creates: bool,
     ) -> Reply<'a, O::Reply> {
         Box::pin(async move {
-            let (name, right) = (topic_of(key)?, O::ON_TOPIC);
+            let (mut located, right) = (self.locate(key)?, O::ON_TOPIC);
             let subject = Subject { group, consumer };
-            self.authorize(&name, &subject, right, O::ON_GROUP)?;
+            self.authorize(&located.name, &subject, right, O::ON_GROUP)?;
             if creates {
                 // This node can still know a stream that was deleted.
                 Box::pin(self.services().node.controller()?.catch_up()).await?;
+                located = self.locate(key)?;
             }
-            let topic = self.find(key, &name, creates).await?;
+            let topic = self.find(key, located, creates).await?;
             if right == Right::Delete {
                 self.check_enabled(&topic)?;
             }
@@ -339,9 +351,9 @@ impl<'a> RedisCalls<'a> {
             let calling = streams.call(topic.id, subject.clone(), operation.clone());
             let mut reply = match calling.await {
                 Err(error) if !O::WAITS && error.reason == Reason::UnknownTopic => {
-                    let successor = Box::pin(self.successor(key, &topic, right, creates)).await?;
+                    let successor = Box::pin(self.successor(key, right, creates)).await?;
                     if right == Right::Delete && error.outcome == Outcome::Indefinite {
-                        return Err(replaced_error(&name));
+                        return Err(replaced_error(&topic.name));
                     }
                     Box::pin(streams.call(successor, subject, operation)).await?
                 }
@@ -353,7 +365,7 @@ impl<'a> RedisCalls<'a> {
             }
             if let Some(groups) = O::groups(&mut reply) {
                 groups.retain(|it| {
-                    group_resource(&name, &it.name)
+                    group_resource(&topic.name, &it.name)
                         .is_ok_and(|it| self.session.may_describe(Resource::Group(&it)))
                 });
             }
@@ -365,12 +377,11 @@ impl<'a> RedisCalls<'a> {
     async fn successor(
         self,
         key: &[u8],
-        old: &Topic,
         right: Right,
         creates: bool,
     ) -> Result<TopicId, StreamError> {
         self.services().node.controller()?.catch_up().await?;
-        let topic = self.find(key, &old.name, creates).await?;
+        let topic = self.find(key, self.locate(key)?, creates).await?;
         if right == Right::Delete {
             self.check_enabled(&topic)?;
         }

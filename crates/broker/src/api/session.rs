@@ -13,7 +13,7 @@ use quipu_node::{Reader, TrafficCounters};
 use quipu_queues::scheduled;
 use quipu_replication::Opaque;
 
-use super::{Listener, Services};
+use super::{Listener, Services, last_key::LastKey};
 use crate::{
     access::{Caller, Grant},
     config::Enforcement,
@@ -83,6 +83,7 @@ pub struct Session {
     client_id: Mutex<Arc<str>>,
     /// The counters of the client id. `None` until the session transfers records.
     traffic: Mutex<Option<Arc<TrafficCounters>>>,
+    pub(super) last_key: LastKey,
 }
 
 impl Session {
@@ -99,6 +100,7 @@ impl Session {
             id: rand::random(),
             client_id: Mutex::new(client_id.into()),
             traffic: Mutex::default(),
+            last_key: LastKey::default(),
         }
     }
 

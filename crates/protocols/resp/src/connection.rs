@@ -188,6 +188,10 @@ impl Connection {
     }
 
     fn decode(&mut self, commands: &mut Vec<Result<Command, Error>>) -> Result<(), ProtocolError> {
+        // The loop also comes here after it has served all input.
+        if self.pipeline.socket.input.is_empty() {
+            return Ok(());
+        }
         let sizes = self.pipeline.client.shared.api.redis_limits();
         let limits = match self.slot {
             Some(_) => Limits::client(sizes.command_bytes()),

@@ -302,7 +302,12 @@ async fn perform_run(context: Context<'_>, commands: &[Command]) -> Vec<Reply> {
             vec![Box::pin(commands::keys::perform(context, first)).await]
         }
         kind if kind.is_for_keyspace() => {
-            let run = &commands[..keys_in_run(context, commands).max(1)];
+            // The arms above have examined the first command.
+            let later = &commands[1..commands.len().min(MAX_KEY_COMMANDS)];
+            let run = match kind {
+                Kind::Blocking => &commands[..1],
+                _ => &commands[..=keys_in_run(context, later)],
+            };
             let mut replies = Box::pin(commands::keyspace::perform(context, run)).await;
             let is_for_any_key = |it: &Command| matches!(it.spec.kind, Kind::AnyKey(_));
             if context.client.database == 0 && run.iter().any(is_for_any_key) {

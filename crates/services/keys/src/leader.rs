@@ -96,14 +96,19 @@ impl Keys {
 
     /// Returns the limit of the keyspace while this node leads it.
     pub fn max_keyspace_bytes(&self) -> usize {
-        let setting = self.node.metadata.image().cluster_config.keyspace_bytes;
+        self.max_bytes_in(&self.node.metadata.image())
+    }
+
+    fn max_bytes_in(&self, image: &MetadataImage) -> usize {
+        let setting = image.cluster_config.keyspace_bytes;
         setting.map_or(self.default_max_bytes, |it| it as usize)
     }
 
     /// Returns the limits of values and steps.
     pub fn keyspace_limits(&self) -> Limits {
-        let value_bytes = self.node.metadata.image().cluster_config.value_bytes;
-        Limits::new(value_bytes as usize, self.max_keyspace_bytes())
+        let image = self.node.metadata.image();
+        let value_bytes = image.cluster_config.value_bytes;
+        Limits::new(value_bytes as usize, self.max_bytes_in(&image))
     }
 
     /// Returns the figures of the last second, if this node leads the keyspace.

@@ -363,6 +363,14 @@ impl ClientQuotas {
         Ok(())
     }
 
+    /// Returns whether no client has any quota.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.named == 0
+            && self.by_client.default == Rates::default()
+            && self.by_user.default.total == Rates::default()
+            && self.by_user.default.by_client.default == Rates::default()
+    }
+
     /// Returns whether any client has a quota for requests.
     pub(crate) fn limits_requests(&self) -> bool {
         self.for_requests > 0

@@ -55,6 +55,11 @@ impl Metadata {
         self.image.load_full()
     }
 
+    /// Returns whether an image is the newest one.
+    pub fn is_current_image(&self, image: &Weak<MetadataImage>) -> bool {
+        std::ptr::eq(image.as_ptr(), &**self.image.load())
+    }
+
     /// Returns the newest users and ACLs.
     pub fn policy(&self) -> Arc<Policy> {
         Arc::clone(&self.image.load().policy)
@@ -73,6 +78,11 @@ impl Metadata {
     /// Returns the rate limit of a client, if it has one.
     pub fn rate(&self, user: &str, client_id: &str, traffic: Traffic) -> Option<Rate> {
         self.image.load().quotas.rate(user, client_id, traffic)
+    }
+
+    /// Returns whether any client has a quota.
+    pub fn has_quotas(&self) -> bool {
+        !self.image.load().quotas.is_empty()
     }
 
     /// Returns whether any client has a quota for requests.

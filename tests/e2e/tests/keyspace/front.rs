@@ -213,3 +213,20 @@ fn flush_deletes_the_streams_or_nothing() {
     wire.expect_part("FLUSHALL", "delete.topic.enable");
     wire.expect("EXISTS s k", ":2");
 }
+
+#[test]
+fn connection_sees_each_change_of_the_topic_that_it_has_just_used() {
+    let dir = scratch().unwrap();
+    let (broker, address) = start(dir.path(), "true");
+    let mut wire = Wire::open(address);
+    let add = format!("XADD s * job {}", "x".repeat(5000));
+    wire.expect("TYPE s", "+none");
+    Wire::open(address).call(&add);
+    wire.expect("TYPE s", "+stream");
+    wire.expect_part(&add, "-2");
+    run(&broker, "topic alter s --config max.message.bytes=2000").unwrap();
+    wire.expect_part(&add, "exceeds the 2000 bytes");
+    Wire::open(address).expect("DEL s", ":1");
+    wire.expect("LPUSH s a; DEL s", ":1; :1");
+    wire.expect_part(&add, "-1");
+}

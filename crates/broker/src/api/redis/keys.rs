@@ -12,7 +12,7 @@ use crate::{access::key_resource, api::Resource};
 
 impl<'a> RedisCalls<'a> {
     fn stream_of(self, key: &[u8]) -> Option<Arc<Topic>> {
-        let topic = self.known_topic(&topic_of(key).ok()?)?;
+        let topic = self.locate(key).ok()?.topic?;
         // A reader has created the topic, and the replicas on this node have no record.
         let is_empty = || {
             let ends = self.services().node.table.log_ends(topic.id);

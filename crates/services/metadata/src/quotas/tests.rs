@@ -135,3 +135,33 @@ fn invalid_users_are_rejected() {
         assert!(ClientQuotas::default().decide(change).is_err());
     }
 }
+
+#[test]
+fn quota_of_any_owner_ends_the_shortcut_for_no_quotas() {
+    let user = |name: Option<&str>, per_client_id| {
+        Some(QuotaUser {
+            name: name.map(str::to_owned),
+            per_client_id,
+        })
+    };
+    for (user, client) in [
+        (None, None),
+        (None, Some("app")),
+        (user(None, false), None),
+        (user(None, true), None),
+        (user(None, true), Some("app")),
+        (user(Some("ada"), false), None),
+        (user(Some("ada"), true), None),
+        (user(Some("ada"), true), Some("app")),
+    ] {
+        let mut quotas = ClientQuotas::default();
+        for (produce, is_empty) in [(5, false), (0, true)] {
+            let change = AlterQuotaRequest {
+                user: user.clone(),
+                ..alter(client, Some(produce), None)
+            };
+            assert!(apply_change(&mut quotas, change));
+            assert_eq!(quotas.is_empty(), is_empty, "{user:?} {client:?}");
+        }
+    }
+}
