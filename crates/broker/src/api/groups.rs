@@ -2,7 +2,7 @@
 
 mod describe;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_coordinator::{
@@ -63,7 +63,13 @@ impl Session {
     fn hide_topics(&self, member: &mut MemberView) -> bool {
         let (topics, owned) = (&mut member.spec.topics, &mut member.assignment.owned);
         let before = topics.len() + owned.len();
-        topics.retain(|name| self.may_describe(Resource::Topic(name)));
+        // The members share their names, which are copied only if one is hidden.
+        if !topics
+            .iter()
+            .all(|name| self.may_describe(Resource::Topic(name)))
+        {
+            Arc::make_mut(topics).retain(|name| self.may_describe(Resource::Topic(name)));
+        }
         owned.retain(|key| self.may_describe(Resource::TopicId(key.topic)));
         topics.len() + owned.len() < before
     }

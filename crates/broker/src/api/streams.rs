@@ -103,7 +103,7 @@ impl MemberSession {
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         Box::pin(async move {
             self.grant.check()?;
-            session.authorize_subscription(&join.spec.topics)?;
+            session.authorize_subscription(join.spec.topics.iter())?;
             join.spec.subscriber = session.subscriber()?;
             self.member.join(join).await
         })

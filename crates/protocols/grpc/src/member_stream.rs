@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -226,7 +227,7 @@ fn spec(join: JoinGroup) -> Result<MemberSpec, BrokerError> {
         subscriber: None,
         client_host: "".into(),
         rack: join.rack.into(),
-        topics: join.topics.into_iter().map(Into::into).collect(),
+        topics: Arc::new(join.topics.into_iter().map(Into::into).collect()),
         pattern: some(join.pattern),
         assignor: match join.assignor.as_str() {
             "" => Assignor::default(),

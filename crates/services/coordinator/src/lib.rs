@@ -19,7 +19,7 @@ pub use self::{
     budget::{Budget, BudgetUse, Share},
     rewritten::Rewritten,
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
-    topics::{RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},
+    topics::{GroupLimits, RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},
 };
 
 /// The encoding of stored records. `crates/common/proto/tests/generated.rs` writes it.

@@ -58,6 +58,17 @@ pub trait StateMachine: Sized + Send + 'static {
 
     /// Processes all timeouts that have expired.
     fn tick(&mut self, now: Now, effects: &mut EffectsOf<Self>);
+
+    /// Like [`StateMachine::tick`], while requests may wait that have arrived at `heard_until` or
+    /// later. A timeout that one of them could prevent may stay due.
+    fn tick_with_backlog(
+        &mut self,
+        now: Now,
+        _heard_until: Duration,
+        effects: &mut EffectsOf<Self>,
+    ) {
+        self.tick(now, effects);
+    }
 }
 
 /// The effects of an event, in addition to its result.

@@ -5,6 +5,7 @@ mod table;
 
 use std::{collections::HashMap, num::NonZeroU64, time::Duration};
 
+use quipu_coordinator::GroupLimits;
 use quipu_model::{
     ConfigError, NodeId, RemoteConfig, SchemaRules, SettingValues, TopicConfig, TopicName,
 };
@@ -62,6 +63,7 @@ pub struct ClusterConfig {
     pub allows_leader_acks: bool,
     /// The time after which unused offsets of a group expire. `None` keeps them.
     pub offsets_retention: Option<Duration>,
+    pub group_limits: GroupLimits,
     catch_up_rate: Option<NonZeroU64>,
     pub compaction_rate: Option<u64>,
     /// The memory of the keyspace on its leader.
@@ -157,6 +159,7 @@ impl ClusterConfig {
             may_delete_topics: false,
             allows_leader_acks: false,
             offsets_retention: None,
+            group_limits: GroupLimits::default(),
             catch_up_rate: None,
             compaction_rate: None,
             keyspace_bytes: None,
@@ -349,7 +352,22 @@ mod tests {
         };
         assert_eq!(level("offsets.retention.minutes"), 13);
         assert_eq!(level("quipu.kafka.leader.acks.enable"), 13);
+        assert_eq!(level("group.max.size"), 13);
+        assert_eq!(level("quipu.group.max.bytes"), 13);
         assert!(level("min.insync.replicas") <= crate::FLOOR_LEVEL);
+    }
+
+    #[test]
+    fn the_limits_of_groups_are_settings() {
+        let limits = |settings: &[_]| ClusterConfig::new(given(settings)).map(|it| it.group_limits);
+        assert_eq!(limits(&[]).unwrap(), GroupLimits::default());
+        let set = limits(&[
+            ("group.max.size", "7"),
+            ("quipu.group.max.bytes", "2000000"),
+        ])
+        .unwrap();
+        assert_eq!((set.members, set.stored_bytes), (7, 2_000_000));
+        assert!(limits(&[("quipu.group.max.bytes", "33554432")]).is_err());
     }
 
     #[test]

@@ -187,11 +187,9 @@ impl Step {
         let (mut epoch, mut owned) = (member.epoch, member.keys());
         // A second join would take the partitions from a client that has received the first reply.
         if epoch == 0
-            && let Ok(group) = groups.describe(&member.group)
-            && let Some(joined) = group.members.into_iter().find(|it| it.id == member.id)
+            && let Some(joined) = groups.assignment_of(&member.group, &member.id)
         {
-            epoch = joined.assignment.epoch;
-            owned = Vec::from_iter(joined.assignment.owned);
+            (epoch, owned) = (joined.epoch, joined.owned);
         }
         ConsumerHeartbeat {
             member: member.id.clone(),

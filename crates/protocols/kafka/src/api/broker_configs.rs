@@ -108,6 +108,7 @@ fn cluster_setting(client: &Client, setting: ClusterSetting) -> Option<Setting> 
             name if name.ends_with(".type") => ConfigType::String,
             name if name.ends_with(".ratio") => ConfigType::Double,
             "default.replication.factor"
+            | "group.max.size"
             | "num.partitions"
             | "offsets.retention.minutes"
             | "producer.id.expiration.ms"

@@ -329,6 +329,28 @@ async fn acks_one_waits_for_the_majority_unless_the_cluster_allows_less() {
     node.broker.shutdown().await.unwrap();
 }
 
+#[tokio::test]
+async fn the_cluster_sets_the_size_of_groups() {
+    let node = Node::start(|_| {}, KafkaConfig::default()).await;
+    let mut client = connect(node.address).await;
+    let changing = client.change_in((BROKER, ""), "group.max.size", SET, Some("1"));
+    assert_eq!(changing.await, 0);
+    client.create("orders").await;
+    // A coordinator that assigns the topic also knows the earlier setting.
+    let mut join = super::consumer_groups::join_heartbeat();
+    loop {
+        let joined = client.heartbeat(&join).await;
+        assert_eq!(joined.error_code, 0, "{joined:?}");
+        if !joined.assignment.unwrap().topic_partitions.is_empty() {
+            break;
+        }
+    }
+    join.member_id = "other".into();
+    let refused = client.heartbeat(&join).await;
+    assert_eq!(refused.error_code, ErrorCode::GroupMaxSizeReached.code());
+    assert!(refused.error_message.unwrap().contains("group.max.size"));
+}
+
 fn keyed_batch(timestamps: &[i64]) -> RecordBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     for timestamp in timestamps {

@@ -1,7 +1,7 @@
 //! The state machine of the groups in one partition of `__consumer_offsets`.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
     time::Duration,
 };
@@ -12,6 +12,7 @@ pub use self::limits::Limits;
 use self::{
     group::{Group, Members},
     pending::ProducerOffsets,
+    refusals::RefusalLog,
 };
 use super::{
     classic::{ClassicGroup, ClassicMember},
@@ -22,8 +23,8 @@ use super::{
     offsets::{CommittedOffset, GroupOffsets, PendingOffset},
     records::{GroupKind, GroupRecord, StoredClassic, StoredGroup},
     share::ShareGroup,
-    spec::TopicsChange,
     tickets::Tickets,
+    topics_change::TopicsChange,
     view::{GroupDescription, GroupSummary},
 };
 use crate::{Now, StateMachine, counts::resized, topics::TopicsView};
@@ -58,6 +59,7 @@ pub struct GroupCoordinator {
     /// The approximate memory of the groups without their members.
     bytes: usize,
     member_bytes: MemberBytes,
+    refusals: RefusalLog,
     /// The times at which groups need a tick.
     due: BTreeSet<(Duration, GroupId)>,
     next_sweep: Duration,
@@ -72,6 +74,7 @@ impl GroupCoordinator {
     pub fn new(limits: Limits) -> Self {
         Self {
             member_bytes: MemberBytes::new(limits.member_memory.clone()),
+            refusals: RefusalLog::default(),
             limits,
             topics: Arc::default(),
             groups: HashMap::new(),
@@ -200,9 +203,14 @@ impl StateMachine for GroupCoordinator {
     }
 
     fn tick(&mut self, now: Now, effects: &mut Effects) {
+        self.tick_with_backlog(now, now.elapsed, effects);
+    }
+
+    /// A member times out only once all requests that arrived in time have been applied.
+    fn tick_with_backlog(&mut self, now: Now, heard_until: Duration, effects: &mut Effects) {
         let mut late = Vec::new();
         while let Some((due, _)) = self.due.first()
-            && *due <= now.elapsed
+            && *due <= heard_until
         {
             late.extend(self.due.pop_first());
         }
@@ -210,9 +218,15 @@ impl StateMachine for GroupCoordinator {
             if let Some(known) = self.groups.get_mut(&group) {
                 known.due = None;
             }
-            let _ = self.consumer_event(now, &group, effects, ConsumerGroup::tick);
-            let _ = self.classic_event(now, &group, effects, ClassicGroup::tick);
-            let _ = self.share_event(now, &group, effects, ShareGroup::tick);
+            let _ = self.consumer_event(now, &group, effects, |it, context| {
+                it.tick(context, heard_until)
+            });
+            let _ = self.classic_event(now, &group, effects, |it, context| {
+                it.tick(context, heard_until)
+            });
+            let _ = self.share_event(now, &group, effects, |it, context| {
+                it.tick(context, heard_until)
+            });
         }
         if self.next_sweep <= now.elapsed {
             self.next_sweep = now.elapsed + Self::SWEEP_INTERVAL;
@@ -222,27 +236,25 @@ impl StateMachine for GroupCoordinator {
 
     fn topics_changed(&mut self, now: Now, topics: Arc<TopicsView>, effects: &mut Effects) {
         let before = std::mem::replace(&mut self.topics, topics);
-        self.rewind_lost_offsets(effects);
-        let deleted = self.topics.deleted_since(&before);
-        let mut change = TopicsChange::new(&before, &self.topics);
-        // A member can still own partitions of a deleted topic that it has left.
-        let concerned = self.groups.iter().filter(|(_, it)| match &it.members {
-            Members::None | Members::Classic(_) => false,
-            _ if !deleted.is_empty() => true,
-            Members::Consumer(members) => members.specs().any(|it| change.concerns(it)),
-            Members::Share(members) => members.specs().any(|it| change.concerns(it)),
-        });
-        for group in concerned.map(|it| it.0.clone()).collect::<Vec<_>>() {
-            let _ = self.consumer_event(now, &group, effects, |members, context| {
-                members.topics_changed(context, &deleted);
-            });
-            let _ = self.share_event(now, &group, effects, ShareGroup::topics_changed);
+        if self.groups.is_empty() {
+            return;
         }
-        if !deleted.is_empty() {
-            self.delete_pending_of_topics(&deleted, effects);
-            self.delete_offsets_if(effects, |_, _, partition, _| {
-                deleted.contains(&partition.topic)
+        self.rewind_lost_offsets(effects);
+        let mut change = TopicsChange::new(&before, &self.topics);
+        let assigned = self.groups.iter().filter(|(_, it)| {
+            matches!(it.members, Members::Consumer(_) | Members::Share(_)) && it.has_members()
+        });
+        for group in assigned.map(|it| it.0.clone()).collect::<Vec<_>>() {
+            let _ = self.consumer_event(now, &group, effects, |members, context| {
+                members.topics_changed(context, &mut change);
             });
+            let _ = self.share_event(now, &group, effects, |members, context| {
+                members.topics_changed(context, &mut change);
+            });
+        }
+        if !change.deleted.is_empty() {
+            self.delete_pending_of_topics(&change.deleted, effects);
+            self.delete_offsets_of_topics(&change.deleted, effects);
         }
     }
 }
@@ -273,11 +285,13 @@ impl GroupCoordinator {
         if join.epoch > 0 && !self.groups.contains_key(group) {
             return Err(GroupError::UnknownMember(join.member));
         }
-        self.check_limits(group)?;
-        self.change_members(group, |known| known.ensure_consumer(group))?;
-        self.consumer_event(now, group, effects, |members, context| {
-            members.join(context, join)
-        })?
+        self.admission(now, group, |this| {
+            this.check_limits(group)?;
+            this.change_members(group, |known| known.ensure_consumer(group))?;
+            this.consumer_event(now, group, effects, |members, context| {
+                members.join(context, join)
+            })?
+        })
     }
 
     /// Extends the session of a member.
@@ -377,7 +391,11 @@ impl GroupCoordinator {
             }
             Members::Share(members) => {
                 let assignor = ShareGroup::ASSIGNOR.to_owned();
-                (members.epoch(), assignor, members.members().collect())
+                (
+                    members.epoch(),
+                    assignor,
+                    members.members(&self.topics).collect(),
+                )
             }
         };
         Ok(GroupDescription {
@@ -499,7 +517,7 @@ impl GroupCoordinator {
         effects.records.push(GroupRecord::Group {
             group: group.clone(),
             value: Some(StoredGroup {
-                kind: known.summary(group).kind,
+                kind: known.kind(),
                 epoch: known.epoch,
                 empty_since: known.empty_since,
                 classic: match &known.members {
@@ -543,6 +561,7 @@ mod heartbeat;
 mod limits;
 mod offsets;
 mod pending;
+mod refusals;
 mod share;
 #[cfg(test)]
 mod tests;

@@ -35,6 +35,41 @@ pub(super) struct EventContext<'a> {
     pub(super) effects: &'a mut Effects,
 }
 
+impl EventContext<'_> {
+    /// Checks that a group with this many members may have another one.
+    ///
+    /// # Errors
+    /// Returns an error if the group is full.
+    pub(super) fn check_further_member(&self, members: usize) -> Result<(), GroupError> {
+        let max = self.topics.group_limits.members;
+        match members < max {
+            true => Ok(()),
+            false => Err(GroupError::LimitReached {
+                what: "the number of members of a group",
+                max,
+                advice: "stop a member, or raise the cluster setting group.max.size",
+            }),
+        }
+    }
+
+    /// Checks that the records of a group's members may grow. A request that adds nothing is always
+    /// accepted, so a lower limit removes no member.
+    ///
+    /// # Errors
+    /// Returns an error if they would exceed their limit.
+    pub(super) fn check_stored_bytes(&self, held: usize, growth: usize) -> Result<(), GroupError> {
+        let max = self.topics.group_limits.stored_bytes;
+        match growth == 0 || held + growth <= max {
+            true => Ok(()),
+            false => Err(GroupError::LimitReached {
+                what: "the bytes of the subscriptions of a group's members",
+                max,
+                advice: "use fewer members or topics, subscribe to a pattern with group.protocol=consumer, or raise the cluster setting quipu.group.max.bytes",
+            }),
+        }
+    }
+}
+
 /// A notification to a member with a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberNotification {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::names::{GroupError, GroupId};
-use crate::{Budget, BudgetUse, Share, counts::resized};
+use crate::{Budget, BudgetUse, Share};
 
 /// A group may have this multiple of the memory that it leaves free.
 const MAX_SHARE: usize = 15;
@@ -64,7 +64,6 @@ impl MemberRoom {
 pub(super) struct MemberBytes {
     memory: MemberMemory,
     shares: HashMap<GroupId, Share>,
-    bytes: usize,
 }
 
 impl MemberBytes {
@@ -72,17 +71,11 @@ impl MemberBytes {
         Self {
             memory,
             shares: HashMap::new(),
-            bytes: 0,
         }
-    }
-
-    pub(super) fn get(&self) -> usize {
-        self.bytes
     }
 
     /// Records that the members of a group held `before` bytes and now hold `after`.
     pub(super) fn resize(&mut self, group: &GroupId, before: usize, after: usize) {
-        self.bytes = resized(self.bytes, after, before);
         match after {
             _ if after == before => {}
             0 => drop(self.shares.remove(group)),

@@ -13,11 +13,16 @@ mod event;
 mod member_memory;
 mod names;
 mod offsets;
+mod pattern;
 mod records;
 mod share;
 mod spec;
+mod subscriptions;
 mod tickets;
+mod topics_change;
 mod view;
+#[cfg(test)]
+mod work;
 
 pub use self::{
     assign::Assignor,

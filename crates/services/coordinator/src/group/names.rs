@@ -92,8 +92,12 @@ pub enum GroupError {
     EpochRequired(MemberId),
     #[error("the member does not own the partition")]
     NotOwned(PartitionKey),
-    #[error("{what} may not exceed {max}")]
-    LimitReached { what: &'static str, max: usize },
+    #[error("{what} may not exceed {max}: {advice}")]
+    LimitReached {
+        what: &'static str,
+        max: usize,
+        advice: &'static str,
+    },
     #[error(
         "the coordinator has reached its limit of {max} {what}: delete abandoned groups with `quipu group delete`, or let their offsets expire with the cluster setting offsets.retention.minutes"
     )]

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use quipu_model::{
-    LeaderEpoch, Offset, PartitionKey, RedrivenOffsets, TimestampMs, TransactionNumber,
+    LeaderEpoch, Offset, PartitionKey, RedrivenOffsets, TimestampMs, TopicId, TransactionNumber,
 };
 
 use super::names::{GroupError, GroupId};
+use crate::topics::keys_of_topic;
 
 /// The position from which a group continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +111,11 @@ impl GroupOffsets {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (PartitionKey, &CommittedOffset)> {
         self.by_partition.iter().map(|(key, value)| (*key, value))
+    }
+
+    /// Returns the partitions of a topic that have an offset.
+    pub(super) fn partitions_of(&self, topic: TopicId) -> impl Iterator<Item = PartitionKey> {
+        keys_of_topic(&self.by_partition, topic)
     }
 
     pub(super) fn is_empty(&self) -> bool {

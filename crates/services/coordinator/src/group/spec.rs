@@ -1,18 +1,14 @@
 //! The properties that a member sends when it joins.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use quipu_model::{TopicId, TopicName};
-use regex::{Regex, RegexBuilder};
+use quipu_model::TopicName;
 
 use super::{
     assign::Assignor,
     names::{GroupError, MAX_NAME_BYTES},
 };
-use crate::topics::{Subscriber, TopicsView};
+use crate::topics::Subscriber;
 
 /// The properties of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,8 +22,9 @@ pub struct MemberSpec {
     pub client_host: Box<str>,
     /// The member's rack. Empty if unknown.
     pub rack: Box<str>,
-    /// The names of the subscribed topics. They need not exist yet.
-    pub topics: BTreeSet<Box<str>>,
+    /// The names of the subscribed topics. They need not exist yet. The members of a group share
+    /// equal sets.
+    pub topics: Arc<BTreeSet<Box<str>>>,
     /// A regular expression. The member also subscribes to each topic whose complete name matches.
     pub pattern: Option<Box<str>>,
     /// The pattern finds only topics that this client may describe. `None` if ACLs do not apply to
@@ -48,9 +45,6 @@ impl MemberSpec {
     /// The session timeout of members that use `ConsumerGroupHeartbeat`.
     const HEARTBEAT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
     const MAX_TOPICS: usize = 1000;
-    const MAX_PATTERN_BYTES: usize = 1024;
-    /// The maximum memory of a compiled pattern, in bytes.
-    const MAX_REGEX_BYTES: usize = 256 << 10;
 
     /// Returns the defaults for a member that uses `ConsumerGroupHeartbeat`.
     pub(super) fn for_heartbeats() -> Self {
@@ -60,7 +54,7 @@ impl MemberSpec {
             subscriber: None,
             client_host: "".into(),
             rack: "".into(),
-            topics: BTreeSet::new(),
+            topics: Arc::default(),
             pattern: None,
             assignor: Assignor::default(),
             session_timeout: Self::HEARTBEAT_SESSION_TIMEOUT,
@@ -68,14 +62,18 @@ impl MemberSpec {
         }
     }
 
-    /// Returns the approximate memory of the specification, in bytes.
-    pub(super) fn size(&self) -> usize {
-        let topics = self.topics.iter().map(|topic| 64 + topic.len());
+    /// Returns the approximate memory of a member without the names of its topics, in bytes.
+    pub(super) fn bytes(&self) -> usize {
         let texts =
             [&self.instance, &self.pattern].map(|text| text.as_ref().map_or(0, |t| t.len()));
         let texts: usize = texts.iter().sum();
         let client_bytes = self.client.len() + self.client_host.len() + self.rack.len();
-        1024 + topics.sum::<usize>() + texts + client_bytes
+        1024 + texts + client_bytes
+    }
+
+    /// Returns an upper bound for the bytes of a member's record, without its partitions.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.bytes() + self.topics.iter().map(|it| 3 + it.len()).sum::<usize>()
     }
 
     /// Returns the interval at which the member must send heartbeats.
@@ -83,41 +81,11 @@ impl MemberSpec {
         (self.session_timeout / 5).min(Duration::from_secs(3))
     }
 
-    /// Returns the existing topics that the member subscribes to.
+    /// Checks all properties except the pattern.
     ///
     /// # Errors
-    /// Returns an error if the specification is invalid.
-    pub(super) fn resolve(&self, topics: &TopicsView) -> Result<BTreeSet<TopicId>, GroupError> {
-        self.check()?;
-        self.resolve_with(topics, &mut HashMap::new())
-    }
-
-    /// Like [`MemberSpec::resolve`], for a specification that was already checked. `patterns`
-    /// caches compiled patterns for members with the same pattern.
-    pub(super) fn resolve_with(
-        &self,
-        topics: &TopicsView,
-        patterns: &mut HashMap<Box<str>, Regex>,
-    ) -> Result<BTreeSet<TopicId>, GroupError> {
-        let named = self.topics.iter().filter_map(|name| topics.get(name));
-        let mut resolved: BTreeSet<TopicId> = named.map(|topic| topic.id).collect();
-        if let Some(pattern) = &self.pattern {
-            if !patterns.contains_key(pattern) {
-                patterns.insert(pattern.clone(), compile(pattern)?);
-            }
-            let matches = |name: &str| patterns.get(pattern).is_some_and(|p| p.is_match(name));
-            let found = topics.iter().filter(|(name, _)| matches(name));
-            let is_visible = topics.visible_to(self.subscriber.as_ref());
-            resolved.extend(
-                found
-                    .map(|(_, topic)| topic.id)
-                    .filter(|id| is_visible(*id)),
-            );
-        }
-        Ok(resolved)
-    }
-
-    fn check(&self) -> Result<(), GroupError> {
+    /// Returns an error if one is invalid.
+    pub(super) fn check(&self) -> Result<(), GroupError> {
         let invalid = |message: String| Err(GroupError::Invalid(message));
         let bounds = Self::MIN_TIMEOUT..=Self::MAX_TIMEOUT;
         for (what, timeout) in [
@@ -152,7 +120,7 @@ impl MemberSpec {
                 Self::MAX_TOPICS
             ));
         }
-        for topic in &self.topics {
+        for topic in self.topics.iter() {
             let name = TopicName::new(topic);
             let name = name.map_err(|error| GroupError::Invalid(error.to_string()))?;
             if name.is_internal() {
@@ -165,82 +133,15 @@ impl MemberSpec {
     }
 }
 
-fn compile(pattern: &str) -> Result<Regex, GroupError> {
-    if pattern.len() > MemberSpec::MAX_PATTERN_BYTES {
-        return Err(GroupError::InvalidPattern(format!(
-            "a pattern of {} bytes is too long: use at most {}",
-            pattern.len(),
-            MemberSpec::MAX_PATTERN_BYTES
-        )));
-    }
-    // Compile the pattern alone first, so that an unbalanced `)` cannot close the regex group that
-    // anchors the pattern to the complete name.
-    RegexBuilder::new(pattern)
-        .build()
-        .and_then(|_| {
-            RegexBuilder::new(&format!("^(?:{pattern})$"))
-                .size_limit(MemberSpec::MAX_REGEX_BYTES)
-                .dfa_size_limit(MemberSpec::MAX_REGEX_BYTES)
-                .build()
-        })
-        .map_err(|error| {
-            let error: String = error
-                .to_string()
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ");
-            GroupError::InvalidPattern(format!("pattern {pattern:?} is invalid: {error}"))
-        })
-}
-
-/// The difference between two views of the topics, without deletions.
-pub(super) struct TopicsChange<'a> {
-    before: &'a TopicsView,
-    after: &'a TopicsView,
-    /// The new and the changed topics. Only patterns need this list.
-    names: Option<Vec<&'a str>>,
-    /// Whether each pattern so far matches one of them.
-    patterns: HashMap<Box<str>, bool>,
-}
-
-impl<'a> TopicsChange<'a> {
-    pub(super) fn new(before: &'a TopicsView, after: &'a TopicsView) -> Self {
-        Self {
-            before,
-            after,
-            names: None,
-            patterns: HashMap::new(),
-        }
-    }
-
-    /// Returns whether a member may get other partitions.
-    pub(super) fn concerns(&mut self, spec: &MemberSpec) -> bool {
-        let (before, after) = (self.before, self.after);
-        let differs = |name: &&str| after.differs_from(before, name);
-        if spec.topics.iter().any(|name| differs(&&**name)) {
-            return true;
-        }
-        let Some(pattern) = &spec.pattern else {
-            return false;
-        };
-        let all = || after.iter().map(|it| it.0).filter(differs).collect();
-        let names = self.names.get_or_insert_with(all);
-        let matches = self.patterns.entry(pattern.clone()).or_insert_with(|| {
-            compile(pattern).is_ok_and(|it| names.iter().any(|name| it.is_match(name)))
-        });
-        *matches || !after.has_acls_of(before)
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, time::Duration};
+    use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
     use quipu_model::TopicId;
 
     use super::MemberSpec;
     use crate::{
-        group::assign::Assignor,
+        group::{assign::Assignor, names::GroupError, subscriptions::Subscriptions},
         topics::{TopicView, TopicsView},
     };
 
@@ -251,7 +152,7 @@ mod tests {
             subscriber: None,
             client_host: "".into(),
             rack: "".into(),
-            topics: topics.iter().map(|topic| Box::from(*topic)).collect(),
+            topics: Arc::new(topics.iter().map(|topic| Box::from(*topic)).collect()),
             pattern: pattern.map(Box::from),
             assignor: Assignor::Uniform,
             session_timeout: Duration::from_secs(15),
@@ -270,9 +171,14 @@ mod tests {
         }))
     }
 
+    fn resolve(spec: &MemberSpec) -> Result<BTreeSet<u8>, GroupError> {
+        spec.check()?;
+        let found = Subscriptions::default().resolve(spec, &topics())?;
+        Ok(found.topics().iter().map(|id| id.as_bytes()[0]).collect())
+    }
+
     fn resolved(spec: &MemberSpec) -> BTreeSet<u8> {
-        let topics = spec.resolve(&topics()).unwrap();
-        topics.iter().map(|id| id.as_bytes()[0]).collect()
+        resolve(spec).unwrap()
     }
 
     #[test]
@@ -315,7 +221,7 @@ mod tests {
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
         bad.push(spec(&many, None));
         for spec in bad {
-            assert!(spec.resolve(&topics()).is_err(), "{spec:?}");
+            assert!(resolve(&spec).is_err(), "{spec:?}");
         }
     }
 }

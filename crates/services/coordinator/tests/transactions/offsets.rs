@@ -334,7 +334,7 @@ fn only_the_owner_sends_offsets_and_they_outlast_it() {
         client: "".into(),
         client_host: "".into(),
         rack: "".into(),
-        topics: ["t".into()].into(),
+        topics: Arc::new(["t".into()].into()),
         pattern: None,
         subscriber: None,
         assignor: Assignor::Uniform,

@@ -2,6 +2,8 @@
 
 use std::{collections::HashMap, num::NonZeroU64, ops::RangeInclusive, time::Duration};
 
+use quipu_coordinator::GroupLimits;
+
 use super::{BucketConfig, ClusterConfig, MAX_PARTITIONS, MAX_REPLICATION_FACTOR};
 use crate::features::SAFE_DEFAULTS_LEVEL;
 
@@ -11,6 +13,8 @@ const PARTITIONS: RangeInclusive<u64> = 1..=MAX_PARTITIONS as u64;
 /// A new leader loads the whole keyspace before it answers.
 const KEYSPACE_BYTES: RangeInclusive<u64> = 1 << 20..=16 << 30;
 const VALUE_BYTES: RangeInclusive<u64> = 1 << 20..=ClusterConfig::MAX_VALUE_BYTES;
+const GROUP_MEMBERS: RangeInclusive<u64> = 1..=i32::MAX as u64;
+const GROUP_BYTES: RangeInclusive<u64> = 1 << 20..=GroupLimits::MAX_STORED_BYTES as u64;
 /// The values that Kafka accepts.
 const PRODUCER_EXPIRY_MS: RangeInclusive<u64> = 1..=i32::MAX as u64;
 const DELAY_MS: RangeInclusive<u64> = 1000..=365 * 24 * 3600 * 1000;
@@ -37,6 +41,7 @@ impl Setting {
 pub(super) fn level_of(name: &str) -> u32 {
     match name {
         "offsets.retention.minutes" | "quipu.kafka.leader.acks.enable" => SAFE_DEFAULTS_LEVEL,
+        "group.max.size" | "quipu.group.max.bytes" => SAFE_DEFAULTS_LEVEL,
         BucketConfig::SKIP_SECRETS => SAFE_DEFAULTS_LEVEL,
         _ => 0,
     }
@@ -60,6 +65,13 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "delete.topic.enable",
         default: "true",
         set: |it, text| switch(text).map(|value| it.may_delete_topics = value),
+    },
+    Setting {
+        name: "group.max.size",
+        default: "5000",
+        set: |it, text| {
+            number(text, GROUP_MEMBERS).map(|value| it.group_limits.members = value as usize)
+        },
     },
     Setting {
         name: "num.partitions",
@@ -105,6 +117,13 @@ pub(super) const SETTINGS: &[Setting] = &[
         name: "quipu.disk.limit.percent",
         default: "80",
         set: |it, text| number(text, 10..=100).map(|value| it.disk_limit_percent = value),
+    },
+    Setting {
+        name: "quipu.group.max.bytes",
+        default: "25165824",
+        set: |it, text| {
+            number(text, GROUP_BYTES).map(|value| it.group_limits.stored_bytes = value as usize)
+        },
     },
     Setting {
         name: "quipu.healing.delay.ms",

@@ -8,7 +8,13 @@ mod requests;
 mod session;
 mod standalone;
 
-use std::{collections::HashMap, fmt, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    fmt,
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures::future::join_all;
 use parking_lot::RwLock;
@@ -133,11 +139,12 @@ impl Groups {
             let mut is_changed = update_view(&mut view, &image, before.as_deref());
             let has_same_acls = before.is_some_and(|it| Arc::ptr_eq(&it.policy, &image.policy));
             if let Some(rules) = rules.as_ref().filter(|_| !has_same_acls) {
-                let acls = PolicyAcls(
-                    Arc::clone(&image.policy),
-                    rules.clone(),
-                    Arc::clone(&metadata),
-                );
+                let acls = PolicyAcls {
+                    policy: Arc::clone(&image.policy),
+                    rules: rules.clone(),
+                    metadata: Arc::clone(&metadata),
+                    hosts: OnceLock::new(),
+                };
                 (view, is_changed) = (view.with_acls(Arc::new(acls)), true);
             }
             if is_changed {
@@ -252,18 +259,32 @@ impl Groups {
 
 /// One version of the ACLs, for the coordinators.
 #[derive(Debug)]
-struct PolicyAcls(Arc<Policy>, PrincipalRules, Arc<Metadata>);
+struct PolicyAcls {
+    policy: Arc<Policy>,
+    rules: PrincipalRules,
+    metadata: Arc<Metadata>,
+    /// The addresses that the ACLs name. Only a member with a pattern needs them.
+    hosts: OnceLock<HashSet<IpAddr>>,
+}
 
 impl TopicAcls for PolicyAcls {
     fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool> {
-        let rights = self
-            .0
-            .rights(&subscriber.principal, Some(subscriber.address), &self.1);
-        let metadata = Arc::clone(&self.2);
+        let rights =
+            self.policy
+                .rights(&subscriber.principal, Some(subscriber.address), &self.rules);
+        let metadata = Arc::clone(&self.metadata);
         Box::new(move |topic| {
             let names = metadata.acl_names(ResourceType::Topic, topic);
             rights.allows_resource(Operation::Describe, ResourceType::Topic, &names)
         })
+    }
+
+    fn names_address(&self, address: IpAddr) -> bool {
+        let hosts = self.hosts.get_or_init(|| {
+            let acls = self.policy.acls.list();
+            acls.iter().filter_map(|acl| acl.host).collect()
+        });
+        hosts.contains(&address.to_canonical())
     }
 }
 
@@ -281,6 +302,7 @@ fn update_view(
     };
     let racks = racks_of(image);
     let mut is_changed = view.set_offsets_retention(image.cluster_config.offsets_retention);
+    is_changed |= view.set_group_limits(image.cluster_config.group_limits);
     let mut changed = before
         .map(|it| image.changed_topics(it))
         .unwrap_or_default();

@@ -1,5 +1,6 @@
 //! Assigns partitions to the members of a group.
 
+mod cohorts;
 mod range;
 mod uniform;
 
@@ -11,6 +12,7 @@ use std::{
 
 use quipu_model::{PartitionKey, TopicId};
 
+use self::cohorts::Cohorts;
 use super::names::{GroupError, MemberId};
 use crate::topics::TopicsView;
 
@@ -78,18 +80,13 @@ pub(super) fn assign(
     topics: &TopicsView,
     owner: impl Fn(PartitionKey) -> Option<MemberId>,
 ) -> BTreeMap<PartitionKey, MemberId> {
-    let wanted: BTreeSet<TopicId> = candidates
-        .iter()
-        .flat_map(|candidate| candidate.subscribed.iter().copied())
-        .collect();
-    let wanted: Vec<_> = wanted
-        .into_iter()
-        .filter_map(|id| topics.by_id(id))
-        .collect();
+    #[cfg(test)]
+    super::work::count(|it| it.assignments += 1);
+    let cohorts = Cohorts::new(candidates, topics);
     let assigned = match assignor {
-        Assignor::Range => range::assign(candidates, &wanted),
-        Assignor::Uniform => uniform::assign(candidates, &wanted, owner, false),
-        Assignor::Rack => uniform::assign(candidates, &wanted, owner, true),
+        Assignor::Range => range::assign(candidates, cohorts),
+        Assignor::Uniform => uniform::assign(candidates, &cohorts, owner, false),
+        Assignor::Rack => uniform::assign(candidates, &cohorts, owner, true),
     };
     let assigned = assigned.into_iter();
     assigned

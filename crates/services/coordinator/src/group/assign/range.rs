@@ -2,28 +2,28 @@
 
 use quipu_model::PartitionKey;
 
-use super::Candidate;
-use crate::topics::TopicView;
+use super::{Candidate, cohorts::Cohorts};
 
 /// Returns each partition with the index of its new owner in `candidates`.
 pub(super) fn assign(
     candidates: &[Candidate<'_>],
-    topics: &[&TopicView],
+    mut cohorts: Cohorts<'_>,
 ) -> Vec<(PartitionKey, usize)> {
+    let order = |at: &usize| (candidates[*at].name, candidates[*at].id);
+    for members in &mut cohorts.members {
+        members.sort_by_key(order);
+    }
     let mut assigned = Vec::new();
-    for topic in topics {
-        let mut subscribers: Vec<usize> = (0..candidates.len())
-            .filter(|at| candidates[*at].subscribed.contains(&topic.id))
-            .collect();
-        subscribers.sort_by_key(|at| (candidates[*at].name, candidates[*at].id));
-        let (each, more) = (
-            topic.racks.len() / subscribers.len(),
-            topic.racks.len() % subscribers.len(),
-        );
-        let mut partitions = topic.partitions();
+    for topic in &cohorts.topics {
+        let count = topic.view.racks.len();
+        // Later subscribers receive nothing.
+        let first = |cohort: &usize| cohorts.members[*cohort].iter().take(count).copied();
+        let mut subscribers: Vec<usize> = topic.cohorts.iter().flat_map(first).collect();
+        subscribers.sort_by_key(order);
+        let (each, more) = (count / topic.subscribers, count % topic.subscribers);
+        let mut partitions = topic.view.partitions();
         for (index, at) in subscribers.into_iter().enumerate() {
-            let count = each + usize::from(index < more);
-            let run = partitions.by_ref().take(count);
+            let run = partitions.by_ref().take(each + usize::from(index < more));
             assigned.extend(run.map(|partition| (partition, at)));
         }
     }

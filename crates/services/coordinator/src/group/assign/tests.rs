@@ -89,6 +89,16 @@ fn membership_change_moves_only_one_share() {
 }
 
 #[test]
+fn members_that_join_together_move_only_their_shares() {
+    let topics = topics(&[600]);
+    let members: Vec<_> = (0..30).map(|number| member(number, &[1])).collect();
+    let first = run(Assignor::Uniform, &members[..20], &topics, &Assigned::new());
+    let joined = run(Assignor::Uniform, &members, &topics, &first);
+    assert!(loads(&joined).values().all(|load| *load == 20));
+    assert_eq!(changed(&first, &joined), 10 * 20);
+}
+
+#[test]
 fn partitions_are_balanced_among_subscribers() {
     let topics = topics(&[7, 1, 12, 5]);
     let wants: [&[u8]; 6] = [&[1], &[1, 2, 3], &[3], &[3, 4], &[2, 9], &[]];

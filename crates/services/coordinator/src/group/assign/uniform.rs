@@ -1,28 +1,54 @@
 //! The uniform assignor: each member receives the same number of partitions, with as few moves as
 //! possible.
 
-use std::{cmp::Reverse, collections::HashMap, sync::Arc};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap},
+    sync::Arc,
+};
 
 use quipu_model::PartitionKey;
 
-use super::Candidate;
-use crate::{group::names::MemberId, topics::TopicView};
+use super::{
+    Candidate,
+    cohorts::{Cohorts, WantedTopic},
+};
+use crate::group::names::MemberId;
+
+/// Equal subscriptions are even after one round. Along a chain of overlapping ones, each round only
+/// reduces the differences, and the number of rounds is limited to bound the work.
+const MIN_ROUNDS: usize = 100;
 
 struct Partition<'a> {
     key: PartitionKey,
     racks: &'a [Arc<str>],
-    /// The index of the partition's topic in [`Balance::subscribers`].
-    topic: usize,
+    topic: &'a WantedTopic<'a>,
     /// The index of the assigned member in `candidates`.
     at: Option<usize>,
     /// Whether the member already owned the partition.
     kept: bool,
 }
 
+/// The number of partitions of a candidate, and its index.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    load: usize,
+    at: usize,
+}
+
+/// The candidates of a cohort, in the order in which they receive partitions.
+#[derive(Clone, Default)]
+struct Ranking<'a> {
+    all: BTreeSet<Rank>,
+    /// Empty unless racks count.
+    by_rack: BTreeMap<&'a str, BTreeSet<Rank>>,
+}
+
 struct Balance<'a> {
     candidates: &'a [Candidate<'a>],
-    /// For each topic, the indexes of the candidates that subscribe to it.
-    subscribers: Vec<Vec<usize>>,
+    /// The index of each candidate's cohort in `rankings`.
+    cohorts: &'a [usize],
+    rankings: Vec<Ranking<'a>>,
     /// The number of partitions of each candidate.
     load: Vec<usize>,
     by_rack: bool,
@@ -31,39 +57,36 @@ struct Balance<'a> {
 /// Returns each partition with the index of its new owner in `candidates`.
 pub(super) fn assign(
     candidates: &[Candidate<'_>],
-    topics: &[&TopicView],
+    cohorts: &Cohorts<'_>,
     owner: impl Fn(PartitionKey) -> Option<MemberId>,
     by_rack: bool,
 ) -> Vec<(PartitionKey, usize)> {
-    let subscribers = topics.iter().map(|topic| {
-        let subscribers = 0..candidates.len();
-        subscribers
-            .filter(|at| candidates[*at].subscribed.contains(&topic.id))
-            .collect()
-    });
     let mut balance = Balance {
         candidates,
-        subscribers: subscribers.collect(),
+        cohorts: &cohorts.of_candidate,
+        rankings: vec![Ranking::default(); cohorts.members.len()],
         load: vec![0; candidates.len()],
         by_rack,
     };
-    let mut partitions: Vec<_> = topics
-        .iter()
-        .enumerate()
-        .flat_map(|(at, topic)| {
-            let partitions = topic.partitions().zip(&topic.racks);
-            partitions.map(move |(key, racks)| Partition {
-                key,
-                racks,
-                topic: at,
-                at: None,
-                kept: false,
-            })
+    let partitions = cohorts.topics.iter().flat_map(|topic| {
+        let partitions = topic.view.partitions().zip(&topic.view.racks);
+        partitions.map(move |(key, racks)| Partition {
+            key,
+            racks,
+            topic,
+            at: None,
+            kept: false,
         })
-        .collect();
+    });
+    let mut partitions: Vec<_> = partitions.collect();
     balance.keep_owned(&mut partitions, owner);
     balance.assign_unowned(&mut partitions);
-    balance.even_out(&mut partitions);
+    // A member that has received partitions may be able to pass others on.
+    for _ in 0..MIN_ROUNDS.max(candidates.len()) {
+        if !balance.even_out(&mut partitions) {
+            break;
+        }
+    }
     let assigned = partitions.into_iter();
     assigned
         .filter_map(|partition| Some((partition.key, partition.at?)))
@@ -71,7 +94,7 @@ pub(super) fn assign(
 }
 
 impl Balance<'_> {
-    /// Assigns partitions to their current owners.
+    /// Assigns partitions to their current owners, and ranks all candidates.
     fn keep_owned(
         &mut self,
         partitions: &mut [Partition<'_>],
@@ -92,6 +115,9 @@ impl Balance<'_> {
                 self.load[at] += 1;
             }
         }
+        for at in 0..self.candidates.len() {
+            self.set_load(at, self.load[at]);
+        }
     }
 
     /// Assigns each partition without an owner to the member with the fewest partitions. Starts
@@ -99,101 +125,94 @@ impl Balance<'_> {
     fn assign_unowned(&mut self, partitions: &mut [Partition<'_>]) {
         let share = partitions.len() / self.candidates.len().max(1);
         let mut free: Vec<_> = partitions.iter_mut().filter(|p| p.at.is_none()).collect();
-        free.sort_by_key(|partition| (self.subscribers[partition.topic].len(), partition.key));
-        if self.by_rack {
-            // First, assign partitions to members in the same rack, up to the fair share of each
-            // member.
-            for partition in &mut free {
-                let near = self.least_loaded(partition, |at| {
-                    self.load[at] < share && self.is_in_same_rack(partition, at)
-                });
-                self.assign_to(partition, near);
+        free.sort_by_key(|partition| (partition.topic.subscribers, partition.key));
+        // First, assign partitions to members in the same rack, up to the fair share of each
+        // member.
+        for partition in &mut free {
+            if let Some(near) = self
+                .least_loaded_near(partition)
+                .filter(|it| it.load < share)
+            {
+                self.assign_to(partition, near.at);
             }
         }
         for partition in free.into_iter().filter(|p| p.at.is_none()) {
-            let least_loaded = self.least_loaded(partition, |_| true);
-            self.assign_to(partition, least_loaded);
+            if let Some(least_loaded) = self.least_loaded(partition) {
+                self.assign_to(partition, least_loaded.at);
+            }
         }
     }
 
-    fn assign_to(&mut self, partition: &mut Partition<'_>, at: Option<usize>) {
-        let Some(at) = at else { return };
+    fn assign_to(&mut self, partition: &mut Partition<'_>, at: usize) {
         if let Some(before) = partition.at.replace(at) {
-            self.load[before] -= 1;
+            self.set_load(before, self.load[before] - 1);
         }
-        self.load[at] += 1;
+        self.set_load(at, self.load[at] + 1);
     }
 
-    /// Returns the allowed subscriber with the fewest partitions.
-    fn least_loaded(
-        &self,
-        partition: &Partition<'_>,
-        is_allowed: impl Fn(usize) -> bool,
-    ) -> Option<usize> {
-        let subscribers = self.subscribers[partition.topic].iter().copied();
-        subscribers
-            .filter(|at| is_allowed(*at))
-            .min_by_key(|at| (self.load[*at], !self.is_in_same_rack(partition, *at), *at))
+    fn set_load(&mut self, at: usize, load: usize) {
+        let before = std::mem::replace(&mut self.load[at], load);
+        let Ranking { all, by_rack } = &mut self.rankings[self.cohorts[at]];
+        let rack = self.by_rack.then_some(self.candidates[at].rack);
+        let near = rack.map(|rack| by_rack.entry(rack).or_default());
+        for ranks in near.into_iter().chain([all]) {
+            ranks.remove(&Rank { load: before, at });
+            ranks.insert(Rank { load, at });
+        }
     }
 
-    fn is_in_same_rack(&self, partition: &Partition<'_>, at: usize) -> bool {
-        let rack = self.candidates[at].rack;
-        self.by_rack && partition.racks.iter().any(|near| **near == *rack)
+    /// Returns the subscriber with the fewest partitions. Among equal ones, it prefers the rack of
+    /// a replica.
+    fn least_loaded(&self, partition: &Partition<'_>) -> Option<Rank> {
+        let rankings = partition.topic.cohorts.iter().map(|it| &self.rankings[*it]);
+        let least = *rankings.filter_map(|it| it.all.first()).min()?;
+        let near = self.least_loaded_near(partition);
+        near.filter(|it| it.load == least.load).or(Some(least))
     }
 
-    /// Moves partitions from members with many partitions to members that have at least two fewer.
-    /// Each move makes the distribution more even, so the loop terminates.
-    fn even_out(&mut self, partitions: &mut [Partition<'_>]) {
-        let mut held = vec![Vec::new(); self.candidates.len()];
+    /// Returns the subscriber with the fewest partitions among those in the rack of a replica.
+    fn least_loaded_near(&self, partition: &Partition<'_>) -> Option<Rank> {
+        if !self.by_rack {
+            return None;
+        }
+        let rankings = partition.topic.cohorts.iter().map(|it| &self.rankings[*it]);
+        let near = rankings.flat_map(|ranking| {
+            let racks = partition.racks.iter();
+            racks.filter_map(move |rack| ranking.by_rack.get(&**rack)?.first())
+        });
+        near.min().copied()
+    }
+
+    /// Moves partitions to members that have at least two fewer, and returns whether any has moved.
+    /// The member with the most partitions gives up each next one, so none gives up too many.
+    fn even_out(&mut self, partitions: &mut [Partition<'_>]) -> bool {
+        let enough = self.load.iter().min().map_or(0, |fewest| fewest + 1);
+        let mut offers = vec![Vec::new(); self.candidates.len()];
         for (index, partition) in partitions.iter().enumerate() {
-            if let Some(at) = partition.at {
-                held[at].push(index);
+            if let Some(at) = partition.at.filter(|at| self.load[*at] > enough) {
+                offers[at].push(index);
             }
         }
-        // Repeat until no partition moves: earlier members may now have a better target.
-        for _ in 0..self.candidates.len() {
-            let mut order: Vec<usize> = (0..self.candidates.len()).collect();
-            order.sort_by_key(|at| (Reverse(self.load[*at]), *at));
-            let mut moved = false;
-            for from in order {
-                moved |= self.offload(from, partitions, &mut held);
-            }
-            if !moved {
-                return;
-            }
+        let mut givers = BinaryHeap::new();
+        for (at, offers) in offers.iter_mut().enumerate() {
+            // Move partitions first that the member did not own before, because they change their
+            // owner anyway.
+            offers.sort_by_key(|it| Reverse((partitions[*it].kept, partitions[*it].key)));
+            givers.push((self.load[at], Reverse(at)));
         }
-    }
-
-    /// Moves partitions away from a member that has too many. Returns whether any partition moved.
-    fn offload(
-        &mut self,
-        from: usize,
-        partitions: &mut [Partition<'_>],
-        held: &mut [Vec<usize>],
-    ) -> bool {
-        let fewest = self.load.iter().min().copied().unwrap_or_default();
-        if self.load[from] <= fewest + 1 {
-            return false;
-        }
-        // Move partitions first that the member did not own before, because they change their owner
-        // anyway.
-        held[from].sort_by_key(|index| (partitions[*index].kept, partitions[*index].key));
-        let mut left = Vec::new();
-        let mut moved = false;
-        for index in std::mem::take(&mut held[from]) {
-            let partition = &mut partitions[index];
-            let enough = self.load[from];
-            match self.least_loaded(partition, |at| self.load[at] + 1 < enough) {
-                Some(to) => {
-                    self.assign_to(partition, Some(to));
-                    partition.kept = false;
-                    held[to].push(index);
-                    moved = true;
+        let mut has_moved = false;
+        while let Some((_, Reverse(from))) = givers.pop() {
+            while let Some(index) = offers[from].pop() {
+                let partition = &mut partitions[index];
+                let to = self.least_loaded(partition);
+                if let Some(to) = to.filter(|to| to.load + 1 < self.load[from]) {
+                    self.assign_to(partition, to.at);
+                    (partition.kept, has_moved) = (false, true);
+                    givers.push((self.load[from], Reverse(from)));
+                    break;
                 }
-                None => left.push(index),
             }
         }
-        held[from] = left;
-        moved
+        has_moved
     }
 }

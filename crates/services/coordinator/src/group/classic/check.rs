@@ -1,6 +1,9 @@
 //! Validates the requests of members of a classic group.
 
-use super::{ClassicGroup, ClassicJoin, ClassicMember, Protocol};
+use super::{
+    ClassicGroup, ClassicJoin, ClassicMember, Protocol,
+    member::{Member, protocols_size},
+};
 use crate::group::{
     event::EventContext,
     names::{GroupError, MemberId},
@@ -56,51 +59,53 @@ impl ClassicGroup {
         own: Option<&MemberId>,
         join: &ClassicJoin,
     ) -> Result<(), GroupError> {
-        let others = || {
-            let members = self.members.iter();
-            members
-                .filter(|(id, _)| Some(*id) != own)
-                .map(|(_, other)| other)
+        let own = own.and_then(|id| self.members.get(id));
+        let others = self.members.len() - usize::from(own.is_some());
+        let supported_by_all = |Protocol { name, .. }: &Protocol| {
+            let is_own = own.is_some_and(|member| member.supports(name));
+            self.census.supporters(name) == others + usize::from(is_own)
         };
-        let supported_by_all =
-            |protocol: &Protocol| others().all(|other| other.supports(&protocol.name));
-        let fits = others().next().is_none()
+        let fits = others == 0
             || (join.protocol_type == self.protocol_type
                 && join.protocols.iter().any(supported_by_all));
         fits.then_some(()).ok_or(GroupError::InconsistentProtocol)
     }
 
-    /// Checks that the group may have another member.
-    ///
-    /// # Errors
-    /// Returns an error if the group has the maximum number of members.
-    pub(super) fn check_member_limit(&self) -> Result<(), GroupError> {
-        if self.members.len() + self.pending_members.len() < Self::MAX_MEMBERS {
-            return Ok(());
-        }
-        Err(GroupError::LimitReached {
-            what: "the number of members of a group",
-            max: Self::MAX_MEMBERS,
-        })
-    }
-
-    /// Checks whether metadata or assignments may grow from `held` to `needed` bytes.
+    /// Checks that there is room for the metadata of a join. `known` is the member that rejoins.
     ///
     /// # Errors
     /// Returns an error if the group's size limit or the node's memory limit would be exceeded.
-    pub(super) fn check_bytes(
+    pub(super) fn check_metadata(
         &self,
         context: &EventContext<'_>,
-        held: usize,
+        known: Option<&Member>,
+        join: &ClassicJoin,
+    ) -> Result<(), GroupError> {
+        let growth = Member::stored_growth(known, join);
+        context.check_stored_bytes(self.census.stored_bytes, growth)?;
+        let held = known.map_or(0, Member::rejoin_size);
+        let growth = protocols_size(&join.protocols).saturating_sub(held);
+        context.member_memory.check(growth)
+    }
+
+    /// Checks that there is room for assignments of `needed` bytes. They have a limit of their own,
+    /// so a group that is full of members can still finish its rebalance.
+    ///
+    /// # Errors
+    /// Returns an error if that limit or the node's memory limit would be exceeded.
+    pub(super) fn check_assignments(
+        &self,
+        context: &EventContext<'_>,
         needed: usize,
     ) -> Result<(), GroupError> {
-        let growth = needed.saturating_sub(held);
-        if growth > 0 && self.bytes() + growth > Self::MAX_STORED_BYTES {
+        if needed > Self::MAX_ASSIGNMENT_BYTES {
             return Err(GroupError::LimitReached {
-                what: "the bytes of the metadata and assignments of a group's members",
-                max: Self::MAX_STORED_BYTES,
+                what: "the bytes of a group's assignments",
+                max: Self::MAX_ASSIGNMENT_BYTES,
+                advice: "divide the topics among several groups",
             });
         }
-        context.member_memory.check(growth)
+        let held: usize = self.members.values().map(|it| it.assignment.len()).sum();
+        context.member_memory.check(needed.saturating_sub(held))
     }
 }

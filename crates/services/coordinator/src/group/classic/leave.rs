@@ -35,6 +35,7 @@ impl ClassicGroup {
 
     pub(super) fn remove(&mut self, context: &mut EventContext<'_>, id: &MemberId) {
         if let Some(member) = self.members.remove(id) {
+            self.census.remove(&member);
             reject(
                 context,
                 member.pending_request,
@@ -55,16 +56,17 @@ impl ClassicGroup {
         }
     }
 
-    /// Processes all timeouts that have expired.
-    pub(in crate::group) fn tick(&mut self, context: &mut EventContext<'_>) {
-        let now = context.now.elapsed;
-        self.pending_members.retain(|_, until| *until > now);
+    /// Processes all timeouts that have expired by `heard_until`.
+    pub(in crate::group) fn tick(&mut self, context: &mut EventContext<'_>, heard_until: Duration) {
+        self.pending_members.retain(|_, until| *until > heard_until);
         let unsynced = match self.phase {
-            Phase::CompletingRebalance { deadline } | Phase::Stable { deadline } => deadline <= now,
+            Phase::CompletingRebalance { deadline } | Phase::Stable { deadline } => {
+                deadline <= heard_until
+            }
             Phase::Empty | Phase::PreparingRebalance { .. } => false,
         };
         let late = |member: &Member| {
-            (member.pending_request.is_none() && member.expires <= now)
+            (member.pending_request.is_none() && member.expires <= heard_until)
                 || (unsynced && !member.synced)
         };
         let late = self.members.iter().filter(|(_, member)| late(member));
@@ -78,12 +80,42 @@ impl ClassicGroup {
         } else {
             self.rebalance_after_removal(context);
         }
-        self.check_join_deadline(context);
+        self.check_join_deadline(context, heard_until);
+        self.first_timeout = self.find_first_timeout();
+    }
+
+    fn find_first_timeout(&self) -> Option<Duration> {
+        let members = self.members.values();
+        let silent = members.filter(|member| member.pending_request.is_none());
+        let silent = silent.map(|member| member.expires);
+        let sync = match self.phase {
+            Phase::Stable { deadline } if self.members.values().any(|it| !it.synced) => {
+                Some(deadline)
+            }
+            _ => None,
+        };
+        let pending_members = self.pending_members.values().copied();
+        silent.chain(pending_members).chain(sync).min()
+    }
+
+    /// Follows each event. It may have started a phase, or the session of any member.
+    pub(in crate::group) fn expect_timeouts(&mut self, now: Duration) {
+        let phase = match self.phase {
+            // A stable group keeps the deadline of the phase before it.
+            Phase::Empty | Phase::Stable { .. } => None,
+            Phase::PreparingRebalance {
+                deadline,
+                initial_delay,
+            } => Some(initial_delay.map_or(deadline, |it| it.until.min(deadline))),
+            Phase::CompletingRebalance { deadline } => Some(deadline),
+        };
+        let session = self.census.shortest_session_timeout().map(|it| now + it);
+        let timeouts = [self.first_timeout, phase, session].into_iter();
+        self.first_timeout = timeouts.flatten().min();
     }
 
     /// Ends the join phase when its deadline has passed.
-    pub(super) fn check_join_deadline(&mut self, context: &mut EventContext<'_>) {
-        let now = context.now.elapsed;
+    fn check_join_deadline(&mut self, context: &mut EventContext<'_>, heard_until: Duration) {
         let Phase::PreparingRebalance {
             deadline,
             initial_delay,
@@ -93,16 +125,16 @@ impl ClassicGroup {
         };
         let over = match initial_delay {
             Some(initial_delay)
-                if initial_delay.until <= now
+                if initial_delay.until <= heard_until
                     && initial_delay.has_new_members
-                    && *deadline > now =>
+                    && *deadline > heard_until =>
             {
-                initial_delay.until = now + Self::INITIAL_REBALANCE_DELAY;
+                initial_delay.until = context.now.elapsed + Self::INITIAL_REBALANCE_DELAY;
                 initial_delay.has_new_members = false;
                 false
             }
-            Some(initial_delay) => initial_delay.until.min(*deadline) <= now,
-            None => *deadline <= now,
+            Some(initial_delay) => initial_delay.until.min(*deadline) <= heard_until,
+            None => *deadline <= heard_until,
         };
         if over {
             self.begin_generation(context);

@@ -85,6 +85,7 @@ impl ClassicJoin {
             return Err(GroupError::LimitReached {
                 what: "the bytes of a member's metadata for one protocol",
                 max: Self::MAX_METADATA_BYTES,
+                advice: "subscribe to fewer topics",
             });
         }
         Ok(())
@@ -112,6 +113,8 @@ pub(super) struct Member {
     pub(super) pending_request: Option<PendingRequest>,
     /// Whether the member has requested its assignment in this generation.
     pub(super) synced: bool,
+    /// Whether nothing has changed that the member's record contains, except for its id.
+    pub(super) is_stored: bool,
 }
 
 impl Member {
@@ -131,12 +134,20 @@ impl Member {
             expires: Duration::MAX,
             pending_request: Some(PendingRequest::Join(request_id)),
             synced: false,
+            is_stored: false,
         }
     }
 
     /// Updates a member that rejoins and waits for the next generation.
     pub(super) fn update(&mut self, join: ClassicJoin, request_id: RequestId) {
+        let is_stored = self.is_stored
+            && self.protocols == join.protocols
+            && self.client == join.client
+            && self.client_host == join.client_host
+            && self.session_timeout == join.session_timeout
+            && self.rebalance_timeout == join.rebalance_timeout;
         *self = Self {
+            is_stored,
             instance: self.instance.take(),
             assignment: std::mem::take(&mut self.assignment),
             synced: self.synced,
@@ -175,14 +186,33 @@ impl Member {
 
     /// Returns the approximate memory of the member, in bytes.
     pub(super) fn size(&self) -> usize {
-        let texts = [
-            &*self.client,
-            &self.client_host,
-            self.instance.as_deref().unwrap_or(""),
-        ];
-        let texts: usize = texts.iter().map(|text| text.len()).sum();
-        Self::OVERHEAD_BYTES + texts + protocols_size(&self.protocols) + self.assignment.len()
+        self.base_bytes() + protocols_size(&self.protocols) + self.assignment.len()
     }
+
+    /// Returns an upper bound for the bytes of the member's record, without its assignment.
+    pub(super) fn stored_bytes(&self) -> usize {
+        self.base_bytes() + largest_metadata(&self.protocols)
+    }
+
+    /// Returns the bytes by which a join lets the records of a group grow. `known` is the member
+    /// that rejoins. Small metadata is free for it, as in [`Member::rejoin_size`].
+    pub(super) fn stored_growth(known: Option<&Self>, join: &ClassicJoin) -> usize {
+        let needed = largest_metadata(&join.protocols);
+        known.map_or(Self::OVERHEAD_BYTES + needed, |known| {
+            needed.saturating_sub(largest_metadata(&known.protocols).max(Self::OVERHEAD_BYTES))
+        })
+    }
+
+    fn base_bytes(&self) -> usize {
+        let instance = self.instance.as_deref().unwrap_or("");
+        Self::OVERHEAD_BYTES + self.client.len() + self.client_host.len() + instance.len()
+    }
+}
+
+/// A record has the metadata of only one protocol, but any of them can be chosen.
+fn largest_metadata(protocols: &[Protocol]) -> usize {
+    let sizes = protocols.iter().map(|protocol| protocol.metadata.len());
+    sizes.max().unwrap_or_default()
 }
 
 /// Returns the approximate memory of the protocols, in bytes.

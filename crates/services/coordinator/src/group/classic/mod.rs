@@ -6,6 +6,7 @@
 //! of the members starts the next generation, which the others learn from their next heartbeat. A
 //! generation is stored once it has assignments. A failover restarts an unfinished rebalance.
 
+mod census;
 mod check;
 mod consumer_protocol;
 mod leave;
@@ -22,7 +23,10 @@ use std::{
 
 use bytes::Bytes;
 
-use self::member::{Member, PendingRequest, protocols_size};
+use self::{
+    census::Census,
+    member::{Member, PendingRequest},
+};
 pub use self::{
     member::{ClassicJoin, Protocol},
     request::{ClassicMember, ClassicSync},
@@ -65,9 +69,12 @@ pub(super) struct ClassicGroup {
     protocol: Box<str>,
     leader: Option<MemberId>,
     members: BTreeMap<MemberId, Member>,
+    census: Census,
     /// The member ids that were issued but have not joined, with the time at which they expire.
     pending_members: BTreeMap<MemberId, Duration>,
     phase: Phase,
+    /// Nothing times out before this time.
+    first_timeout: Option<Duration>,
     /// The members that have a stored record.
     stored: BTreeSet<MemberId>,
     /// Whether the group's stored record is out of date.
@@ -75,9 +82,8 @@ pub(super) struct ClassicGroup {
 }
 
 impl ClassicGroup {
-    const MAX_MEMBERS: usize = 1000;
-    /// The maximum number of bytes of metadata and assignments, which are stored together.
-    const MAX_STORED_BYTES: usize = 8 << 20;
+    /// The size of the largest `SyncGroup` request.
+    const MAX_ASSIGNMENT_BYTES: usize = 4 << 20;
     /// How long the first rebalance waits. The wait is repeated as long as new members join.
     const INITIAL_REBALANCE_DELAY: Duration = Duration::from_millis(500);
 
@@ -88,8 +94,10 @@ impl ClassicGroup {
             protocol: "".into(),
             leader: None,
             members: BTreeMap::new(),
+            census: Census::default(),
             pending_members: BTreeMap::new(),
             phase: Phase::Empty,
+            first_timeout: None,
             stored: BTreeSet::new(),
             dirty: false,
         }
@@ -115,8 +123,7 @@ impl ClassicGroup {
 
     /// Returns the approximate memory of the members, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let members = self.members.values().map(Member::size);
-        members.sum::<usize>() + 512 * self.pending_members.len()
+        self.census.bytes + 512 * self.pending_members.len()
     }
 
     pub(super) fn state(&self) -> &'static str {
@@ -147,39 +154,14 @@ impl ClassicGroup {
 
     /// Returns the time at which [`ClassicGroup::tick`] is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        let members = self.members.values();
-        let silent = members.filter(|member| member.pending_request.is_none());
-        let silent = silent.map(|member| member.expires);
-        let phase = match self.phase {
-            Phase::Empty => None,
-            Phase::PreparingRebalance {
-                deadline,
-                initial_delay,
-            } => Some(
-                initial_delay.map_or(deadline, |initial_delay| initial_delay.until.min(deadline)),
-            ),
-            Phase::CompletingRebalance { deadline } => Some(deadline),
-            Phase::Stable { deadline } => {
-                self.members.values().any(|m| !m.synced).then_some(deadline)
-            }
-        };
-        let pending_members = self.pending_members.values().copied();
-        silent.chain(pending_members).chain(phase).min()
+        self.first_timeout
     }
 
     /// Processes a `JoinGroup` request. The reply may follow later.
+    ///
+    /// # Errors
+    /// Returns the error with which the caller must reply instead.
     pub(super) fn join(
-        &mut self,
-        context: &mut EventContext<'_>,
-        request_id: RequestId,
-        join: ClassicJoin,
-    ) {
-        if let Err(error) = self.try_join(context, request_id, join) {
-            context.effects.reply(request_id, Reply::Refused(error));
-        }
-    }
-
-    fn try_join(
         &mut self,
         context: &mut EventContext<'_>,
         request_id: RequestId,
@@ -193,16 +175,16 @@ impl ClassicGroup {
         let known = join.member.as_ref().or(static_member.as_ref());
         self.check_protocols(known, &join)?;
         let known = known.and_then(|id| self.members.get(id));
-        let held = known.map_or(0, Member::rejoin_size);
-        self.check_bytes(context, held, protocols_size(&join.protocols))?;
+        self.check_metadata(context, known, &join)?;
         match (&join.member, static_member) {
             (None, Some(static_member)) => self.replace(context, request_id, &static_member, join),
             (None, None) => {
-                self.check_member_limit()?;
+                context.check_further_member(self.members.len() + self.pending_members.len())?;
                 let id = join.new_member_id.clone();
                 if join.requires_known_member_id && join.instance.is_none() {
                     let until = context.now.elapsed + join.session_timeout;
                     self.pending_members.insert(id.clone(), until);
+                    self.first_timeout = self.first_timeout.into_iter().chain([until]).min();
                     return Err(GroupError::MemberIdRequired(id));
                 }
                 self.add(context, request_id, id, join);
@@ -227,7 +209,9 @@ impl ClassicGroup {
         join: ClassicJoin,
     ) {
         self.protocol_type = join.protocol_type.clone();
-        self.members.insert(id, Member::new(join, request_id));
+        let member = Member::new(join, request_id);
+        self.census.add(&member);
+        self.members.insert(id, member);
         if let Phase::PreparingRebalance {
             initial_delay: Some(initial_delay),
             ..
@@ -266,7 +250,9 @@ impl ClassicGroup {
         }
         let old = member.pending_request.take();
         self.protocol_type = join.protocol_type.clone();
+        self.census.remove(member);
         member.update(join, request_id);
+        self.census.add(member);
         reject(context, old, GroupError::RebalanceInProgress);
         self.rebalance(context);
     }
@@ -291,7 +277,9 @@ impl ClassicGroup {
         let (id, may_skip) = (join.new_member_id.clone(), join.supports_skip_assignment);
         tracing::debug!(group = %context.group, member = %id, previous_member = %static_member, "a member replaced another one with the same instance id");
         self.protocol_type = join.protocol_type.clone();
+        self.census.remove(&member);
         member.update(join, request_id);
+        self.census.add(&member);
         self.members.insert(id.clone(), member);
         let led = self.leader.as_ref() == Some(static_member);
         if led {
@@ -396,6 +384,7 @@ impl ClassicGroup {
         self.members.retain(|id, member| {
             let stays = member.has_joined() || member.instance.is_some();
             if !stays {
+                self.census.remove(member);
                 tracing::info!(group = %context.group, member = %id, "a member did not join again in time");
             }
             stays
@@ -422,11 +411,14 @@ impl ClassicGroup {
         let leader = leader.unwrap_or(first);
         self.leader = Some(leader.clone());
         self.generation += 1;
-        self.protocol = self.select_protocol();
+        let protocol = self.select_protocol();
+        let has_same_protocol = protocol == self.protocol;
+        self.protocol = protocol;
         self.phase = Phase::CompletingRebalance { deadline };
         let mut answers = Vec::new();
         for (id, member) in &mut self.members {
             member.synced = false;
+            member.is_stored &= has_same_protocol;
             if let Some(PendingRequest::Join(request_id)) = member.pending_request.take() {
                 member.renew(now);
                 answers.push((request_id, id.clone()));
@@ -473,8 +465,7 @@ impl ClassicGroup {
 
     /// Returns the protocol that most members prefer among those that all support.
     fn select_protocol(&self) -> Box<str> {
-        let supported_by_all =
-            |name: &str| self.members.values().all(|member| member.supports(name));
+        let supported_by_all = |name: &str| self.census.supporters(name) == self.members.len();
         let mut votes = BTreeMap::<&str, usize>::new();
         for member in self.members.values() {
             let mut protocols = member.protocols.iter();
@@ -492,6 +483,7 @@ impl ClassicGroup {
         timeouts.max().unwrap_or_default()
     }
 
+    /// Stores the members that differ from their records.
     fn store(&mut self, context: &mut EventContext<'_>) {
         let mut stored = |member: &MemberId, value| {
             let (group, member) = (context.group.clone(), member.clone());
@@ -515,7 +507,10 @@ impl ClassicGroup {
         {
             stored(gone, None);
         }
-        for (id, member) in &self.members {
+        for (id, member) in &mut self.members {
+            if std::mem::replace(&mut member.is_stored, true) && self.stored.contains(id) {
+                continue;
+            }
             let value = StoredClassicMember {
                 instance: member.instance.clone(),
                 client: member.client.clone(),

@@ -24,8 +24,10 @@ impl ClassicGroup {
         id: MemberId,
         stored: Option<StoredClassicMember>,
     ) {
+        if let Some(before) = self.members.remove(&id) {
+            self.census.remove(&before);
+        }
         let Some(stored) = stored else {
-            self.members.remove(&id);
             self.stored.remove(&id);
             return;
         };
@@ -45,7 +47,9 @@ impl ClassicGroup {
             expires: Duration::MAX,
             pending_request: None,
             synced: true,
+            is_stored: true,
         };
+        self.census.add(&member);
         self.members.insert(id, member);
     }
 
@@ -53,9 +57,11 @@ impl ClassicGroup {
     pub(in crate::group) fn on_loaded(&mut self, context: &mut EventContext<'_>) {
         for member in self.members.values_mut() {
             member.renew(context.now.elapsed);
+            self.census.remove(member);
             for protocol in &mut member.protocols {
                 protocol.name = self.protocol.clone();
             }
+            self.census.add(member);
         }
         if !self.members.is_empty() {
             self.phase = Phase::Stable {

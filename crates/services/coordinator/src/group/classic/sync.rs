@@ -4,18 +4,10 @@ use super::*;
 
 impl ClassicGroup {
     /// Processes a `SyncGroup` request. The reply follows when the leader has sent the assignments.
+    ///
+    /// # Errors
+    /// Returns the error with which the caller must reply instead.
     pub(in crate::group) fn sync(
-        &mut self,
-        context: &mut EventContext<'_>,
-        request_id: RequestId,
-        sync: ClassicSync,
-    ) {
-        if let Err(error) = self.try_sync(context, request_id, sync) {
-            context.effects.reply(request_id, Reply::Refused(error));
-        }
-    }
-
-    pub(super) fn try_sync(
         &mut self,
         context: &mut EventContext<'_>,
         request_id: RequestId,
@@ -36,9 +28,7 @@ impl ClassicGroup {
         if assigns {
             let assignments = sync.assignments.iter();
             let needed = assignments.map(|(_, assignment)| assignment.len()).sum();
-            let members = self.members.values();
-            let held = members.map(|member| member.assignment.len()).sum();
-            self.check_bytes(context, held, needed)?;
+            self.check_assignments(context, needed)?;
         }
         let Some(member) = self.members.get_mut(&sync.member.id) else {
             return Err(GroupError::UnknownMember(sync.member.id));
@@ -76,7 +66,11 @@ impl ClassicGroup {
         let mut by_member: BTreeMap<Box<str>, Bytes> = assignments.into_iter().collect();
         let mut answers = Vec::new();
         for (id, member) in &mut self.members {
-            member.assignment = by_member.remove(id.as_str()).unwrap_or_default();
+            let assignment = by_member.remove(id.as_str()).unwrap_or_default();
+            member.is_stored &= member.assignment == assignment;
+            self.census.remove(member);
+            member.assignment = assignment;
+            self.census.add(member);
             if let Some(PendingRequest::Sync(request_id)) = member
                 .pending_request
                 .take_if(|pending_request| matches!(pending_request, PendingRequest::Sync(_)))

@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::{ClassicJoin, ClassicMember, ClassicSync, Protocol};
 use crate::{
-    Now, RequestId, StateMachine, StoredRecord,
+    GroupLimits, Now, RequestId, StateMachine, StoredRecord, TopicsView,
     group::{
         coordinator::{Commit, Committer, GroupCoordinator, Limits},
         event::{Effects, Joined, Reply, Synced},
@@ -25,6 +25,7 @@ use crate::{
 };
 
 mod harness;
+mod sizes;
 
 use self::harness::{Harness, Stage};
 
@@ -329,7 +330,11 @@ fn member_that_never_syncs_is_removed() {
 
 #[test]
 fn members_and_their_metadata_are_limited() {
-    let mut harness = Harness::new();
+    let limits = GroupLimits {
+        members: 1000,
+        stored_bytes: 8 << 20,
+    };
+    let mut harness = Harness::with_limits(limits);
     harness.start("a", None);
     let mut refused = 0;
     for _ in 0..1100 {
@@ -345,7 +350,7 @@ fn members_and_their_metadata_are_limited() {
         ));
     }
     assert_eq!(refused, 100);
-    let mut harness = Harness::new();
+    let mut harness = Harness::with_limits(limits);
     harness.start("a", None);
     for number in 0.. {
         let (request_id, mut join) = (harness.request_id(), harness.join_request("a"));

@@ -1,9 +1,12 @@
 //! Descriptions of classic groups.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
-use quipu_model::TopicId;
+use quipu_model::{PartitionId, PartitionKey, TopicId};
 
 use super::{ClassicGroup, Member, Phase, consumer_protocol};
 use crate::{
@@ -72,11 +75,15 @@ impl ClassicGroup {
         if &*self.protocol_type != "consumer" {
             return None;
         }
-        let mut read = BTreeSet::new();
+        let (mut read, mut seen) = (BTreeSet::new(), HashSet::new());
         let id_of = |name: Box<str>| Some(topics.get(&name)?.id);
         for member in self.members.values() {
             // During a rebalance, any of the protocols can be chosen.
-            for protocol in &member.protocols {
+            for protocol in member
+                .protocols
+                .iter()
+                .filter(|it| seen.insert(&it.metadata[..]))
+            {
                 let subscribed = consumer_protocol::subscription(&protocol.metadata)?;
                 read.extend(subscribed.into_iter().filter_map(id_of));
             }
@@ -86,16 +93,25 @@ impl ClassicGroup {
         Some(read)
     }
 
+    /// Returns each owned partition with the client id of its owner.
+    pub(in crate::group) fn clients(&self, topics: &TopicsView) -> BTreeMap<PartitionKey, &str> {
+        let clients = self.members.values().flat_map(|member| {
+            let owned = owned_partitions(member, topics).into_iter();
+            owned.map(move |key| (key, &*member.client))
+        });
+        clients.collect()
+    }
+
     /// Describes the members like those of consumer groups. Subscriptions and assignments are known
     /// only if the members use the consumer protocol.
     pub(in crate::group) fn members(&self, topics: &TopicsView) -> Vec<MemberView> {
         let members = self.members.iter();
+        let mut subscriptions = HashMap::new();
         let view = |(id, member): (&MemberId, &Member)| {
-            let subscribed = consumer_protocol::subscription(&member.metadata(&self.protocol));
-            let owned = consumer_protocol::assignment(&member.assignment).into_iter();
-            let owned = owned.filter_map(|(name, numbers)| {
-                let partitions = topics.get(&name)?.partitions();
-                Some(partitions.filter(move |key| numbers.contains(&key.partition.get())))
+            let subscribed = subscriptions.entry(member.metadata(&self.protocol));
+            let subscribed = subscribed.or_insert_with_key(|metadata| {
+                let names = consumer_protocol::subscription(metadata);
+                Arc::new(BTreeSet::from_iter(names.into_iter().flatten()))
             });
             MemberView {
                 id: id.clone(),
@@ -105,7 +121,7 @@ impl ClassicGroup {
                     subscriber: None,
                     client_host: member.client_host.clone(),
                     rack: "".into(),
-                    topics: subscribed.into_iter().flatten().collect(),
+                    topics: Arc::clone(subscribed),
                     pattern: None,
                     assignor: Assignor::default(),
                     session_timeout: member.session_timeout,
@@ -113,7 +129,7 @@ impl ClassicGroup {
                 },
                 assignment: Assignment {
                     epoch: self.generation,
-                    owned: owned.flatten().collect(),
+                    owned: owned_partitions(member, topics),
                     revoking: Vec::new(),
                 },
                 target: Vec::new(),
@@ -121,4 +137,21 @@ impl ClassicGroup {
         };
         members.map(view).collect()
     }
+}
+
+/// Returns the existing partitions in a member's assignment.
+fn owned_partitions(member: &Member, topics: &TopicsView) -> Vec<PartitionKey> {
+    let mut owned = Vec::new();
+    for (name, numbers) in consumer_protocol::assignment(&member.assignment) {
+        let Some(topic) = topics.get(&name) else {
+            continue;
+        };
+        let numbers = BTreeSet::from_iter(numbers).into_iter();
+        let numbers = numbers.filter(|it| (*it as usize) < topic.racks.len());
+        owned.extend(numbers.map(|number| PartitionKey {
+            topic: topic.id,
+            partition: PartitionId::new(number),
+        }));
+    }
+    owned
 }

@@ -1,7 +1,7 @@
 //! Members that use `ConsumerGroupHeartbeat`. They report changes in their heartbeats and receive
 //! their assignment in the responses.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use quipu_model::{PartitionKey, TopicName};
 
@@ -69,7 +69,7 @@ impl ConsumerHeartbeat {
         if let Some(topics) = &self.topics {
             // An invalid topic name is treated like the name of a topic that does not exist.
             let named = topics.iter().filter(|name| TopicName::new(name).is_ok());
-            spec.topics = named.cloned().collect();
+            spec.topics = Arc::new(named.cloned().collect());
         }
         if let Some(pattern) = &self.pattern {
             spec.pattern = Some(pattern.clone()).filter(|pattern| !pattern.is_empty());
@@ -82,6 +82,9 @@ impl ConsumerHeartbeat {
 }
 
 impl ConsumerGroup {
+    /// A member that waits for the next assignment returns this long after it is due.
+    const ASSIGNMENT_BACKOFF: Duration = Duration::from_millis(100);
+
     /// Processes a heartbeat. `limit_check` is an error if the coordinator has no room for a new
     /// member.
     ///
@@ -102,19 +105,16 @@ impl ConsumerGroup {
         let before = self.members.get(id).map(|member| &member.spec);
         let spec = heartbeat.spec(before)?;
         let needs_rebalance = heartbeat.epoch == 0 || before != Some(&spec);
-        let subscribed = match needs_rebalance {
-            true => Some(limit_check.and_then(|()| spec.resolve(context.topics))?),
+        let subscription = match needs_rebalance {
+            true => Some(limit_check.and_then(|()| self.admit(context, id, &spec))?),
             false => None,
         };
-        if needs_rebalance {
-            self.check_memory(context, id, &spec)?;
-        }
         let mut changes = Changes {
             responds_to: Some((id.clone(), heartbeat.epoch)),
             ..Changes::default()
         };
         if heartbeat.epoch == 0 {
-            self.join_as_new(context, id, &spec, &mut changes)?;
+            self.join_as_new(context, id, &spec, &mut changes);
             changes.notified.insert(id.clone());
         }
         let Some(member) = self.members.get_mut(id) else {
@@ -124,9 +124,9 @@ impl ConsumerGroup {
         let heartbeat_state = member.heartbeat_state.get_or_insert_default();
         heartbeat_state.away = false;
         let released_partitions = released_partitions(member, heartbeat);
-        let interval = member.spec.heartbeat_interval();
-        if let Some(subscribed) = subscribed {
-            self.update(context.now, id, spec, subscribed, &mut changes);
+        let mut interval = member.spec.heartbeat_interval();
+        if let Some(subscription) = subscription {
+            self.update(context.now, id, spec, subscription, &mut changes);
         }
         self.release_partitions(id, &released_partitions, &mut changes);
         match needs_rebalance {
@@ -135,6 +135,10 @@ impl ConsumerGroup {
                 self.grant(&released_partitions, &mut changes);
                 self.publish_changes(context, changes);
             }
+        }
+        if needs_rebalance && self.is_target_outdated {
+            let wait = self.next_assignment.saturating_sub(context.now.elapsed);
+            interval = interval.min(wait + Self::ASSIGNMENT_BACKOFF);
         }
         let member = self.members.get(id);
         let member = member.ok_or_else(|| GroupError::UnknownMember(id.clone()))?;

@@ -1,11 +1,8 @@
 //! The coordinator's state of a member.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
-use quipu_model::{PartitionKey, TopicId};
+use quipu_model::PartitionKey;
 
 use crate::group::{
     event::Assignment,
@@ -31,7 +28,6 @@ impl Revocation {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) spec: MemberSpec,
-    pub(super) subscribed: BTreeSet<TopicId>,
     /// The owned partitions, each with the epoch in which the member received it.
     pub(super) owned: BTreeMap<PartitionKey, u64>,
     pub(super) revoking: BTreeMap<PartitionKey, Revocation>,
@@ -50,7 +46,6 @@ impl Member {
     pub(super) fn new(spec: MemberSpec, owned: BTreeMap<PartitionKey, u64>) -> Self {
         Self {
             spec,
-            subscribed: BTreeSet::new(),
             owned,
             revoking: BTreeMap::new(),
             expires: Duration::ZERO,

@@ -12,7 +12,7 @@ mod member;
 mod rebalance;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
+    collections::{BTreeMap, HashMap},
     time::Duration,
 };
 
@@ -21,13 +21,18 @@ use quipu_model::{PartitionKey, TopicId};
 use self::{member::Member, rebalance::Changes};
 use super::{
     assign::Assignor,
-    event::{EventContext, MemberNotification},
+    event::{Assignment, EventContext, MemberNotification},
     names::{GroupError, MemberId},
     records::{GroupRecord, StoredMember},
     spec::MemberSpec,
+    subscriptions::{Subscription, Subscriptions},
+    topics_change::TopicsChange,
     view::MemberView,
 };
-use crate::{Now, counts::resized};
+use crate::{
+    Now,
+    topics::{TopicsView, keys_of_topic},
+};
 
 pub use self::heartbeat::{ConsumerHeartbeat, ConsumerHeartbeatResponse};
 
@@ -46,16 +51,20 @@ pub struct Join {
 pub(super) struct ConsumerGroup {
     epoch: u64,
     members: BTreeMap<MemberId, Member>,
-    owners: HashMap<PartitionKey, MemberId>,
+    /// Empty until the group is loaded.
+    subscriptions: Subscriptions,
+    owners: BTreeMap<PartitionKey, MemberId>,
     /// The target assignment.
     target: BTreeMap<PartitionKey, MemberId>,
-    bytes: usize,
+    /// Whether the members or their topics have changed since the target was computed.
+    is_target_outdated: bool,
+    /// The earliest time at which the target is computed again.
+    next_assignment: Duration,
+    /// No member times out before this time.
+    first_timeout: Option<Duration>,
 }
 
 impl ConsumerGroup {
-    /// The maximum number of members.
-    const MAX_MEMBERS: usize = 1000;
-
     pub(super) fn new(epoch: u64) -> Self {
         Self {
             epoch,
@@ -74,7 +83,7 @@ impl ConsumerGroup {
 
     /// Returns the approximate memory of the members, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.subscriptions.bytes()
     }
 
     pub(super) fn state(&self) -> &'static str {
@@ -104,18 +113,33 @@ impl ConsumerGroup {
         self.members.iter().map(move |(id, member)| MemberView {
             id: id.clone(),
             spec: member.spec.clone(),
-            assignment: member.assignment(
-                member
-                    .heartbeat_state
-                    .map_or(self.epoch, |heartbeat_state| heartbeat_state.epoch),
-            ),
+            assignment: self.known_assignment(member),
             target: targets.remove(id).unwrap_or_default(),
         })
     }
 
+    /// Returns the partitions of a member, with the epoch that it knows.
+    pub(super) fn assignment_of(&self, id: &MemberId) -> Option<Assignment> {
+        Some(self.known_assignment(self.members.get(id)?))
+    }
+
+    fn known_assignment(&self, member: &Member) -> Assignment {
+        member.assignment(member.heartbeat_state.map_or(self.epoch, |it| it.epoch))
+    }
+
+    /// Returns each owned partition with the client id of its owner.
+    pub(super) fn clients(&self) -> BTreeMap<PartitionKey, &str> {
+        let clients = self.members.values().flat_map(|member| {
+            let owned = member.owned.keys();
+            owned.map(move |key| (*key, &*member.spec.client))
+        });
+        clients.collect()
+    }
+
     /// Returns the topics that members subscribe to or still own, with repetitions.
     pub(super) fn read_topics(&self) -> impl Iterator<Item = TopicId> {
-        let subscribed = self.members.values().flat_map(|it| &it.subscribed);
+        let subscriptions = self.subscriptions.iter();
+        let subscribed = subscriptions.flat_map(|it| it.subscription.topics());
         subscribed
             .copied()
             .chain(self.owners.keys().map(|it| it.topic))
@@ -127,7 +151,8 @@ impl ConsumerGroup {
 
     /// Returns the time at which [`ConsumerGroup::tick`] is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.members.values().map(Member::deadline).min()
+        let assignment = self.is_target_outdated.then_some(self.next_assignment);
+        assignment.into_iter().chain(self.first_timeout).min()
     }
 
     /// Applies a stored member record.
@@ -150,7 +175,18 @@ impl ConsumerGroup {
             // The stored state does not show whether the last response contained all changes.
             member.changed_epoch = self.epoch;
         }
-        self.topics_changed(context, &HashSet::new());
+        self.resolve(context.topics);
+        self.rebalance(context, Changes::default());
+        self.find_first_timeout();
+    }
+
+    fn resolve(&mut self, topics: &TopicsView) {
+        let specs = self.members.iter_mut().map(|(id, it)| (id, &mut it.spec));
+        self.subscriptions = Subscriptions::of(specs, topics);
+    }
+
+    fn find_first_timeout(&mut self) {
+        self.first_timeout = self.members.values().map(Member::deadline).min();
     }
 
     /// Adds a member, or continues its session after the connection broke. The member receives its
@@ -174,7 +210,6 @@ impl ConsumerGroup {
                 "the member subscribes to nothing: specify topics or a pattern".to_owned(),
             ));
         }
-        let subscribed = spec.resolve(context.topics)?;
         let known = self.members.get(&id);
         if known.is_some_and(|member| member.heartbeat_state.is_some()) {
             return Err(GroupError::Invalid(format!(
@@ -185,14 +220,18 @@ impl ConsumerGroup {
         if epoch > 0 && !resumes {
             return Err(GroupError::UnknownMember(id));
         }
-        self.check_memory(context, &id, &spec)?;
+        let needs_rebalance = epoch == 0 || known.is_none_or(|member| member.spec != spec);
+        let subscription = self.admit(context, &id, &spec)?;
         let mut changes = Changes::default();
         if epoch == 0 {
-            self.join_as_new(context, &id, &spec, &mut changes)?;
+            self.join_as_new(context, &id, &spec, &mut changes);
         }
-        self.update(context.now, &id, spec, subscribed, &mut changes);
+        self.update(context.now, &id, spec, subscription, &mut changes);
         changes.notified.insert(id);
-        self.rebalance(context, changes);
+        match needs_rebalance {
+            true => self.rebalance(context, changes),
+            false => self.publish_changes(context, changes),
+        }
         Ok(())
     }
 
@@ -203,15 +242,14 @@ impl ConsumerGroup {
         id: &MemberId,
         spec: &MemberSpec,
         changes: &mut Changes,
-    ) -> Result<(), GroupError> {
+    ) {
         if self.members.get(id).is_some_and(|member| member.fenced) {
             self.remove(context, id, None);
         }
         match self.members.contains_key(id) {
             true => self.reset_member(id, changes),
-            false => self.add_or_replace(context, id, spec.clone(), changes)?,
+            false => self.add_or_replace(context, id, spec.clone(), changes),
         }
-        Ok(())
     }
 
     /// Updates the specification of a member and extends its session.
@@ -220,7 +258,7 @@ impl ConsumerGroup {
         now: Now,
         id: &MemberId,
         spec: MemberSpec,
-        subscribed: BTreeSet<TopicId>,
+        subscription: Subscription,
         changes: &mut Changes,
     ) {
         let Some(member) = self.members.get_mut(id) else {
@@ -229,29 +267,25 @@ impl ConsumerGroup {
         member.expires = now.elapsed + spec.session_timeout;
         if member.spec != spec {
             changes.stored.insert(id.clone());
-            self.bytes = resized(self.bytes, spec.size(), member.spec.size());
             member.spec = spec;
         }
-        member.subscribed = subscribed;
+        self.subscriptions
+            .insert(id, &mut member.spec, subscription);
     }
 
-    /// Checks whether this node has memory for a member that joins or changes its subscription.
+    /// Checks a member that joins or changes its specification, and returns its subscription.
     ///
     /// # Errors
-    /// Returns an error if the members of all groups would exceed the node's memory limit.
-    fn check_memory(
+    /// Returns an error if the specification is invalid, or if the group or the node has no room.
+    fn admit(
         &self,
         context: &EventContext<'_>,
         id: &MemberId,
         spec: &MemberSpec,
-    ) -> Result<(), GroupError> {
-        let instance = spec.instance.as_deref();
-        let static_member = || self.members.get(self.static_member(instance?)?);
-        let known = self.members.get(id).or_else(static_member);
-        let held = known.map_or(0, |member| member.spec.size());
-        context
-            .member_memory
-            .check(spec.size().saturating_sub(held))
+    ) -> Result<Subscription, GroupError> {
+        let known = self.members.contains_key(id).then_some(id);
+        let replaced = known.or_else(|| self.static_member(spec.instance.as_deref()?));
+        self.subscriptions.admit(context, replaced, spec)
     }
 
     /// Returns the member with an instance id.
@@ -269,38 +303,25 @@ impl ConsumerGroup {
         id: &MemberId,
         spec: MemberSpec,
         changes: &mut Changes,
-    ) -> Result<(), GroupError> {
+    ) {
         let static_member = spec
             .instance
             .as_deref()
             .and_then(|it| self.static_member(it));
         let static_member = static_member.cloned();
         let mut owned = BTreeMap::new();
-        match static_member {
-            Some(static_member) => {
-                let (group, error) = (
-                    context.group.clone(),
-                    GroupError::Replaced(static_member.clone()),
-                );
-                owned = self
-                    .remove(context, &static_member, Some(error))
-                    .unwrap_or_default();
-                tracing::debug!(%group, member = %id, previous_member = %static_member, "a member replaced another one with the same instance id");
-            }
-            None if self.members.len() >= Self::MAX_MEMBERS => {
-                return Err(GroupError::LimitReached {
-                    what: "the number of members of a group",
-                    max: Self::MAX_MEMBERS,
-                });
-            }
-            None => {}
+        if let Some(static_member) = static_member {
+            let error = GroupError::Replaced(static_member.clone());
+            owned = self
+                .remove(context, &static_member, Some(error))
+                .unwrap_or_default();
+            tracing::debug!(group = %context.group, member = %id, previous_member = %static_member, "a member replaced another one with the same instance id");
         }
         for since in owned.values_mut() {
             *since = self.epoch + 1;
         }
         self.add(id.clone(), Member::new(spec, owned));
         changes.stored.insert(id.clone());
-        Ok(())
     }
 
     /// Handles a member that restarted and owns nothing. Its partitions are assigned to it again,
@@ -371,18 +392,17 @@ impl ConsumerGroup {
         Ok(())
     }
 
-    /// Removes members whose session or revocation has timed out.
-    pub(super) fn tick(&mut self, context: &mut EventContext<'_>) {
-        let late = |member: &Member| member.deadline() <= context.now.elapsed;
+    /// Removes members whose session or revocation has timed out by `heard_until`, and computes a
+    /// target that has waited.
+    pub(super) fn tick(&mut self, context: &mut EventContext<'_>, heard_until: Duration) {
+        let late = |member: &Member| member.deadline() <= heard_until;
         let members = self.members.iter().filter(|(_, member)| late(member));
         let late: Vec<MemberId> = members.map(|(id, _)| id.clone()).collect();
-        if late.is_empty() {
-            return;
-        }
+        let needs_rebalance = self.is_target_outdated || !late.is_empty();
         for id in late {
             let error = GroupError::TimedOut(id.clone());
             match self.members.get_mut(&id) {
-                Some(member) if member.expires > context.now.elapsed => {
+                Some(member) if member.expires > heard_until => {
                     tracing::info!(group = %context.group, member = %id, "a member did not release its partitions in time");
                     member.fenced = true;
                     context
@@ -395,7 +415,10 @@ impl ConsumerGroup {
                 }
             }
         }
-        self.rebalance(context, Changes::default());
+        if needs_rebalance {
+            self.rebalance(context, Changes::default());
+        }
+        self.find_first_timeout();
     }
 
     /// Processes a change of the topics. Partitions of deleted topics are removed without a
@@ -403,36 +426,23 @@ impl ConsumerGroup {
     pub(super) fn topics_changed(
         &mut self,
         context: &mut EventContext<'_>,
-        deleted_topics: &HashSet<TopicId>,
+        change: &mut TopicsChange,
     ) {
         let mut changes = Changes::default();
-        for (id, member) in &mut self.members {
-            let before = member.owned.len();
-            member
-                .owned
-                .retain(|key, _| !deleted_topics.contains(&key.topic));
-            member
-                .revoking
-                .retain(|key, _| !deleted_topics.contains(&key.topic));
-            if member.owned.len() < before {
-                changes.notified.insert(id.clone());
-                changes.stored.insert(id.clone());
+        // A member can still own partitions of a deleted topic that it has left.
+        let deleted = change.deleted.iter();
+        let deleted = deleted.flat_map(|topic| keys_of_topic(&self.owners, *topic));
+        for partition in deleted.collect::<Vec<_>>() {
+            if let Some(owner) = self.owners.get(&partition).cloned() {
+                self.release_partitions(&owner, &[partition], &mut changes);
             }
         }
-        self.owners
-            .retain(|key, _| !deleted_topics.contains(&key.topic));
-        let mut patterns = HashMap::new();
-        for member in self.members.values_mut() {
-            // The pattern is valid, because it was checked when the member joined.
-            if let Ok(subscribed) = member.spec.resolve_with(context.topics, &mut patterns) {
-                member.subscribed = subscribed;
-            }
+        if change.has_other_acls && self.subscriptions.depend_on_acls() {
+            self.resolve(context.topics);
+        } else if !self.subscriptions.apply(change, context.topics) {
+            return self.publish_changes(context, changes);
         }
         self.rebalance(context, changes);
-    }
-
-    pub(super) fn specs(&self) -> impl Iterator<Item = &MemberSpec> {
-        self.members.values().map(|it| &it.spec)
     }
 
     /// Checks that a member may commit an offset of a partition.
@@ -469,7 +479,6 @@ impl ConsumerGroup {
     }
 
     fn add(&mut self, id: MemberId, member: Member) {
-        self.bytes += member.spec.size();
         for partition in member.owned.keys() {
             self.owners.insert(*partition, id.clone());
         }
@@ -478,7 +487,7 @@ impl ConsumerGroup {
 
     fn drop_member(&mut self, id: &MemberId) -> Option<BTreeMap<PartitionKey, u64>> {
         let member = self.members.remove(id)?;
-        self.bytes = resized(self.bytes, 0, member.spec.size());
+        self.subscriptions.remove(id);
         for partition in member.owned.keys() {
             // During replay, the record of the next owner may come before the record of this
             // member's release.

@@ -19,12 +19,12 @@ impl GroupCoordinator {
         (request_id, join): (RequestId, ClassicJoin),
         effects: &mut Effects,
     ) {
-        let limit_check = self.check_limits(group);
-        let ready = limit_check.and_then(|()| self.group(group).ensure_classic(group));
-        let joined = ready.and_then(|()| {
-            self.classic_event(now, group, effects, |members, context| {
-                members.join(context, request_id, join);
-            })
+        let joined = self.admission(now, group, |this| {
+            this.check_limits(group)?;
+            this.group(group).ensure_classic(group)?;
+            this.classic_event(now, group, effects, |members, context| {
+                members.join(context, request_id, join)
+            })?
         });
         if let Err(error) = joined {
             effects.reply(request_id, Reply::Refused(error));
@@ -40,11 +40,12 @@ impl GroupCoordinator {
         effects: &mut Effects,
     ) {
         let id = sync.member.id.clone();
-        let synced = self.check_limits(group).and_then(|()| {
-            self.classic_event(now, group, effects, |members, context| {
-                members.sync(context, request_id, sync);
+        let synced = self.admission(now, group, |this| {
+            this.check_limits(group)?;
+            this.classic_event(now, group, effects, |members, context| {
+                members.sync(context, request_id, sync)
             })
-            .map_err(|_| GroupError::UnknownMember(id))
+            .map_err(|_| GroupError::UnknownMember(id))?
         });
         if let Err(error) = synced {
             effects.reply(request_id, Reply::Refused(error));
@@ -134,6 +135,7 @@ impl GroupCoordinator {
             };
             let members_before = members.len();
             let answer = event(members, context);
+            members.expect_timeouts(now.elapsed);
             let is_changed = members.take_dirty();
             known.epoch = members.generation();
             match members.len() {

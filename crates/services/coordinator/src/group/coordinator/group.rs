@@ -102,6 +102,15 @@ impl Group {
         }
     }
 
+    pub(super) fn kind(&self) -> GroupKind {
+        match &self.members {
+            Members::Consumer(_) => GroupKind::Consumer,
+            Members::Classic(members) if members.len() > 0 => GroupKind::Classic,
+            Members::None | Members::Classic(_) => GroupKind::Empty,
+            Members::Share(_) => GroupKind::Share,
+        }
+    }
+
     pub(super) fn summary(&self, group: &GroupId) -> GroupSummary {
         let protocol_type = match &self.members {
             Members::None => "",
@@ -109,24 +118,15 @@ impl Group {
             Members::Classic(members) => members.protocol_type(),
             Members::Share(_) => "share",
         };
-        let (kind, state, members) = match &self.members {
-            Members::None => (GroupKind::Empty, "EMPTY", 0),
-            Members::Consumer(members) => {
-                let kind = GroupKind::Consumer;
-                (kind, members.state(), members.len())
-            }
-            Members::Classic(members) => {
-                let kind = match members.len() {
-                    0 => GroupKind::Empty,
-                    _ => GroupKind::Classic,
-                };
-                (kind, members.state(), members.len())
-            }
-            Members::Share(members) => (GroupKind::Share, members.state(), members.len()),
+        let (state, members) = match &self.members {
+            Members::None => ("EMPTY", 0),
+            Members::Consumer(members) => (members.state(), members.len()),
+            Members::Classic(members) => (members.state(), members.len()),
+            Members::Share(members) => (members.state(), members.len()),
         };
         GroupSummary {
             group: group.clone(),
-            kind,
+            kind: self.kind(),
             protocol_type: protocol_type.into(),
             state,
             members,

@@ -5,6 +5,7 @@ use crate::{
     Now,
     group::{
         consumer::{ConsumerHeartbeat, ConsumerHeartbeatResponse},
+        event::Assignment,
         names::{GroupError, GroupId, MemberId},
     },
 };
@@ -21,15 +22,26 @@ impl GroupCoordinator {
         heartbeat: &ConsumerHeartbeat,
         effects: &mut Effects,
     ) -> Result<ConsumerHeartbeatResponse, GroupError> {
-        let limit_check = self.check_limits(group);
-        if heartbeat.epoch == 0 {
-            limit_check.clone()?;
-            self.change_members(group, |known| known.ensure_consumer(group))?;
+        self.admission(now, group, |this| {
+            let limit_check = this.check_limits(group);
+            if heartbeat.epoch == 0 {
+                limit_check.clone()?;
+                this.change_members(group, |known| known.ensure_consumer(group))?;
+            }
+            this.check_kind(group, &heartbeat.member)?;
+            this.consumer_event(now, group, effects, |members, context| {
+                members.consumer_heartbeat(context, limit_check, heartbeat)
+            })?
+        })
+    }
+
+    /// Returns the partitions that the coordinator has assigned to a member, with the epoch that
+    /// the member knows.
+    pub fn assignment_of(&self, group: &GroupId, member: &MemberId) -> Option<Assignment> {
+        match &self.groups.get(group)?.members {
+            Members::Consumer(members) => members.assignment_of(member),
+            _ => None,
         }
-        self.check_kind(group, &heartbeat.member)?;
-        self.consumer_event(now, group, effects, |members, context| {
-            members.consumer_heartbeat(context, limit_check, heartbeat)
-        })?
     }
 
     /// Removes a member that uses heartbeats. If it leaves temporarily, its partitions are kept for

@@ -2,9 +2,12 @@
 //! can reach them.
 
 use super::GroupCoordinator;
-use crate::group::{
-    member_memory::MemberMemory,
-    names::{GroupError, GroupId},
+use crate::{
+    Now,
+    group::{
+        member_memory::MemberMemory,
+        names::{GroupError, GroupId},
+    },
 };
 
 /// The limits of a coordinator.
@@ -12,7 +15,8 @@ use crate::group::{
 pub struct Limits {
     /// The maximum number of groups in one partition.
     pub groups: usize,
-    /// The approximate maximum memory of the groups in one partition, in bytes.
+    /// The approximate maximum memory of the groups in one partition, in bytes. Members do not
+    /// count, or those of one group could stop the commits of all.
     pub bytes: usize,
     /// The memory of the members of all groups on this node.
     pub member_memory: MemberMemory,
@@ -32,18 +36,24 @@ impl GroupCoordinator {
     /// Returns a number that reaches 1 when the partition refuses new groups.
     pub fn fill_ratio(&self) -> f64 {
         let by_number = self.groups.len() as f64 / self.limits.groups as f64;
-        by_number.max(self.used_bytes() as f64 / self.limits.bytes as f64)
+        by_number.max(self.bytes as f64 / self.limits.bytes as f64)
     }
 
-    fn used_bytes(&self) -> usize {
-        self.bytes + self.member_bytes.get()
+    /// Runs a request that can add a member, and logs it if a limit refuses it.
+    pub(super) fn admission<T>(
+        &mut self,
+        now: Now,
+        group: &GroupId,
+        request: impl FnOnce(&mut Self) -> Result<T, GroupError>,
+    ) -> Result<T, GroupError> {
+        request(self).inspect_err(|error| self.refusals.note(now, group, error))
     }
 
     pub(super) fn check_limits(&self, group: &GroupId) -> Result<(), GroupError> {
         let Limits { groups, bytes, .. } = self.limits;
         let (what, max) = match self.groups.contains_key(group) {
             false if self.groups.len() >= groups => ("groups", groups),
-            _ if self.used_bytes() >= bytes => ("bytes of groups", bytes),
+            _ if self.bytes >= bytes => ("bytes of groups", bytes),
             _ => return Ok(()),
         };
         Err(GroupError::CoordinatorFull { what, max })

@@ -156,25 +156,15 @@ impl GroupCoordinator {
     pub fn uncommitted(&self) -> Vec<(GroupId, PartitionKey, Option<Box<str>>)> {
         let (mut found, mut unowned) = (Vec::new(), Vec::new());
         for (name, group) in &self.groups {
-            let members = match &group.members {
-                Members::Consumer(members) => members.members().collect(),
-                Members::Classic(members) => members.members(&self.topics),
-                Members::None | Members::Share(_) => Vec::new(),
+            let owners = match &group.members {
+                Members::Consumer(members) => members.clients(),
+                Members::Classic(members) => members.clients(&self.topics),
+                Members::None | Members::Share(_) => BTreeMap::new(),
             };
             let is_committed = |key: &PartitionKey| {
                 let position = group.offsets.get(*key).map(|stored| stored.position);
                 matches!(position, Some(crate::group::CommittedPosition::At(_)))
             };
-            let mut owners = BTreeMap::new();
-            for member in &members {
-                owners.extend(
-                    member
-                        .assignment
-                        .owned
-                        .iter()
-                        .map(|key| (*key, &member.spec.client)),
-                );
-            }
             let used = group
                 .offsets
                 .iter()
@@ -187,7 +177,7 @@ impl GroupCoordinator {
             let rest = rest.take(MAX_UNOWNED_PARTITIONS - unowned.len());
             unowned.extend(rest.map(|key| (name.clone(), key, None)));
             let owned = owners.into_iter().filter(|(key, _)| !is_committed(key));
-            found.extend(owned.map(|(key, client)| (name.clone(), key, Some(client.clone()))));
+            found.extend(owned.map(|(key, client)| (name.clone(), key, Some(client.into()))));
         }
         found.append(&mut unowned);
         found
@@ -329,8 +319,25 @@ impl GroupCoordinator {
         }
     }
 
+    pub(super) fn delete_offsets_of_topics(
+        &mut self,
+        topics: &BTreeSet<TopicId>,
+        effects: &mut Effects,
+    ) {
+        let mut to_delete = Vec::new();
+        for (name, group) in &self.groups {
+            let stored = topics
+                .iter()
+                .flat_map(|it| group.offsets.partitions_of(*it));
+            to_delete.extend(stored.map(|partition| (name.clone(), partition)));
+        }
+        for (group, partition) in to_delete {
+            self.store_offset(&group, partition, None, effects);
+        }
+    }
+
     /// Returns the groups that have lost offsets.
-    pub(super) fn delete_offsets_if(
+    fn delete_offsets_if(
         &mut self,
         effects: &mut Effects,
         should_delete: impl Fn(&GroupId, &Group, PartitionKey, &CommittedOffset) -> bool,

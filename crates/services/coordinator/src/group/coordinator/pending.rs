@@ -82,6 +82,7 @@ impl GroupCoordinator {
                 Err(GroupError::LimitReached {
                     what: "the bytes of a transaction's offsets",
                     max: Self::MAX_PENDING_BYTES,
+                    advice: "commit fewer offsets in one transaction",
                 })
             }
             _ => Ok(()),
@@ -148,7 +149,7 @@ impl GroupCoordinator {
 
     pub(super) fn delete_pending_of_topics(
         &mut self,
-        topics: &HashSet<TopicId>,
+        topics: &BTreeSet<TopicId>,
         effects: &mut Effects,
     ) {
         let keys = self.pending.values().flat_map(|offsets| &offsets.keys);

@@ -23,15 +23,17 @@ impl GroupCoordinator {
         heartbeat: &ShareHeartbeat,
         effects: &mut Effects,
     ) -> Result<ShareHeartbeatResponse, GroupError> {
-        let limit_check = self.check_limits(group);
-        if heartbeat.epoch == 0 {
-            limit_check.clone()?;
-            self.change_members(group, |known| known.ensure_share(group))?;
-        }
-        let response = self.share_event(now, group, effects, |members, context| {
-            members.heartbeat(context, limit_check, heartbeat)
-        });
-        response.unwrap_or_else(|error| Err(unknown_if_missing(error, &heartbeat.member)))
+        self.admission(now, group, |this| {
+            let limit_check = this.check_limits(group);
+            if heartbeat.epoch == 0 {
+                limit_check.clone()?;
+                this.change_members(group, |known| known.ensure_share(group))?;
+            }
+            let response = this.share_event(now, group, effects, |members, context| {
+                members.heartbeat(context, limit_check, heartbeat)
+            });
+            response.unwrap_or_else(|error| Err(unknown_if_missing(error, &heartbeat.member)))
+        })
     }
 
     /// Creates a share group without members, unless it exists.

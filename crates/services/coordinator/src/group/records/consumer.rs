@@ -1,6 +1,6 @@
 //! The stored form of consumer group members.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use quipu_model::{PartitionId, PartitionKey, TopicId};
 
@@ -119,7 +119,7 @@ impl TryFrom<MemberValue> for StoredMember {
                 client: value.client_id.into(),
                 client_host: client_host.into(),
                 rack: value.rack.into(),
-                topics: value.topics.into_iter().map(Into::into).collect(),
+                topics: Arc::new(value.topics.into_iter().map(Into::into).collect()),
                 pattern: some(value.pattern),
                 subscriber: value.subscriber.map(TryInto::try_into).transpose()?,
                 // An assignor of a later version is replaced by the default.

@@ -1,6 +1,6 @@
 //! The stored form of share group members.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use super::milliseconds;
 use crate::{
@@ -38,7 +38,7 @@ impl StoredShareMember {
             client: value.client_id.into(),
             client_host: share.client_host.into(),
             rack: value.rack.into(),
-            topics: value.topics.into_iter().map(Into::into).collect(),
+            topics: Arc::new(value.topics.into_iter().map(Into::into).collect()),
             session_timeout: Duration::from_millis(value.session_timeout_ms.into()),
             ..MemberSpec::for_heartbeats()
         };

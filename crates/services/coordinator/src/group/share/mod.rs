@@ -3,26 +3,31 @@
 //! Several members can have the same partition, and each partition has at least one member. An
 //! assignment only lists the partitions from which a member fetches. The queue group of the
 //! partition (`crate::queue`) decides which records a member receives. Partitions therefore move
-//! between members at once, without a revocation.
+//! between members at once, without a revocation. A member's partitions follow from its place
+//! among the subscribers, so they are computed at its own heartbeat, and a join touches no other
+//! member.
 
 mod assign;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use quipu_model::{PartitionKey, TopicId, TopicName};
+use quipu_model::{PartitionKey, TopicName};
 
-use self::assign::assign;
+use self::assign::partitions_of;
 use super::{
     event::{Assignment, EventContext},
     names::{GroupError, MemberId},
     records::{GroupRecord, StoredShareMember},
     spec::MemberSpec,
+    subscriptions::Subscriptions,
+    topics_change::TopicsChange,
     view::MemberView,
 };
-use crate::{counts::resized, topics::TopicsView};
+use crate::topics::TopicsView;
 
 /// A `ShareGroupHeartbeat` request. A field that is `None` has not changed.
 #[derive(Clone, Debug)]
@@ -50,8 +55,9 @@ pub struct ShareHeartbeatResponse {
 #[derive(Debug)]
 struct Member {
     spec: MemberSpec,
-    subscribed: BTreeSet<TopicId>,
-    partitions: BTreeSet<PartitionKey>,
+    partitions: Vec<PartitionKey>,
+    /// The epoch in which the partitions were computed.
+    assigned_epoch: u64,
     /// The newest epoch in which the partitions changed.
     changed_epoch: u64,
     /// The time at which the session expires.
@@ -62,8 +68,8 @@ impl Member {
     fn new(spec: MemberSpec) -> Self {
         Self {
             spec,
-            subscribed: BTreeSet::new(),
-            partitions: BTreeSet::new(),
+            partitions: Vec::new(),
+            assigned_epoch: 0,
             changed_epoch: 0,
             expires: Duration::ZERO,
         }
@@ -75,12 +81,13 @@ impl Member {
 pub(super) struct ShareGroup {
     epoch: u64,
     members: BTreeMap<MemberId, Member>,
-    bytes: usize,
+    /// Empty until the group is loaded.
+    subscriptions: Subscriptions,
+    /// No member times out before this time.
+    first_timeout: Option<Duration>,
 }
 
 impl ShareGroup {
-    /// The maximum number of members.
-    const MAX_MEMBERS: usize = 1000;
     /// The name of the assignment strategy in descriptions.
     pub(super) const ASSIGNOR: &str = "simple";
 
@@ -91,7 +98,7 @@ impl ShareGroup {
         }
     }
 
-    /// Returns the group epoch. It increases whenever the partitions of a member change. It is 0
+    /// Returns the group epoch. It increases whenever the members or their topics change. It is 0
     /// only until the group is stored.
     pub(super) fn epoch(&self) -> u64 {
         self.epoch
@@ -103,7 +110,7 @@ impl ShareGroup {
 
     /// Returns the approximate memory of the members, in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.subscriptions.bytes()
     }
 
     pub(super) fn state(&self) -> &'static str {
@@ -113,9 +120,9 @@ impl ShareGroup {
         }
     }
 
-    pub(super) fn members(&self) -> impl Iterator<Item = MemberView> {
-        self.members.iter().map(|(id, member)| {
-            let partitions: Vec<_> = member.partitions.iter().copied().collect();
+    pub(super) fn members(&self, topics: &TopicsView) -> impl Iterator<Item = MemberView> {
+        self.members.iter().map(move |(id, member)| {
+            let partitions = partitions_of(id, &self.subscriptions, topics);
             MemberView {
                 id: id.clone(),
                 spec: member.spec.clone(),
@@ -131,7 +138,11 @@ impl ShareGroup {
 
     /// Returns the time at which [`ShareGroup::tick`] is due.
     pub(super) fn deadline(&self) -> Option<Duration> {
-        self.members.values().map(|member| member.expires).min()
+        self.first_timeout
+    }
+
+    fn find_first_timeout(&mut self) {
+        self.first_timeout = self.members.values().map(|member| member.expires).min();
     }
 
     /// Starts the first epoch, so that the group is stored without members.
@@ -143,7 +154,6 @@ impl ShareGroup {
     pub(super) fn replay_member(&mut self, id: MemberId, stored: Option<StoredShareMember>) {
         self.drop_member(&id);
         if let Some(StoredShareMember { spec }) = stored {
-            self.bytes += spec.size();
             self.members.insert(id, Member::new(spec));
         }
     }
@@ -159,23 +169,23 @@ impl ShareGroup {
         if self.members.is_empty() {
             return;
         }
-        self.resolve(context.topics);
-        self.rebalance(context.topics);
+        let specs = self.members.iter_mut().map(|(id, it)| (id, &mut it.spec));
+        self.subscriptions = Subscriptions::of(specs, context.topics);
         self.epoch += 1;
         for member in self.members.values_mut() {
             member.changed_epoch = self.epoch;
             member.expires = context.now.elapsed + member.spec.session_timeout;
         }
-    }
-
-    pub(super) fn specs(&self) -> impl Iterator<Item = &MemberSpec> {
-        self.members.values().map(|it| &it.spec)
+        self.find_first_timeout();
     }
 
     /// Processes a change of the topics.
-    pub(super) fn topics_changed(&mut self, context: &mut EventContext<'_>) {
-        self.resolve(context.topics);
-        self.rebalance(context.topics);
+    pub(super) fn topics_changed(
+        &mut self,
+        context: &mut EventContext<'_>,
+        change: &mut TopicsChange,
+    ) {
+        self.epoch += u64::from(self.subscriptions.apply(change, context.topics));
     }
 
     /// Processes a heartbeat. `limit_check` is an error if the coordinator has no room for a new
@@ -202,11 +212,18 @@ impl ShareGroup {
         let member = self.members.get_mut(id);
         let member = member.ok_or_else(|| GroupError::UnknownMember(id.clone()))?;
         member.expires = context.now.elapsed + member.spec.session_timeout;
+        self.first_timeout = self.first_timeout.into_iter().chain([member.expires]).min();
+        if std::mem::replace(&mut member.assigned_epoch, epoch) < epoch {
+            let partitions = partitions_of(id, &self.subscriptions, context.topics);
+            if member.partitions != partitions {
+                (member.partitions, member.changed_epoch) = (partitions, epoch);
+            }
+        }
         // Members send their subscription again if they may have missed a response.
         let is_needed = heartbeat.topics.is_some() || heartbeat.epoch < member.changed_epoch;
         Ok(ShareHeartbeatResponse {
             epoch,
-            assignment: is_needed.then(|| member.partitions.iter().copied().collect()),
+            assignment: is_needed.then(|| member.partitions.clone()),
         })
     }
 
@@ -226,10 +243,12 @@ impl ShareGroup {
         Ok(())
     }
 
-    /// Removes members whose session has timed out.
-    pub(super) fn tick(&mut self, context: &mut EventContext<'_>) {
-        let now = context.now.elapsed;
-        let late = self.members.iter().filter(|(_, it)| it.expires <= now);
+    /// Removes members whose session has timed out by `heard_until`.
+    pub(super) fn tick(&mut self, context: &mut EventContext<'_>, heard_until: Duration) {
+        let late = self
+            .members
+            .iter()
+            .filter(|(_, it)| it.expires <= heard_until);
         let late: Vec<MemberId> = late.map(|(id, _)| id.clone()).collect();
         for id in &late {
             tracing::info!(group = %context.group, member = %id, "a member timed out");
@@ -237,6 +256,7 @@ impl ShareGroup {
         if !late.is_empty() {
             self.remove(context, late);
         }
+        self.find_first_timeout();
     }
 
     /// Checks the epoch of a heartbeat. An older epoch is valid, because members share partitions.
@@ -265,18 +285,8 @@ impl ShareGroup {
                 "the member subscribes to nothing: specify topics".to_owned(),
             ));
         }
-        let subscribed = spec.resolve(context.topics)?;
-        let known = self.members.get(id);
-        if known.is_none() && self.members.len() >= Self::MAX_MEMBERS {
-            return Err(GroupError::LimitReached {
-                what: "the number of members of a group",
-                max: Self::MAX_MEMBERS,
-            });
-        }
-        let held = known.map_or(0, |member| member.spec.size());
-        let growth = spec.size().saturating_sub(held);
-        context.member_memory.check(growth)?;
-        self.bytes = resized(self.bytes, spec.size(), held);
+        let known = self.members.contains_key(id).then_some(id);
+        let subscription = self.subscriptions.admit(context, known, &spec)?;
         context.effects.records.push(GroupRecord::ShareMember {
             group: context.group.clone(),
             member: id.clone(),
@@ -285,11 +295,9 @@ impl ShareGroup {
         let member = self.members.entry(id.clone());
         let member = member.or_insert_with(|| Member::new(spec.clone()));
         member.spec = spec;
-        member.subscribed = subscribed;
-        if !self.rebalance(context.topics) {
-            // The epoch of a member is never 0.
-            self.epoch += 1;
-        }
+        self.subscriptions
+            .insert(id, &mut member.spec, subscription);
+        self.epoch += 1;
         Ok(())
     }
 
@@ -302,41 +310,12 @@ impl ShareGroup {
                 value: None,
             });
         }
-        if !self.rebalance(context.topics) {
-            self.epoch += 1;
-        }
+        self.epoch += 1;
     }
 
     fn drop_member(&mut self, id: &MemberId) {
-        if let Some(member) = self.members.remove(id) {
-            self.bytes = resized(self.bytes, 0, member.spec.size());
-        }
-    }
-
-    /// Finds the topics that the members subscribe to.
-    fn resolve(&mut self, topics: &TopicsView) {
-        for member in self.members.values_mut() {
-            let named = member.spec.topics.iter();
-            let named = named.filter_map(|name| topics.get(name));
-            member.subscribed = named.map(|topic| topic.id).collect();
-        }
-    }
-
-    /// Distributes the partitions. Returns whether the partitions of a member changed.
-    fn rebalance(&mut self, topics: &TopicsView) -> bool {
-        let subscribed = self.members.iter();
-        let subscribed = subscribed.map(|(id, member)| (id, &member.subscribed));
-        let mut assigned = assign(subscribed, topics);
-        let next = self.epoch + 1;
-        for (id, member) in &mut self.members {
-            let partitions = assigned.remove(id).unwrap_or_default();
-            if member.partitions != partitions {
-                member.partitions = partitions;
-                member.changed_epoch = next;
-                self.epoch = next;
-            }
-        }
-        self.epoch == next
+        self.members.remove(id);
+        self.subscriptions.remove(id);
     }
 }
 
@@ -354,7 +333,7 @@ impl ShareHeartbeat {
         if let Some(topics) = &self.topics {
             // An invalid topic name is treated like the name of a topic that does not exist.
             let named = topics.iter().filter(|name| TopicName::new(name).is_ok());
-            spec.topics = named.cloned().collect();
+            spec.topics = Arc::new(named.cloned().collect());
         }
         spec.session_timeout = self.session_timeout;
         spec

@@ -251,3 +251,30 @@ fn invalid_join_leaves_no_group() {
     }
     assert!(harness.stored.is_empty());
 }
+
+#[test]
+fn members_with_different_subscriptions_divide_their_common_topic() {
+    let mut harness = Harness::new(&[6, 2]);
+    for (name, topics) in [("a", &["t1"][..]), ("b", &["t1", "t2"]), ("c", &["t1"])] {
+        harness.join(name, topics);
+    }
+    let members = Vec::from_iter(harness.members_by_partition(1).into_values());
+    assert_eq!(
+        members,
+        ["a", "b", "c", "a", "b", "c"].map(|it| vec![member(it)])
+    );
+}
+
+#[test]
+fn an_unrelated_topic_stores_nothing() {
+    let mut harness = Harness::new(&[2]);
+    let joined = harness.join("a", &["t1"]);
+    let (now, stored) = (harness.now(), harness.stored.len());
+    for partitions in [&[2, 3][..], &[2]] {
+        let topics = TopicsView::numbered(partitions);
+        harness.event(|coordinator, effects| coordinator.topics_changed(now, topics, effects));
+    }
+    let response = harness.heartbeat(&heartbeat("a", joined.epoch, None));
+    assert_eq!(response.unwrap().assignment, None);
+    assert_eq!(harness.stored.len(), stored);
+}

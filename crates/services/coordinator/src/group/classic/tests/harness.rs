@@ -59,6 +59,13 @@ impl Harness {
         harness
     }
 
+    pub(super) fn with_limits(limits: GroupLimits) -> Self {
+        let (mut harness, mut topics) = (Self::new(), TopicsView::default());
+        topics.set_group_limits(limits);
+        harness.event(|it, _, now, effects| it.topics_changed(now, Arc::new(topics), effects));
+        harness
+    }
+
     pub(super) fn event<T>(
         &mut self,
         event: impl FnOnce(&mut GroupCoordinator, &GroupId, Now, &mut Effects) -> T,

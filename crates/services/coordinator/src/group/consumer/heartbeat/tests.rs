@@ -4,7 +4,7 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use self::harness::{Harness, REBALANCE_TIMEOUT, SESSION_TIMEOUT, partition};
 use crate::{
-    StateMachine,
+    GroupLimits, StateMachine,
     group::{
         assign::Assignor,
         consumer::{ConsumerHeartbeat, Join},
@@ -16,6 +16,7 @@ use crate::{
 };
 
 mod acls;
+mod costs;
 mod harness;
 
 fn member(name: &str) -> MemberId {
@@ -257,7 +258,7 @@ fn session_and_heartbeat_members_share_a_group() {
     harness.settle();
     let streams = member("streams");
     let spec = MemberSpec {
-        topics: ["t1".into()].into(),
+        topics: Arc::new(["t1".into()].into()),
         ..harness.spec(&beats)
     };
     let join = Join {
@@ -337,6 +338,12 @@ fn excessive_heartbeats_are_rejected_or_limited() {
 #[test]
 fn member_limit_does_not_affect_existing_members() {
     let mut harness = Harness::new(&[1]);
+    harness.change_topics(|it| {
+        it.set_group_limits(GroupLimits {
+            members: 1000,
+            ..GroupLimits::default()
+        });
+    });
     let mut newest = 0;
     for number in 0..1000 {
         let id = member(&format!("m{number}"));
@@ -349,6 +356,34 @@ fn member_limit_does_not_affect_existing_members() {
     assert!(matches!(one_more, Err(GroupError::LimitReached { .. })));
     let goes_on = harness.send(&Harness::minimal_heartbeat(&member("m999"), newest));
     assert!(goes_on.is_ok());
+    let message = one_more.unwrap_err().to_string();
+    assert!(message.contains("group.max.size"), "{message}");
+}
+
+#[test]
+fn the_stored_subscriptions_of_a_group_are_limited() {
+    let mut harness = Harness::new(&[1]);
+    let join = |name: &str| ConsumerHeartbeat {
+        topics: Some((0..1000).map(|it| format!("{it:097}").into()).collect()),
+        ..Harness::full_heartbeat(&member(name), 0, &[])
+    };
+    let limit = |harness: &mut Harness, stored_bytes| {
+        let limits = GroupLimits {
+            stored_bytes,
+            ..GroupLimits::default()
+        };
+        harness.change_topics(|it| _ = it.set_group_limits(limits));
+    };
+    limit(&mut harness, 250_000);
+    for name in ["a", "b"] {
+        harness.send(&join(name)).unwrap();
+    }
+    let message = harness.send(&join("c")).unwrap_err().to_string();
+    assert!(message.contains("quipu.group.max.bytes"), "{message}");
+    limit(&mut harness, 1000);
+    harness.send(&join("a")).unwrap();
+    limit(&mut harness, 350_000);
+    harness.send(&join("c")).unwrap();
 }
 
 #[test]

@@ -140,7 +140,7 @@ impl Harness {
             subscriber: None,
             client_host: "".into(),
             rack: "".into(),
-            topics: BTreeSet::new(),
+            topics: Arc::default(),
             pattern: Some("t[0-9]+".into()),
             assignor: Assignor::Uniform,
             session_timeout: SESSION_TIMEOUT,
@@ -251,7 +251,7 @@ impl Harness {
         }
         let mut spec = Self::spec(client.instance.clone());
         if self.names_topics {
-            (spec.topics, spec.pattern) = (["t1".into(), "t2".into()].into(), None);
+            (spec.topics, spec.pattern) = (Arc::new(["t1".into(), "t2".into()].into()), None);
         }
         let join = Join {
             member: id.clone(),

@@ -1,16 +1,16 @@
 //! Patterns find only the topics that a member may describe.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use quipu_model::{PartitionKey, acl::Principal};
 
 use super::{harness::Harness, member};
 use crate::{
     StateMachine, Subscriber, TopicAcls, TopicsView,
-    group::{ConsumerHeartbeat, Join, MemberSpec},
+    group::{ConsumerHeartbeat, Join, MemberSpec, work},
 };
 
-/// Allows the user `ada` to describe some topics.
+/// Allows the user `ada` to describe some topics from her address.
 #[derive(Debug)]
 struct Allowed(&'static [&'static str]);
 
@@ -18,6 +18,10 @@ impl TopicAcls for Allowed {
     fn visible_to(&self, subscriber: &Subscriber) -> Box<dyn Fn(&str) -> bool> {
         let (is_ada, topics) = (*subscriber == ada(), self.0);
         Box::new(move |topic| is_ada && topics.contains(&topic))
+    }
+
+    fn names_address(&self, address: IpAddr) -> bool {
+        address == ada().address
     }
 }
 
@@ -87,4 +91,26 @@ fn pattern_of_a_session_follows_acls_without_requests_of_the_member() {
         let described = harness.coordinator.describe(&harness.group).unwrap();
         numbers(&described.members[0].assignment.owned)
     });
+}
+
+#[test]
+fn members_share_a_pattern_unless_an_acl_names_their_address() {
+    let mut harness = Harness::new(&[]);
+    set_topics(&mut harness, 4, &["t1", "t3"]);
+    let mut assigned = Vec::new();
+    let work = work::of(|| {
+        for host in (1..=10).rev() {
+            let heartbeat = ConsumerHeartbeat {
+                subscriber: Some(Subscriber {
+                    address: [10, 0, 0, host].into(),
+                    ..ada()
+                }),
+                ..Harness::full_heartbeat(&member(&format!("m{host}")), 0, &[])
+            };
+            let response = harness.send(&heartbeat).unwrap();
+            assigned.push(response.assignment.unwrap().len());
+        }
+    });
+    assert_eq!(assigned, [0, 0, 0, 0, 0, 0, 0, 0, 0, 2]);
+    assert_eq!(work.matches, 2 * 4);
 }

@@ -58,7 +58,7 @@ pub(super) struct Harness {
     pub(super) topics: Arc<TopicsView>,
     pub(super) clients: BTreeMap<MemberId, Client>,
     log: Vec<GroupRecord>,
-    now: Duration,
+    pub(super) now: Duration,
     started: usize,
 }
 
@@ -87,6 +87,12 @@ impl Harness {
         let answer = event(&mut self.coordinator, &group, now, &mut effects);
         self.log.extend(effects.records);
         answer
+    }
+
+    pub(super) fn change_topics(&mut self, change: impl FnOnce(&mut TopicsView)) {
+        change(Arc::make_mut(&mut self.topics));
+        let topics = Arc::clone(&self.topics);
+        self.event(|it, _, now, effects| it.topics_changed(now, topics, effects));
     }
 
     /// Returns a heartbeat without any changes.
