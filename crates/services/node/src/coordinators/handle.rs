@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use quipu_coordinator::{EffectsOf, Now, RequestId, StateMachine};
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::LeaderEpoch;
-use quipu_replication::{Partition, Watchable};
+use quipu_replication::{AppendError, Partition, Watchable};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::writer::Completion;
@@ -31,6 +31,7 @@ type IsSlow<S> = Box<dyn Fn(&S) -> bool + Send>;
 pub(super) struct Operation<S: StateMachine> {
     pub(super) apply: Apply<S>,
     pub(super) is_slow: Option<IsSlow<S>>,
+    pub(super) arrived: Instant,
 }
 
 impl<S: StateMachine> Operation<S> {
@@ -41,6 +42,7 @@ impl<S: StateMachine> Operation<S> {
                 None
             }),
             is_slow: None,
+            arrived: Instant::now(),
         }
     }
 }
@@ -257,7 +259,11 @@ impl<S: StateMachine> CoordinatorHandle<S> {
                 "the coordinator has too many requests waiting: retry shortly",
             ));
         }
-        let sent = events.unbounded_send(Operation { apply, is_slow });
+        let sent = events.unbounded_send(Operation {
+            apply,
+            is_slow,
+            arrived: Instant::now(),
+        });
         sent.map_err(|_| not_coordinator_error())
     }
 
@@ -423,4 +429,25 @@ fn loading_error() -> BrokerError {
         Reason::CoordinatorLoading,
         "the coordinator is still loading its state: retry shortly",
     )
+}
+
+/// Returns the error for the callers whose write has failed.
+pub(super) fn write_error(error: &AppendError) -> BrokerError {
+    let outcome = match error.is_definite() {
+        true => Outcome::Definite,
+        false => Outcome::Indefinite,
+    };
+    match error {
+        AppendError::NotLeader { .. } | AppendError::LeadershipLost { .. } => BrokerError {
+            outcome,
+            ..not_coordinator_error()
+        },
+        error => BrokerError {
+            outcome,
+            ..BrokerError::new(
+                Reason::CoordinatorLoading,
+                format!("{error}: retry shortly"),
+            )
+        },
+    }
 }

@@ -9,12 +9,12 @@ use std::{
 };
 
 use futures::{
-    StreamExt,
+    Stream, StreamExt,
     channel::mpsc,
     future::{BoxFuture, OptionFuture},
 };
 use quipu_coordinator::{DecodeError, Effects, EffectsOf, Now, StateMachine, TopicsView};
-use quipu_metadata::{BrokerError, Outcome, Reason};
+use quipu_metadata::BrokerError;
 use quipu_model::{
     LeaderEpoch, NodeId,
     batch::{BatchBuilder, Compression, split_batches},
@@ -28,7 +28,7 @@ use tokio::{
 };
 
 use super::{
-    handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error},
+    handle::{Active, CoordinatorHandle, Operation, State, not_coordinator_error, write_error},
     parts::Joiner,
     writer::{Completion, Writer},
 };
@@ -267,6 +267,8 @@ impl<S: StateMachine> Runtime<S> {
             ..
         } = serving;
         let mut next_watch = S::WATCH_INTERVAL.map(|it| Instant::now() + it);
+        // All operations that have arrived before this time are applied.
+        let mut heard_until = self.started;
         loop {
             writer.flush()?;
             let due = state_machine.next_deadline().map(|due| self.started + due);
@@ -307,15 +309,20 @@ impl<S: StateMachine> Runtime<S> {
                     writer.release();
                     Box::pin(self.run_slow(state_machine, Operation::tick(), writer)).await?;
                 }
-                Event::Deadline => {
-                    self.apply(writer, |now, effects| state_machine.tick(now, effects));
-                }
+                Event::Deadline => self.apply(writer, |now, effects| {
+                    let heard_until = match events.size_hint().0 {
+                        0 => now.elapsed,
+                        _ => heard_until.saturating_duration_since(self.started),
+                    };
+                    state_machine.tick_with_backlog(now, heard_until, effects);
+                }),
                 Event::Topics => self.apply(writer, |now, effects| {
                     state_machine.topics_changed(now, newest_view(topics), effects);
                 }),
                 Event::Operation(first) => {
                     let queued = std::iter::from_fn(|| events.try_recv().ok());
                     let operations = std::iter::once(first).chain(queued);
+                    let operations = operations.inspect(|it| heard_until = it.arrived);
                     if let Some(slow) = self.run_operations(state_machine, operations, writer) {
                         Box::pin(self.run_slow(state_machine, slow, writer)).await?;
                     }
@@ -568,25 +575,5 @@ async fn reach(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline).await,
         None => std::future::pending().await,
-    }
-}
-
-fn write_error(error: &AppendError) -> BrokerError {
-    let outcome = match error.is_definite() {
-        true => Outcome::Definite,
-        false => Outcome::Indefinite,
-    };
-    match error {
-        AppendError::NotLeader { .. } | AppendError::LeadershipLost { .. } => BrokerError {
-            outcome,
-            ..not_coordinator_error()
-        },
-        error => BrokerError {
-            outcome,
-            ..BrokerError::new(
-                Reason::CoordinatorLoading,
-                format!("{error}: retry shortly"),
-            )
-        },
     }
 }
