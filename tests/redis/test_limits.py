@@ -167,6 +167,31 @@ def test_range_that_exceeds_the_memory_is_an_error(node, connect):
     assert len(wire.call("XRANGE", "s", "-", "+", "COUNT", 5)) == 5
 
 
+def test_pending_entries_that_exceed_the_memory_stay_as_they_are(node, connect):
+    def state():
+        pending = wire.call("XPENDING", "s", "g", "-", "+", 99)
+        return [(entry, consumer, count) for entry, consumer, _, count in pending], wire.call("XPENDING", "t", "g")[0]
+
+    wire, read = connect(node.port), ("XREADGROUP", "GROUP", "g", "c")
+    ids = wire.pipeline([("XADD", "s", "*", "a", b"x" * 10**6)] * 60)
+    wire.pipeline([("XADD", "t", "*", "a", 1), ("XGROUP", "CREATE", "s", "g", 0), ("XGROUP", "CREATE", "t", "g", 0)])
+    for _ in range(30):
+        wire.call(*read, "COUNT", 1, "STREAMS", "s", ">")
+    before = state()
+    for words in [
+        (*read, "STREAMS", "s", 0),
+        (*read, "STREAMS", "t", "s", ">", 0),
+        ("XCLAIM", "s", "g", "d", 0, *ids[:30]),
+        ("XCLAIM", "s", "g", "d", 0, *ids[30:], "FORCE"),
+    ]:
+        assert refusal(wire.call(*words)).startswith("OOM the entries are too large"), words[:6]
+        assert state() == before, words[:6]
+    assert len(wire.call(*read, "COUNT", 5, "STREAMS", "s", 0)[0][1]) == 5
+    assert len(wire.call("XCLAIM", "s", "g", "d", 0, *ids[30::6], "FORCE")) == 5
+    wire.call("XTRIM", "s", "MAXLEN", 0)
+    assert len(wire.call(*read, "STREAMS", "s", 0)[0][1]) == 30
+
+
 def test_client_that_reads_no_reply_does_not_stop_others(node, connect):
     deaf, wire = connect(node.port), connect(node.port)
     wire.pipeline([("XADD", "s", "*", "a", b"x" * 10**6)] * 3)

@@ -51,6 +51,14 @@ impl Error {
         self.0.starts_with(INDEFINITE)
     }
 
+    /// Returns the error for a command whose earlier part has taken effect.
+    pub(crate) fn after_effect(self) -> Self {
+        match self.0.split_once(' ') {
+            Some(("OOM" | "REFUSED" | "TRYAGAIN", cause)) => Self(format!("{INDEFINITE} {cause}")),
+            _ => self,
+        }
+    }
+
     pub(crate) fn syntax() -> Self {
         Self::new("syntax error")
     }

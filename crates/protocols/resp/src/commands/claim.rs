@@ -3,21 +3,22 @@
 use std::collections::BTreeSet;
 
 use quipu_broker::api::redis::{
-    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, IdExt, PageSize, StreamEntry,
-    page_bytes,
+    ClaimEntries, ClaimIdle, ClaimTerms, Delivered, EntryId, IdExt, ListPending, PageSize,
+    ReadRange, StreamEntry, Timed, page_bytes,
 };
 
 use super::{
     group::{in_group, missing_key_or_group, reader_of},
-    whole::{ReplyMemory, size_of_entries, too_large},
+    whole::{Measured, ReplyMemory, size_of_entries, too_large},
 };
 use crate::{
     arguments::{Arguments, parse_first, parse_id},
-    client::Context,
+    client::{Context, FREE_BYTES},
     error::{Error, OrMissing, Reply, shown},
     wire::{Request, Value},
 };
 
+const FEWER_IDS: &str = "name fewer ids";
 const DEFAULT_COUNT: u64 = 100;
 /// Redis refuses a larger count.
 const MAX_COUNT: i64 = i64::MAX / 16;
@@ -74,6 +75,62 @@ pub(crate) fn parse_named(request: &Request) -> Result<ClaimEntries, Error> {
     Ok(claim)
 }
 
+/// Returns the size that the reply of a claim has at most. Any entry can become idle meanwhile.
+async fn measure(
+    context: Context<'_>,
+    request: &Request,
+    claim: &ClaimEntries,
+) -> Result<Measured, Error> {
+    let mut measured = Measured::default();
+    if claim.terms.is_some_and(|it| it.is_ids_only) {
+        let bytes = page_bytes(&StreamEntry::default());
+        claim.ids.iter().for_each(|_| measured.add(bytes));
+        return Ok(measured);
+    }
+    let mut unmeasured = BTreeSet::from_iter(claim.ids.iter().copied());
+    let list = ListPending {
+        first: unmeasured.first().copied(),
+        last: unmeasured.last().copied(),
+        count: u64::MAX,
+        ..ListPending::default()
+    };
+    let listed = in_group(context, request, (1, None), list).await;
+    let Timed(pending, _) = listed.or_missing(|| missing_key_or_group(request))?;
+    for summary in &pending {
+        let id = summary.entry.and_then(|it| it.id);
+        if id.is_some_and(|it| unmeasured.remove(&it)) {
+            measured.add_pending(summary);
+        }
+    }
+    // Only the log knows the sizes of the entries that `FORCE` makes pending.
+    while claim.is_forced
+        && !measured.is_hopeless()
+        && let Some(&first) = unmeasured.first()
+    {
+        let range = ReadRange {
+            first: Some(first),
+            last: unmeasured.last().copied(),
+            is_reversed: false,
+            page: Some(PageSize {
+                count: unmeasured.len() as u64,
+                bytes: FREE_BYTES as u64,
+            }),
+        };
+        let read = context.calls().call(request.word(1), range).await;
+        let entries = read.or_missing(|| missing_key_or_group(request))?.entries;
+        for entry in &entries {
+            if entry.id.is_some_and(|it| unmeasured.contains(&it)) {
+                measured.add(page_bytes(entry));
+            }
+        }
+        match entries.last().and_then(|it| it.id?.successor()) {
+            Some(next) => unmeasured = unmeasured.split_off(&next),
+            None => break,
+        }
+    }
+    Ok(measured)
+}
+
 pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
     let claim = parse_named(request)?;
     let (seen, key) = (&context.client.seen, request.word(1));
@@ -86,6 +143,14 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
         }
     }
     let (mut rest, mut all, memory) = (&claim.ids[..], Vec::new(), ReplyMemory::default());
+    // A single entry always fits.
+    if rest.len() > 1 {
+        let measured = Box::pin(measure(context, request, &claim)).await?;
+        let (page, _permit) = context.page(rest.len() as u64);
+        if !memory.admit(context, measured, page.bytes) {
+            return Err(too_large(FEWER_IDS));
+        }
+    }
     let mut terms = claim.terms.unwrap_or_default();
     loop {
         let (page, _permit) = context.page(rest.len() as u64);
@@ -99,22 +164,23 @@ pub(super) async fn named(context: Context<'_>, request: &Request) -> Reply {
             ..claim
         };
         let reply = in_group(context, request, (1, Some(3)), part).await;
-        let entries = reply.or_missing(|| missing_key_or_group(request))?;
+        let entries = match reply.or_missing(|| missing_key_or_group(request)) {
+            Err(error) if !all.is_empty() => return Err(error.after_effect()),
+            entries => entries?,
+        };
         seen.note_delivered(key, &reader, &entries);
         let is_full = fills(page, &entries, ids.len() - entries.len())
             || !terms.is_ids_only && entries.iter().any(|it| it.fields.is_empty());
         let last = entries.last().and_then(|it| it.id).filter(|_| is_full);
         let last = ids.iter().position(|id| Some(*id) == last);
         rest = &rest[last.map_or(ids.len(), |at| at + 1)..];
-        let bytes = size_of_entries(&entries) as usize;
+        let bytes = size_of_entries(&entries);
         all.extend(entries);
         if rest.is_empty() {
             return Ok(claimed(all, terms));
         }
-        if !memory.keep(context, bytes) {
-            return Err(too_large(
-                "the first ones are claimed, so read them with XREADGROUP and COUNT",
-            ));
+        if !memory.keep_admitted(context, bytes) {
+            return Err(too_large(FEWER_IDS).after_effect());
         }
     }
 }

@@ -13,12 +13,12 @@ use std::{
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all, select_all};
 use quipu_broker::api::redis::{
-    DescribeStream, EntryId, FindGroup, IdExt, MAX_ID, Page, PageSize, ReadNew, ReadPending,
-    ReadRange, StreamError, StreamRequest, WaitForEnd, WaitForNew,
+    DescribeStream, EntryId, FindGroup, IdExt, ListPending, MAX_ID, Page, PageSize, ReadNew,
+    ReadPending, ReadRange, StreamError, StreamRequest, Timed, WaitForEnd, WaitForNew,
 };
 use tokio::time::{Instant, timeout_at};
 
-use super::whole::{ReplyMemory, size_of_entries, too_large};
+use super::whole::{Measured, ReplyMemory, size_of_entries, too_large};
 use crate::{
     arguments::{Arguments, parse_id},
     client::{Context, PAGE_BYTES},
@@ -214,6 +214,33 @@ impl Read {
         Ok(())
     }
 
+    /// Returns whether a source is the history of the consumer.
+    fn is_history(&self, start: &Start) -> bool {
+        self.reader.is_some() && *start != Start::New
+    }
+
+    /// Returns the size of the pending entries that the command will read.
+    async fn measure_history(&self, context: Context<'_>, count: u64) -> Result<Measured, Error> {
+        let mut measured = Measured::default();
+        for (key, start) in &self.sources {
+            let Start::After(id) = start else { continue };
+            let list = ListPending {
+                first: id.successor().or(Some(MAX_ID)),
+                last: Some(MAX_ID),
+                count,
+                min_idle_ms: 0,
+                is_of_consumer: true,
+            };
+            let listed = self.in_group(context, key, list).await;
+            let Timed(pending, _) = listed.or_missing(|| Err(self.missing_group(key)))?;
+            pending.iter().for_each(|it| measured.add_pending(it));
+            if measured.is_hopeless() {
+                break;
+            }
+        }
+        Ok(measured)
+    }
+
     /// Returns the entries by stream, or else the end of each stream that exists.
     async fn attempt(
         &self,
@@ -226,13 +253,22 @@ impl Read {
         } else {
             self.count
         };
-        page.bytes = page.bytes.div_ceil(streams);
         let memory = ReplyMemory::default();
+        let reads_history = self.sources.iter().any(|it| self.is_history(&it.1));
+        // A single entry always fits.
+        if reads_history && (streams > 1 || page.count > 1) {
+            let measured = Box::pin(self.measure_history(context, page.count)).await?;
+            if !memory.admit(context, measured, page.bytes) {
+                return Err(too_large(IN_PARTS));
+            }
+        }
+        page.bytes = page.bytes.div_ceil(streams);
         let replies = match &self.sources[..] {
             [only] => vec![self.read_stream(context, only, page, &memory).await],
             _ => Box::pin(self.read_streams(context, page, &memory)).await,
         };
         let (mut found, mut ends, mut failure) = (Vec::new(), Vec::new(), None);
+        let mut has_delivered = false;
         for ((key, start), reply) in self.sources.iter().zip(replies) {
             let seen = &context.client.seen;
             match &reply {
@@ -250,9 +286,9 @@ impl Read {
                 Ok(_) => {}
                 Err(error) => seen.note_failed(key, error),
             }
-            let is_history = self.reader.is_some() && *start != Start::New;
             match reply {
-                Ok(Some(reply)) if is_history || !reply.entries.is_empty() => {
+                Ok(Some(reply)) if self.is_history(start) || !reply.entries.is_empty() => {
+                    has_delivered |= self.reader.is_some() && !reply.entries.is_empty();
                     found.push((key.clone(), Value::array(reply.entries, Value::Entry)));
                 }
                 Ok(reply) => ends.push(reply.map(|it| it.end)),
@@ -267,7 +303,11 @@ impl Read {
                     || self.sources.iter().all(|it| it.1 != Start::New)
                     || error.is_indefinite() && !self.is_finished =>
             {
-                Err(error)
+                Err(if has_delivered {
+                    error.after_effect()
+                } else {
+                    error
+                })
             }
             _ => Ok(if found.is_empty() {
                 Err(ends)
@@ -301,7 +341,7 @@ impl Read {
     }
 
     /// If the reply gets too large, the other streams fail. For new entries, they have a full page
-    /// without entries instead, and differ from call to call.
+    /// without entries instead, and differ from call to call. Histories already have their memory.
     async fn read_streams(
         &self,
         context: Context<'_>,
@@ -323,20 +363,19 @@ impl Read {
         );
         let first = context.client.shared.api.now().get().unsigned_abs() as usize % parts.len();
         parts.rotate_left(first);
+        let mut is_full = false;
         for (sources, places) in parts {
-            if bytes > PAGE_BYTES && !memory.keep(context, take(&mut bytes) as usize) {
-                break;
-            }
-            let reading = sources
-                .iter()
-                .map(|it| self.read_stream(context, it, page, memory));
-            let read = join_all(reading).await;
-            let pages = read.iter().flatten().flatten();
-            bytes += pages.map(|it| size_of_entries(&it.entries)).sum::<u64>();
-            places
-                .iter_mut()
-                .zip(read)
-                .for_each(|(place, reply)| *place = reply);
+            is_full |= bytes > PAGE_BYTES && !memory.keep(context, take(&mut bytes) as usize);
+            let wanted = sources.iter().zip(places);
+            let wanted = wanted.filter(|it| !is_full || self.is_history(&it.0.1));
+            let reading = Vec::from_iter(wanted.map(|(source, place)| async move {
+                *place = self.read_stream(context, source, page, memory).await;
+                match place {
+                    Ok(Some(read)) if !self.is_history(&source.1) => size_of_entries(&read.entries),
+                    _ => 0,
+                }
+            }));
+            bytes += join_all(reading).await.into_iter().sum::<u64>();
         }
         replies
     }
@@ -354,6 +393,14 @@ impl Read {
             return Ok(None);
         };
         let (count, is_new, mut page_start) = (page.count, *start == Start::New, 0);
+        let is_history = self.is_history(start);
+        let failure = |error: Error| {
+            if is_history {
+                error.after_effect()
+            } else {
+                error
+            }
+        };
         while let [.., last] = &whole.entries[page_start..] {
             let entries = &whole.entries[page_start..];
             let (bytes, left) = (size_of_entries(entries), count - whole.entries.len() as u64);
@@ -362,18 +409,22 @@ impl Read {
             if left == 0 || !is_full {
                 break;
             }
-            let next = match memory.keep(context, bytes as usize) {
+            let is_kept = match is_history {
+                true => memory.keep_admitted(context, bytes),
+                false => memory.keep(context, bytes as usize),
+            };
+            let next = match is_kept {
                 true if is_new => Start::New,
                 true => Start::After(last.id.unwrap_or_default()),
                 false if is_new => break,
-                false => return Err(too_large(IN_PARTS)),
+                false => return Err(failure(too_large(IN_PARTS))),
             };
             let (size, _permit) = context.page(left);
             (page, page_start) = (size, whole.entries.len());
             match Box::pin(self.read_page(context, key, &next, page)).await {
                 Ok(more) => whole.entries.extend(more.unwrap_or_default().entries),
                 Err(error) if is_new && (self.is_finished || !error.is_indefinite()) => break,
-                Err(error) => return Err(error),
+                Err(error) => return Err(failure(error)),
             }
         }
         Ok(Some(whole))

@@ -8,6 +8,7 @@ use quipu_proto::{
 };
 
 use super::{Ledger, Reader, group::Group};
+use crate::{id::IdExt, page::ENTRY_BYTES};
 
 impl Group {
     fn summary_of(&self, id: &EntryId) -> PendingSummary {
@@ -88,9 +89,16 @@ impl Ledger {
         };
         let ids = ids.take_while(|id| Some(**id) <= list.last);
         let ids = ids.filter(|id| group.pending[id].is_idle(now_ms, list.min_idle_ms));
-        Ok(ids
-            .take(list.count as usize)
-            .map(|id| group.summary_of(id))
-            .collect())
+        let summary_of = |id: &EntryId| {
+            let mut summary = group.summary_of(id);
+            // A reply has only the id of a removed entry.
+            if let Some(entry) = &mut summary.entry
+                && !self.extent.contains(id.offset())
+            {
+                entry.bytes = ENTRY_BYTES as u32;
+            }
+            summary
+        };
+        Ok(ids.take(list.count as usize).map(summary_of).collect())
     }
 }
