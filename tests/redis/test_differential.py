@@ -172,22 +172,25 @@ def check_lags(quipu, redis, key):
         assert fields[b"lag"] == len(redis.call("XRANGE", key, b"(" + fields[b"last-delivered-id"], "+"))
 
 
+def compare(quipu, redis, commands, pipeline, is_transaction, step):
+    replies, mapped = exchange(quipu, pipeline, is_transaction), []
+    for command, reply in zip(pipeline, replies, strict=True):
+        is_added = command[0] == "XADD" and isinstance(reply, bytes)
+        mapped.append([reply if is_added and word == "*" else word for word in command])
+        if is_added:
+            commands.ids[command[1]].append(reply)
+    references = exchange_as_since_7_2(redis, mapped, replies, is_transaction)
+    for command, found, expected in zip(pipeline, replies, references, strict=True):
+        assert comparable(command, found) == comparable(command, expected), f"step {step}: {command} in {mapped}"
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_commands_get_the_same_replies(server, reference, seed):
     commands = Commands(seed)
     with contextlib.ExitStack() as stack:
         quipu, redis = (stack.enter_context(contextlib.closing(Raw(it.ports[1], 2 + seed % 2))) for it in (server, reference))
         for step in range(STEPS):
-            pipeline, is_transaction = commands.pipeline(), commands.random.random() < 0.2
-            replies, mapped = exchange(quipu, pipeline, is_transaction), []
-            for command, reply in zip(pipeline, replies, strict=True):
-                is_added = command[0] == "XADD" and isinstance(reply, bytes)
-                mapped.append([reply if is_added and word == "*" else word for word in command])
-                if is_added:
-                    commands.ids[command[1]].append(reply)
-            references = exchange_as_since_7_2(redis, mapped, replies, is_transaction)
-            for command, found, expected in zip(pipeline, replies, references, strict=True):
-                assert comparable(command, found) == comparable(command, expected), f"step {step}: {command} in {mapped}"
+            compare(quipu, redis, commands, commands.pipeline(), commands.random.random() < 0.2, step)
         for key in commands.streams:
             check_lags(quipu, redis, key)
         pattern = ("KEYS", f"[sv]{seed}[-:]*")

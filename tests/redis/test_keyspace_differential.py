@@ -74,6 +74,7 @@ WORDS = {
     "WAIT": [0.001] * 8 + [-1, "x"],
 }
 KEYS = [f"{kind}{number}" for kind in "TCLHSZ" for number in range(2)]
+READS = [["get"], ["ttl"], ["hgetall"], ["smembers"], ["lrange", 0, -1], ["zrange", 0, -1, "withscores"]]
 UNORDERED = {"keys", "smembers", "sunion", "sinter", "sdiff", "spop"}
 BY_CHANCE = {"hrandfield", "srandmember", "zrandmember", "randomkey", "time", "memory"}
 # Redis 7.0 refuses these in a script. Quipu runs them without waiting, as in a transaction.
@@ -197,11 +198,10 @@ def compare(ports, seed):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_random_commands_get_the_same_replies(compare, seed):
     commands = Commands(seed)
-    reads = [["get"], ["ttl"], ["hgetall"], ["smembers"], ["lrange", 0, -1], ["zrange", 0, -1, "withscores"]]
     for step in range(1, STEPS + 1):
         compare(commands.pipeline())
         if step % 20 == 0:
-            compare([[name, key, *rest] for key in KEYS for name, *rest in reads])
+            compare([[name, key, *rest] for key in KEYS for name, *rest in READS])
 
 
 @pytest.mark.parametrize("seed", SEEDS[:2])
