@@ -310,9 +310,11 @@ impl<'a> TopicCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::AlterConfigs, Resource::Topic(name))?;
-            let controller = services.node.controller()?;
+            let (controller, author) = (services.node.controller()?, self.session.author());
+            let changes = |it: &str| set.contains_key(it) || reset.iter().any(|name| name == it);
+            services.queues.keep_expired(name, changes, author).await?;
             controller
-                .alter_topic(name, set, reset, self.session.author())
+                .alter_topic(name, set, reset, author)
                 .await
                 .inspect(|it| self.log_warnings(it))
         })

@@ -1,30 +1,90 @@
 //! Ends the messages of an SQS queue with their retention period. The log keeps them for longer,
 //! because it deletes whole segments.
 
+use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
-use quipu_metadata::BrokerError;
-use quipu_model::{Offset, TimestampMs, batch::Record, headers};
+use quipu_metadata::{Author, BrokerError, MetadataImage, Topic};
+use quipu_model::{Offset, TimestampMs, TopicName, batch::Record, headers};
+use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 use quipu_storage::io::Clock;
 
-use crate::led::LedQueue;
+use crate::{led::LedQueue, queues::Queues};
+
+/// The label with the time before which messages had expired at the last change of the period. A
+/// queue finishes an old message only when it meets it, so a longer period would bring some back.
+const EXPIRED_LABEL: &str = "quipu.label.sqs.ExpiredBeforeMs";
+/// The settings of a topic that can lengthen the period.
+const PERIOD_SETTINGS: [&str; 2] = ["retention.ms", "cleanup.policy"];
 
 /// A producer of another protocol chooses its timestamps, so they prove no age.
 fn is_older(record: &Record, cutoff: TimestampMs) -> bool {
     record.timestamp < cutoff && headers::value(&record.headers, headers::SQS_ID).is_some()
 }
 
+/// Returns the timestamp of the oldest message that a group may deliver, if it has that limit.
+/// `now` gives the time that a majority confirms.
+fn cutoff(
+    image: &MetadataImage,
+    topic: &Topic,
+    group: &GroupId,
+    now: impl FnOnce() -> Option<TimestampMs>,
+) -> Option<TimestampMs> {
+    let (configs, topic) = (&image.group_configs, &topic.config);
+    let config = configs.config(group);
+    if !config.is_sqs_queue || !config.queue.scans || config.retains_unfinished {
+        return None;
+    }
+    let period_ms = topic.retention_ms.filter(|_| topic.cleanup.delete);
+    let of_period = period_ms.and_then(|it| Some(now()?.get().saturating_sub_unsigned(it)));
+    let label = configs.setting(group, EXPIRED_LABEL);
+    let expired: Option<i64> = label.and_then(|it| it.parse().ok());
+    of_period.max(expired).map(TimestampMs::new)
+}
+
+impl Queues {
+    /// Makes the expiry of messages final, before some settings of their topic change.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster metadata cannot be changed now.
+    pub fn keep_expired<'a>(
+        &'a self,
+        topic: &'a str,
+        changes: impl Fn(&str) -> bool,
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        let changes_period = PERIOD_SETTINGS.into_iter().any(changes);
+        Box::pin(async move {
+            let (Ok(name), Ok(group)) = (TopicName::new(topic), GroupId::new(topic)) else {
+                return Ok(());
+            };
+            if !changes_period {
+                return Ok(());
+            }
+            // A time from after the answer could belong to a longer period than the known one.
+            let (now, controller) = (self.node.clock.confirmed(), self.node.controller()?);
+            controller.catch_up().await?;
+            let image = self.node.metadata.image();
+            let topic = image.topic(&name);
+            let topic = topic.filter(|it| image.group_configs.is_queue(it.id, &group));
+            let Some(cutoff) = topic.and_then(|it| cutoff(&image, it, &group, || now)) else {
+                return Ok(());
+            };
+            let change = Change::AlterGroup(AlterGroup {
+                group: group.to_string(),
+                set: [(EXPIRED_LABEL.to_owned(), cutoff.get().to_string())].into(),
+                reset: Vec::new(),
+            });
+            controller.change_and_wait(change, author).await
+        })
+    }
+}
+
 impl LedQueue<'_> {
-    /// Returns the timestamp of the oldest message that a group may deliver, if it has that limit.
     fn retention_cutoff(&self, group: &GroupId) -> Option<TimestampMs> {
-        let (config, topic) = (self.queues.group_config(group), &self.topic.config);
-        let applies = config.is_sqs_queue && config.queue.scans && !config.retains_unfinished;
-        let period_ms = topic
-            .retention_ms
-            .filter(|_| applies && topic.cleanup.delete)?;
-        let now = self.queues.node.clock.confirmed()?;
-        Some(TimestampMs::new(
-            now.get().saturating_sub_unsigned(period_ms),
-        ))
+        let node = &self.queues.node;
+        cutoff(&node.metadata.image(), &self.topic, group, || {
+            node.clock.confirmed()
+        })
     }
 
     /// Returns whether some of a group's next records are too old. It then finishes them, and all

@@ -44,6 +44,32 @@ async fn a_message_ends_with_its_retention_period() {
     node.stop().await;
 }
 
+/// No request meets the old messages before the change.
+#[tokio::test]
+async fn a_longer_period_brings_no_expired_message_back() {
+    let node = Running::start().await;
+    for queue in ["attribute", "setting", "unlimited"] {
+        node.create(queue, json!({"MessageRetentionPeriod": "600"}))
+            .await;
+        append(&node, queue, "expired", 700, true).await;
+        append(&node, queue, "fresh", 300, true).await;
+    }
+    for seconds in ["3600", "7200"] {
+        let longer = json!({"Attributes": {"MessageRetentionPeriod": seconds}});
+        node.ok("attribute", "SetQueueAttributes", longer).await;
+    }
+    for (queue, period_ms) in [("setting", "3600000"), ("unlimited", "-1")] {
+        let set = [("retention.ms".to_owned(), period_ms.to_owned())].into();
+        let altering = node.session.topics().alter_topic(queue, set, Vec::new());
+        altering.await.unwrap();
+    }
+    for queue in ["attribute", "setting", "unlimited"] {
+        let received = node.receive(queue, json!({})).await;
+        assert_eq!(bodies(&received), ["fresh"], "{queue}");
+    }
+    node.stop().await;
+}
+
 #[tokio::test]
 async fn only_finished_messages_give_their_space_back() {
     let node = Running::start().await;
