@@ -12,7 +12,7 @@ use crate::{
     error::{Code, Result, invalid, missing},
     params::Params,
     policies,
-    queue::{Caller, ORDER, Queue, label},
+    queue::{Caller, ORDER, Queue, REGION, label},
     rights::Rights,
     wire::decode_json,
 };
@@ -193,6 +193,9 @@ impl Changes {
             &label("CreatedTimestamp"),
             caller.session.now().get() / 1000,
         );
+        if let Some(region) = &caller.region {
+            changes.set(&label(REGION), region);
+        }
         changes.set(ORDER, if is_fifo { "key" } else { "none" });
         changes.set(
             "quipu.share.dedup.window.ms",

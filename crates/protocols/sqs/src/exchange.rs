@@ -126,7 +126,7 @@ impl Client {
             session: Arc::new(session),
             login,
             endpoint: format!("{}://{host}", if is_https { "https" } else { "http" }),
-            region: region.unwrap_or("us-east-1").to_owned(),
+            region: region.map(str::to_owned),
         })
     }
 }

@@ -20,6 +20,10 @@ use crate::{
 
 /// The account in URLs and ARNs. Requests may name any account.
 pub(crate) const ACCOUNT: &str = "123456789012";
+/// The region in the ARNs for a request that names none.
+const DEFAULT_REGION: &str = "us-east-1";
+/// The label with the region of the request that has created a queue.
+pub(crate) const REGION: &str = "Region";
 pub(crate) const FIFO_SUFFIX: &str = ".fifo";
 pub(crate) const ORDER: &str = "quipu.share.order";
 
@@ -30,7 +34,8 @@ pub(crate) struct Caller {
     pub(crate) login: Login,
     /// The scheme and the host by which the client has reached this node.
     pub(crate) endpoint: String,
-    pub(crate) region: String,
+    /// `None` for a request without a signature.
+    pub(crate) region: Option<String>,
 }
 
 impl Caller {
@@ -39,7 +44,25 @@ impl Caller {
     }
 
     pub(crate) fn arn(&self, queue: &str) -> String {
-        format!("arn:aws:sqs:{}:{ACCOUNT}:{queue}", self.region)
+        let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
+        format!("arn:aws:sqs:{region}:{ACCOUNT}:{queue}")
+    }
+
+    /// Returns the region of a queue, if the caller names another one. In AWS, the name would then
+    /// mean another queue, so the caller must not get the URL of this one.
+    pub(crate) fn other_region_of<'a>(&self, queue: &'a Queue) -> Option<&'a str> {
+        let own = self.region.as_deref()?;
+        queue.label(REGION).filter(|it| *it != own)
+    }
+
+    /// Fails with `code` if the name of a queue belongs to another region.
+    pub(crate) fn check_region(&self, queue: &Queue, code: Code) -> Result<()> {
+        self.other_region_of(queue).map_or(Ok(()), |region| {
+            Err(code.error(format!(
+                "the name {} belongs to a queue of region {region}: use another name, or that region if you mean that queue",
+                queue.name()
+            )))
+        })
     }
 
     /// Returns a queue on which the caller has `rights`. A refusal does not show whether it exists.

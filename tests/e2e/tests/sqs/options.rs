@@ -249,20 +249,61 @@ async fn the_fields_that_shape_a_response_are_applied() {
     node.stop().await;
 }
 
+/// Returns the headers of a request from a region.
+fn signed(region: &str, action: &str) -> String {
+    format!(
+        "X-Amz-Date: 20200101T000000Z\r\nAuthorization: AWS4-HMAC-SHA256 \
+         Credential=id/20200101/{region}/sqs/aws4_request, SignedHeaders=host, Signature=00\r\n{}",
+        target(action)
+    )
+}
+
 #[tokio::test]
-async fn the_region_of_a_client_neither_hides_nor_doubles_a_message() {
+async fn the_url_of_a_queue_works_from_any_region() {
     let node = Running::start().await;
-    node.create("q", json!({})).await;
+    let creation = signed("ap-south-1", "CreateQueue");
+    node.endpoint.post(&creation, r#"{"QueueName":"q"}"#).await;
     for region in ["us-east-1", "eu-west-1"] {
-        let headers = format!(
-            "X-Amz-Date: 20200101T000000Z\r\nAuthorization: AWS4-HMAC-SHA256 \
-             Credential=id/20200101/{region}/sqs/aws4_request, SignedHeaders=host, Signature=00\r\n{}",
-            target("SendMessage")
-        );
+        let headers = signed(region, "SendMessage");
         let message = json!({"QueueUrl": "q", "MessageBody": region});
         node.endpoint.post(&headers, &message.to_string()).await;
     }
     let received = node.receive("q", json!({})).await;
     assert_eq!(bodies(&received), ["us-east-1", "eu-west-1"]);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn no_other_region_finds_a_queue_by_its_name() {
+    let node = Running::start().await;
+    let call = async |region: &str, action: &str, name: &str| {
+        let params = json!({"QueueName": name, "QueueNamePrefix": name}).to_string();
+        node.endpoint.post(&signed(region, action), &params).await
+    };
+    assert!(
+        call("eu-west-1", "CreateQueue", "jobs")
+            .await
+            .contains("/jobs")
+    );
+    node.create("unsigned", json!({})).await;
+    for (action, refusal) in [
+        ("CreateQueue", "QueueAlreadyExists"),
+        ("GetQueueUrl", "NonExistentQueue"),
+        ("ListQueues", "200 OK"),
+    ] {
+        let foreign = call("us-east-1", action, "jobs").await;
+        assert!(
+            foreign.contains(refusal) && !foreign.contains("/jobs"),
+            "{foreign}"
+        );
+        assert!(call("eu-west-1", action, "jobs").await.contains("/jobs"));
+        assert!(
+            call("us-east-1", action, "unsigned")
+                .await
+                .contains("/unsigned")
+        );
+    }
+    node.ok("", "GetQueueUrl", json!({"QueueName": "jobs"}))
+        .await;
     node.stop().await;
 }

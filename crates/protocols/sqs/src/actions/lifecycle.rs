@@ -28,6 +28,7 @@ pub(super) async fn create(caller: &Caller, params: Params<'_>) -> Result<Value>
     let requested = Changes::parse(caller, name, is_fifo, &given)?;
     match found {
         Some(queue) => {
+            caller.check_region(&queue, Code::QueueNameExists)?;
             check_same(caller, &queue, is_fifo, &requested)?;
             tags::add_missing(caller, &queue, params).await?;
         }

@@ -4,7 +4,7 @@ use quipu_broker::api::QueueName;
 use serde_json::{Value, json};
 
 use crate::{
-    error::Result,
+    error::{Code, Result},
     params::Params,
     queue::{Caller, Queue},
     rights::Rights,
@@ -15,12 +15,15 @@ const MAX_RESULTS: u64 = 1000;
 
 pub(super) fn url(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let queue = caller.queue_named(params.required("QueueName")?, Rights::FIND)?;
+    caller.check_region(&queue, Code::QueueDoesNotExist)?;
     Ok(json!({"QueueUrl": caller.url(queue.name())}))
 }
 
 pub(super) fn queues(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let prefix = params.text("QueueNamePrefix")?.unwrap_or_default();
-    let (urls, token) = page(caller, params, |queue| queue.name().starts_with(prefix))?;
+    let (urls, token) = page(caller, params, |queue| {
+        queue.name().starts_with(prefix) && caller.other_region_of(queue).is_none()
+    })?;
     Ok(json!({"QueueUrls": unless_empty(urls), "NextToken": token}))
 }
 

@@ -196,7 +196,7 @@ impl Unfinished {
             session: Arc::new(session),
             login: mandate.login(),
             endpoint: String::new(),
-            region: String::new(),
+            region: None,
         })
     }
 }
