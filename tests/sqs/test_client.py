@@ -182,6 +182,9 @@ def test_a_dead_letter_moves_back_to_its_queue(suffix):
 def test_failed_and_cancelled_moves_lose_nothing():
     source, target = create(), create()
     arn = attribute(source, "QueueArn")
+    with fails("InvalidParameterValue"):
+        sqs.start_message_move_task(SourceArn=arn)
+    create(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1}))
     for _ in range(10):
         sqs.send_message_batch(QueueUrl=source, Entries=[{"Id": it, "MessageBody": it} for it in "0123456789"])
     sqs.start_message_move_task(SourceArn=arn)

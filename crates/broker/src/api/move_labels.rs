@@ -9,6 +9,7 @@ use quipu_metadata::{Author, BrokerError, GroupConfigs};
 use quipu_model::acl::Operation;
 use quipu_node::Node;
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
+use quipu_queues::QueueName;
 
 use super::{queues::QueueCalls, session::Resource};
 
@@ -84,6 +85,20 @@ impl MoveLabels {
 }
 
 impl<'a> QueueCalls<'a> {
+    /// Returns whether any queue sends its dead letters to the topic of this one. The client needs
+    /// no right to those queues.
+    ///
+    /// # Errors
+    /// Returns an error if the client may not describe the topic.
+    pub fn takes_dead_letters(self, queue: &QueueName) -> Result<bool, BrokerError> {
+        let topic = Resource::Topic(queue.topic.as_str());
+        let services = self.session.authorize(Operation::Describe, topic)?;
+        let image = services.node.metadata.image();
+        let configs = &image.group_configs;
+        let targets = configs.dead_letter_topics(|id| Some(&image.topic_by_id(id)?.name));
+        Ok(targets.contains(&queue.topic))
+    }
+
     /// Stores the first state of a task, and resets the labels of obsolete ones.
     ///
     /// # Errors

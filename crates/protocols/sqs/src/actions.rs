@@ -38,6 +38,7 @@ fn changes_metadata(action: &str) -> bool {
             | "DeleteQueue"
             | "RemovePermission"
             | "SetQueueAttributes"
+            | "StartMessageMoveTask"
             | "TagQueue"
             | "UntagQueue"
     )
@@ -68,7 +69,7 @@ pub(crate) async fn perform(
         "GetQueueAttributes" => settings::get(caller, params).await,
         "GetQueueUrl" => listing::url(caller, params),
         "ListDeadLetterSourceQueues" => listing::dead_letter_sources(caller, params),
-        "ListMessageMoveTasks" => moves::list(caller, params),
+        "ListMessageMoveTasks" => moves::list(caller, params).await,
         "ListQueueTags" => tags::list(caller, params),
         "ListQueues" => listing::queues(caller, params),
         "PurgeQueue" => lifecycle::purge(caller, params).await,

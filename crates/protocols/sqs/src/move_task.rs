@@ -9,7 +9,9 @@ mod mover;
 mod state;
 mod supervisor;
 
+pub use self::supervisor::Supervisor;
 pub(crate) use self::{
+    copy::check_destination,
     state::{MoveTask, Status},
-    supervisor::{Movers, Supervisor},
+    supervisor::Movers,
 };

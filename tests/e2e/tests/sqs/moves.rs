@@ -1,8 +1,8 @@
-//! Move tasks that are interrupted.
+//! Move tasks: their queues, their counts and their interruptions.
 
 use quipu_broker::{
     Reason,
-    api::{GroupId, QueueAction},
+    api::{GroupId, NewQueue, QueueAction, QueueName},
 };
 use quipu_model::{Offset, PartitionId};
 use serde_json::{Value, json};
@@ -39,13 +39,66 @@ async fn drain(node: &Running, queue: &str) -> Vec<Value> {
     all
 }
 
+fn dead_letters_to(queue: &str) -> Value {
+    let policy = json!({"deadLetterTargetArn": arn(queue), "maxReceiveCount": 1000});
+    json!({"RedrivePolicy": policy.to_string()})
+}
+
+#[tokio::test]
+async fn a_task_needs_a_dead_letter_queue_and_a_destination_that_skips_copies() {
+    let node = Running::start().await;
+    node.create("dead", json!({})).await;
+    node.create("jobs", dead_letters_to("dead")).await;
+    let native = QueueName::new("native", "").unwrap();
+    let creating = node
+        .session
+        .queues()
+        .create_queue(&native, NewQueue::default());
+    creating.await.unwrap();
+    for (source, destination, cause) in [
+        ("jobs", "dead", "is not a dead-letter queue"),
+        ("dead", "native", "not created through SQS"),
+    ] {
+        let params = json!({"SourceArn": arn(source), "DestinationArn": arn(destination)});
+        let starting = node.endpoint.call("StartMessageMoveTask", params);
+        let refusal = starting.await.to_string();
+        assert!(
+            refusal.contains("InvalidParameterValue") && refusal.contains(cause),
+            "{refusal}"
+        );
+        assert_eq!(task(&node, source).await, Value::Null);
+    }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn the_count_of_a_running_task_has_each_message_that_has_left() {
+    let node = Running::start().await;
+    node.create("dead", json!({})).await;
+    node.create("jobs", dead_letters_to("dead")).await;
+    for _ in 0..30 {
+        node.send("dead", "job").await;
+    }
+    let params = json!({
+        "SourceArn": arn("dead"),
+        "DestinationArn": arn("jobs"),
+        "MaxNumberOfMessagesPerSecond": 1,
+    });
+    node.ok("", "StartMessageMoveTask", params).await;
+    let departed = async || 30 - node.counts("dead").await.iter().sum::<u64>();
+    eventually(async || departed().await > 0).await;
+    let (before, task) = (departed().await, task(&node, "dead").await);
+    let moved = task["ApproximateNumberOfMessagesMoved"].as_u64().unwrap();
+    assert!((before..=departed().await).contains(&moved), "{task}");
+    node.stop().await;
+}
+
 #[tokio::test]
 async fn a_task_continues_after_a_restart() {
     let node = Running::start().await;
     let sent = Vec::from_iter((0..30).map(|it| it.to_string()));
-    for queue in ["from.fifo", "to.fifo"] {
-        node.create(queue, json!({})).await;
-    }
+    node.create("from.fifo", json!({})).await;
+    node.create("to.fifo", dead_letters_to("from.fifo")).await;
     for body in &sent {
         node.send("from.fifo", body).await;
     }

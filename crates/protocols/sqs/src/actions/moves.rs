@@ -1,11 +1,14 @@
 //! The actions that start, list and cancel message move tasks.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use crate::{
     error::{Code, Result, invalid},
-    move_task::{MoveTask, Movers, Status},
+    move_task::{MoveTask, Movers, Status, check_destination},
     params::Params,
     queue::{Caller, Queue},
     rights::Rights,
@@ -13,9 +16,24 @@ use crate::{
 
 /// The number of tasks that a queue remembers.
 const MAX_TASKS: usize = 10;
+/// The time after which the count of a running task is that of its last report.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn handle(source: &Queue, task: &MoveTask) -> String {
     format!("{}:{}", source.name(), task.id)
+}
+
+/// Returns the tasks of a queue, the newest first. A report can be many seconds old, so the count
+/// of an active task comes from the length of the queue.
+async fn counted_tasks(caller: &Caller, source: &Queue) -> Vec<MoveTask> {
+    let mut tasks = MoveTask::all(source, caller.session.now());
+    for task in tasks.iter_mut().filter(|it| it.is_active()) {
+        let measuring = caller.session.queues().queue_length(&source.id);
+        if let Ok(Ok(length)) = timeout(COUNT_TIMEOUT, measuring).await {
+            task.count_by(&length);
+        }
+    }
+    tasks
 }
 
 pub(super) async fn start(caller: &Caller, movers: &Movers, params: Params<'_>) -> Result<Value> {
@@ -32,12 +50,18 @@ pub(super) async fn start(caller: &Caller, movers: &Movers, params: Params<'_>) 
             "the destination must be another queue of the same type as the source",
         ));
     }
+    if !caller.session.queues().takes_dead_letters(&source.id)? {
+        return Err(invalid(format!(
+            "queue {} is not a dead-letter queue: name it in the RedrivePolicy of another queue first",
+            source.name()
+        )));
+    }
+    if let Some(destination) = &destination {
+        check_destination(caller, &destination.id)?;
+    }
     let now = caller.session.now();
     let earlier = MoveTask::all(&source, now);
-    if earlier
-        .iter()
-        .any(|it| matches!(it.status, Status::Running | Status::Cancelling))
-    {
+    if earlier.iter().any(MoveTask::is_active) {
         return Err(Code::UnsupportedOperation.error(format!(
             "queue {} has an active move task: wait for it, or cancel it",
             source.name()
@@ -73,12 +97,12 @@ pub(super) async fn start(caller: &Caller, movers: &Movers, params: Params<'_>) 
     Ok(response)
 }
 
-pub(super) fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
+pub(super) async fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
     let source = caller.queue_with_arn(params.required("SourceArn")?, Rights::DESCRIBE)?;
     let max = params
         .number("MaxResults", 1..=MAX_TASKS as u64)?
         .unwrap_or(1);
-    let tasks = MoveTask::all(&source, caller.session.now());
+    let tasks = counted_tasks(caller, &source).await;
     let visible = tasks.iter().filter(|task| task.is_visible_to(caller));
     let results = visible.take(max as usize).map(|task| {
         json!({
@@ -108,7 +132,7 @@ pub(super) async fn cancel(caller: &Caller, params: Params<'_>) -> Result<Value>
             true => error,
             false => unknown(),
         })?;
-    let tasks = MoveTask::all(&source, caller.session.now());
+    let tasks = counted_tasks(caller, &source).await;
     let task = tasks
         .iter()
         .find(|it| it.id == id && it.status == Status::Running && it.is_visible_to(caller))

@@ -11,6 +11,19 @@ use crate::{
     queue::{Caller, Queue},
 };
 
+/// Refuses a queue that would deliver a second copy from its topic. It cannot tell that from a
+/// message that a consumer of another protocol has sent again with all its headers.
+pub(crate) fn check_destination(caller: &Caller, queue: &QueueName) -> Result<()> {
+    let config = caller.session.share_groups().group_config(&queue.group);
+    match config.is_sqs_queue {
+        true => Ok(()),
+        false => Err(invalid(format!(
+            "queue {} is missing or was not created through SQS, so a move could double messages in it: name a queue of CreateQueue in DestinationArn, or use quipu dlq redrive",
+            queue.group
+        ))),
+    }
+}
+
 /// Stores the copy of a message in `destination`, or else in the queue from which it came.
 pub(super) async fn copy(
     caller: &Caller,
@@ -59,6 +72,7 @@ pub(super) async fn copy(
     if is_origin && redrive(caller, (topic, group), record, &copy).await? {
         return Ok(());
     }
+    check_destination(caller, &QueueName::new(topic, group)?)?;
     copy.headers.extend(for_queues);
     for stored in caller.session.queues().send(topic, &[copy]).await? {
         stored?;

@@ -20,7 +20,7 @@ use super::{
     state::{MoveTask, Status},
 };
 use crate::{
-    error::Result,
+    error::{Result, invalid},
     queue::{Caller, Queue, repeating_member},
     rights::Rights,
 };
@@ -29,6 +29,7 @@ pub(super) const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 const IDLE_BACKOFF: Duration = Duration::from_millis(200);
 /// It outlasts the time after which another node continues the task.
 const LOCK_DURATION: Duration = Duration::from_secs(120);
+const TAKEN: &str = "another node has taken the task, or its queue was deleted";
 
 #[derive(Debug)]
 pub(super) struct Mover {
@@ -37,34 +38,36 @@ pub(super) struct Mover {
     pub(super) caller: Caller,
     /// Whether the task may hold messages that it has already copied.
     pub(super) is_interrupted: bool,
+    /// The time at which the last stored report was made.
+    pub(super) reported: Instant,
 }
 
 impl Mover {
     /// Runs the task until it ends, its queue is deleted, or another node has taken it.
     pub(super) async fn run(mut self, labels: MoveLabels) {
-        let mut next_report = Instant::now() + REPORT_INTERVAL;
         while self.task.status == Status::Running {
-            match self.step().await {
+            match self.step(&labels).await {
                 Ok(()) => {}
                 Err(error) if error.code.is_passing() => sleep(IDLE_BACKOFF).await,
                 Err(error) => self.task.fail(error.message),
             }
-            if self.task.status != Status::Running || Instant::now() >= next_report {
-                if !self.report(&labels).await {
-                    return;
-                }
-                next_report = Instant::now() + REPORT_INTERVAL;
+            if !self.report_if_due(&labels).await {
+                return;
             }
         }
     }
 
     /// Stores the state. Returns `false` if the task no longer belongs to this node.
-    async fn report(&mut self, labels: &MoveLabels) -> bool {
+    async fn report_if_due(&mut self, labels: &MoveLabels) -> bool {
+        if self.task.status == Status::Running && self.reported.elapsed() < REPORT_INTERVAL {
+            return true;
+        }
         let runner = self.task.runner.clone();
         let is_own =
             |state: &str| MoveTask::parse(state).is_some_and(|it| it.is_run_by(runner.as_ref()));
         loop {
             let label = self.task.report(&self.source, self.caller.session.now());
+            self.reported = Instant::now();
             match labels.replace(label, &is_own).await {
                 Ok(is_stored) => return is_stored,
                 Err(error) if error.reason.is_retryable() => sleep(IDLE_BACKOFF).await,
@@ -76,7 +79,7 @@ impl Mover {
         }
     }
 
-    async fn step(&mut self) -> Result<()> {
+    async fn step(&mut self, labels: &MoveLabels) -> Result<()> {
         let source = self
             .caller
             .queue_named(self.source.as_str(), Rights::MOVE)?;
@@ -85,7 +88,7 @@ impl Mover {
         let stored = stored.and_then(|it| MoveTask::parse(it));
         if !stored.is_some_and(|it| it.is_run_by(task.runner.as_ref())) {
             // The report finds the same, and stores nothing.
-            task.fail("another node has taken the task, or its queue was deleted".to_owned());
+            task.fail(TAKEN.to_owned());
             return Ok(());
         }
         let is_cancelled = source.settings.contains_key(&task.cancel_setting());
@@ -101,8 +104,7 @@ impl Mover {
             .await?;
         if self.is_interrupted {
             // The last report can be some seconds older than the interruption.
-            let left = length.waiting + length.locked + length.delayed;
-            task.moved = task.moved.max(task.total.saturating_sub(left));
+            task.count_by(&length);
         } else if task.moved >= task.total || length.waiting == 0 {
             task.status = Status::Completed;
             return Ok(());
@@ -113,7 +115,7 @@ impl Mover {
             .saturating_sub(task.moved)
             .min(rate.unwrap_or(u64::MAX));
         let max = max.clamp(1, MoveId::MAX_UNSETTLED as u64);
-        match (self.move_messages(&source, max as u32).await?, rate) {
+        match (self.move_messages(&source, max as u32, labels).await?, rate) {
             (0, _) => sleep(IDLE_BACKOFF).await,
             (count, Some(rate)) => {
                 sleep_until(started + Duration::from_secs(count) / rate as u32).await
@@ -124,8 +126,13 @@ impl Mover {
     }
 
     /// Moves up to `max` messages and returns their number. After an error, it requeues the rest.
-    async fn move_messages(&mut self, source: &Queue, max: u32) -> Result<u64> {
-        let (caller, destination) = (&self.caller, self.task.destination.as_deref());
+    async fn move_messages(
+        &mut self,
+        source: &Queue,
+        max: u32,
+        labels: &MoveLabels,
+    ) -> Result<u64> {
+        let (caller, destination) = (&self.caller.clone(), self.task.destination.clone());
         let member = repeating_member(&format!("move {}", self.task.id))?;
         let mut receiver = caller.session.queues().queue_receiver(QueueMember {
             queue: source.id.clone(),
@@ -139,7 +146,12 @@ impl Mover {
         // Single appends keep the order of each key, and fit the size limit of the destination.
         for message in &taken.messages {
             if result.is_ok() {
-                result = copy(caller, source, destination, message).await;
+                // A slow or paused node may have lost the task. Its late copies would come after
+                // so many of its successor that the destination has forgotten their ids.
+                if !self.report_if_due(labels).await {
+                    return Err(invalid(TAKEN));
+                }
+                result = copy(caller, source, destination.as_deref(), message).await;
             }
             copied += usize::from(result.is_ok());
             let action = match result {

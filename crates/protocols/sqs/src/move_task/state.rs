@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use quipu_broker::api::{GroupId, MOVE_LABEL_PREFIX, MoveLabel, Resource};
+use quipu_broker::api::{GroupId, MOVE_LABEL_PREFIX, MoveLabel, QueueLength, Resource};
 use quipu_model::{TimestampMs, acl::Operation};
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,16 @@ impl MoveTask {
         }
         tasks.sort_by_key(|task| Reverse(task.started_at_ms));
         tasks
+    }
+
+    pub(crate) fn is_active(&self) -> bool {
+        matches!(self.status, Status::Running | Status::Cancelling)
+    }
+
+    /// Counts the messages that have left the source since the last report.
+    pub(crate) fn count_by(&mut self, source: &QueueLength) {
+        let left = source.waiting + source.locked + source.delayed;
+        self.moved = self.moved.max(self.total.saturating_sub(left));
     }
 
     /// Returns whether a caller has started the task or administers the cluster.

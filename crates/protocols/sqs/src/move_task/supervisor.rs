@@ -1,7 +1,8 @@
 //! Owns the move tasks of a node, and continues those whose node has stopped.
 //!
 //! Two nodes can run a task for a moment, which does no harm: they get the same messages in the
-//! same order, and the destination skips the second copies.
+//! same order, and the destination skips the second copies. The former node starts no copy once its
+//! report is due.
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -9,7 +10,7 @@ use quipu_broker::api::{BrokerApi, GroupId, MoveLabel, MoveLabels};
 use tokio::{
     sync::mpsc,
     task::{AbortHandle, JoinSet},
-    time::{MissedTickBehavior, interval},
+    time::{Instant, MissedTickBehavior, interval},
 };
 use uuid::Uuid;
 
@@ -23,7 +24,8 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The time without a report after which another node continues a task.
+/// The time without a report after which another node continues a task. The last copy of the former
+/// node begins within one interval, and has ended by then.
 const TAKE_OVER_TIMEOUT: Duration = REPORT_INTERVAL.saturating_mul(4);
 
 /// The handle with which requests start tasks.
@@ -44,7 +46,7 @@ impl Movers {
     ) -> Result<()> {
         let (session, source) = (&caller.session, source.id.group.clone());
         task.runner = Some(self.runner.clone());
-        let label = task.report(&source, session.now());
+        let (label, reported) = (task.report(&source, session.now()), Instant::now());
         session.queues().add_move_label(label, obsolete).await?;
         // If this node is stopping, another one continues the task.
         let _ = self.started.send(Mover {
@@ -52,6 +54,7 @@ impl Movers {
             source,
             caller: caller.clone(),
             is_interrupted: false,
+            reported,
         });
         Ok(())
     }
@@ -64,8 +67,9 @@ struct Unfinished {
     task: MoveTask,
 }
 
+/// The move tasks of a node.
 #[derive(Debug)]
-pub(crate) struct Supervisor {
+pub struct Supervisor {
     api: BrokerApi,
     labels: MoveLabels,
     movers: Movers,
@@ -77,7 +81,7 @@ pub(crate) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(crate) fn new(api: BrokerApi) -> Self {
+    pub fn new(api: BrokerApi) -> Self {
         let (sender, started) = mpsc::unbounded_channel();
         let runner = Runner {
             node: api.node().get(),
@@ -102,7 +106,7 @@ impl Supervisor {
     }
 
     /// Runs tasks until the node stops. They can be interrupted at any point.
-    pub(crate) async fn run(mut self) {
+    pub async fn run(mut self) {
         let mut checks = interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -169,6 +173,7 @@ impl Unfinished {
             })
         };
         let (labels, label) = (api.move_labels(), task.report(&source, api.now()));
+        let reported = Instant::now();
         let is_taken = labels.replace(label, &is_unchanged).await.unwrap_or(false);
         if let Some(caller) = caller.ok().filter(|_| is_taken) {
             let mover = Mover {
@@ -176,6 +181,7 @@ impl Unfinished {
                 source,
                 caller,
                 is_interrupted: true,
+                reported,
             };
             mover.run(labels).await;
         }

@@ -66,8 +66,9 @@ async fn prepare(node: &Node, action: &str) -> Value {
     let mut params = params(action);
     match action {
         "CreateQueue" => {}
+        "StartMessageMoveTask" => node.create_source(action, 1).await,
         "CancelMessageMoveTask" => {
-            node.create_queue(action, 30).await;
+            node.create_source(action, 30).await;
             node.create_queue("to", 0).await;
             // The task belongs to another user, so that it outlives the changes of rights.
             node.allow("bob", action, MOVER).await;

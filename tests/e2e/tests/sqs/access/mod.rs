@@ -143,7 +143,7 @@ async fn hidden_queues_are_not_listed_and_get_no_dead_letters() {
 #[tokio::test]
 async fn move_task_belongs_to_its_user_and_fails_without_its_rights() {
     with_node(Enforce, async |node| {
-        node.create_queue("from", 30).await;
+        node.create_source("from", 30).await;
         node.create_queue("to", 0).await;
         for user in ["ada", "bob"] {
             node.allow(user, "from", MOVER).await;
@@ -188,7 +188,7 @@ async fn move_task_belongs_to_its_user_and_fails_without_its_rights() {
 #[tokio::test]
 async fn another_server_continues_a_move_task_with_the_key_of_its_user() {
     with_node(Enforce, async |node| {
-        node.create_queue("from", 1).await;
+        node.create_source("from", 1).await;
         node.create_queue("to", 0).await;
         node.allow("ada", "from", MOVER).await;
         node.allow("ada", "to", SENDER).await;

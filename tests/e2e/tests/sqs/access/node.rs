@@ -173,6 +173,15 @@ impl Node {
         }
     }
 
+    /// Creates a queue that is the dead-letter queue of another one.
+    pub(super) async fn create_source(&self, name: &str, batches_of_ten: usize) {
+        self.create_queue(name, batches_of_ten).await;
+        let policy = json!({"deadLetterTargetArn": super::arn(name), "maxReceiveCount": 1});
+        let attributes = json!({"RedrivePolicy": policy.to_string()});
+        let params = json!({"QueueName": format!("before-{name}"), "Attributes": attributes});
+        self.call("admin", "CreateQueue", &params).await.unwrap();
+    }
+
     pub(super) async fn create_queue(&self, name: &str, batches_of_ten: usize) {
         let entries: Value = (0..10)
             .map(|id| json!({"Id": id.to_string(), "MessageBody": "m"}))
