@@ -23,9 +23,10 @@ pub enum Acks {
 /// The settings of a [`Producer`](crate::Producer).
 ///
 /// The defaults favor durability: records are stored on a majority of replicas, once, and in order.
-/// A record leaves at once if its partition has no batch in flight. Otherwise, it joins the next
+/// A record leaves at once if the producer has no batch in flight. Otherwise, it joins the next
 /// batch, which grows until the earlier ones are acknowledged. So the same settings give a low
-/// latency to a single record, and large batches to a stream.
+/// latency to a single record, and large batches to a stream. A partition that is slow or down
+/// delays a record of another one by at most 20 ms.
 ///
 /// | Goal | Settings |
 /// |---|---|

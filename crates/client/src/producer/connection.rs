@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use quipu_proto::v1::{ProduceRequest, ProduceResponse};
+use quipu_proto::v1::{self, ProduceRequest, ProduceResponse};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::event::Event;
+use super::{Acks, event::Event};
 use crate::{
     Result, broker_channel::BrokerChannel, cluster::Cluster, error::Error, rpc::log_streams,
 };
@@ -89,4 +89,12 @@ async fn exchange(
         respond(response);
     }
     Ok(())
+}
+
+pub(super) fn acks(acks: Acks) -> v1::Acks {
+    match acks {
+        Acks::All => v1::Acks::All,
+        Acks::Leader => v1::Acks::Leader,
+        Acks::None => v1::Acks::None,
+    }
 }

@@ -21,6 +21,7 @@ mod sequenced;
 mod sink;
 mod statistics;
 mod unreported;
+mod wave;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 

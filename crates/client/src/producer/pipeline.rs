@@ -62,6 +62,8 @@ pub(super) struct PartitionPipeline {
     pub(super) leader_not_before: Option<Instant>,
     /// The client exceeded its quota. Nothing is sent to the leader before this time.
     throttled_until: Option<Instant>,
+    /// The open batch waits for the answers to the last wave, at most until this time.
+    pub(super) held_until: Option<Instant>,
     /// The time of this pipeline's entry in the timers of the sender.
     pub(super) timer_at: Option<Instant>,
     identity: Option<ProducerIdentity>,
@@ -139,6 +141,7 @@ impl PartitionPipeline {
             redirected_to: None,
             leader_not_before: None,
             throttled_until: None,
+            held_until: None,
             timer_at: None,
             identity,
             next_sequence: Sequence::new(0),
@@ -227,7 +230,7 @@ impl PartitionPipeline {
             return None;
         }
         let (opened_at, _) = self.partition.oldest().filter(|(_, is_open)| *is_open)?;
-        Some(opened_at + config.linger).max(self.throttled_until)
+        Some(opened_at + config.linger).max(self.throttled_until.max(self.held_until))
     }
 
     /// The maximum number of in-flight batches. After a failure, the first one is sent alone,

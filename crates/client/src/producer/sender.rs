@@ -12,21 +12,21 @@ use std::{
 };
 
 use quipu_model::{Offset, ProducerIdentity};
-use quipu_proto::v1::{self, ProduceRequest, ProduceResponse, produce_request::Payload};
+use quipu_proto::v1::{ProduceRequest, ProduceResponse, produce_request::Payload};
 use tokio::{
     sync::{mpsc, oneshot},
     time::{Instant, sleep_until},
 };
 
 use super::{
-    Acks,
     accumulator::{Accumulator, Partition},
     compressor::Compressor,
-    connection::Connection,
+    connection::{Connection, acks},
     delivery::BatchState,
     event::Event,
     identity,
     pipeline::{Acknowledgement, LeaderSearch, PartitionPipeline, Phase},
+    wave::Wave,
 };
 use crate::{
     Result,
@@ -69,6 +69,7 @@ struct Sender {
     timers: BTreeSet<(Instant, usize)>,
     /// The pipelines whose open batches leave when the tasks that are ready have run.
     due: BTreeSet<usize>,
+    wave: Wave,
     events: mpsc::UnboundedSender<Event>,
     closing: Option<Vec<oneshot::Sender<()>>>,
 }
@@ -108,6 +109,7 @@ impl Sender {
             requests: 0,
             timers: BTreeSet::new(),
             due: BTreeSet::new(),
+            wave: Wave::new(),
             events,
             closing: None,
         }
@@ -300,6 +302,7 @@ impl Sender {
     /// Handles a response. It is ignored if its request is gone, for example after a timeout.
     fn on_response(&mut self, response: ProduceResponse) {
         let index = pipeline_of_correlation(response.correlation_id);
+        self.count_answer(index, response.correlation_id);
         let Some(pipeline) = self.pipelines.get_mut(&index) else {
             return;
         };
@@ -452,7 +455,7 @@ impl Sender {
             self.prepare(index);
         }
         self.send_batches(index, now);
-        self.line_up(index);
+        self.line_up(index, now);
         self.set_timer(index, now);
     }
 
@@ -586,12 +589,4 @@ fn correlation_id(pipeline: usize, request: u32) -> u64 {
 
 fn pipeline_of_correlation(correlation_id: u64) -> usize {
     (correlation_id >> 32) as usize
-}
-
-fn acks(acks: Acks) -> v1::Acks {
-    match acks {
-        Acks::All => v1::Acks::All,
-        Acks::Leader => v1::Acks::Leader,
-        Acks::None => v1::Acks::None,
-    }
 }

@@ -42,6 +42,34 @@ async fn awaited_sends_wait_for_no_timer_and_share_each_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn open_batches_leave_together_when_the_last_ones_are_answered() {
+    let ms = Duration::from_millis;
+    let broker = Broker::start(4, move |_| ProduceBehavior::Delayed(ms(4)));
+    let producer = producer(&broker, ProducerConfig::default()).await;
+    let record = |partition| Record::new(TOPIC).partition(partition).value(b"v");
+    for partition in 0..4 {
+        producer.send(record(partition)).await.unwrap();
+    }
+    let batch_bytes = producer.statistics().sent_bytes / 4;
+    let mut sent = Vec::new();
+    for partition in 0..4 {
+        drop(producer.enqueue(record(partition)).await.unwrap());
+        if partition < 2 {
+            tokio::time::sleep(ms(1)).await;
+        }
+    }
+    // The answer arrives 4 ms after the first of these records.
+    for _ in [3, 4] {
+        tokio::time::sleep(ms(1)).await;
+        for _ in 0..100 {
+            tokio::task::yield_now().await;
+        }
+        sent.push(producer.statistics().sent_bytes / batch_bytes - 4);
+    }
+    assert_eq!(sent, [1, 4]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_batch_grows_while_an_earlier_one_is_in_flight() {
     let broker = Broker::start(1, |_| ProduceBehavior::Delayed(Duration::from_secs(1)));
     let producer = producer(&broker, ProducerConfig::default()).await;
@@ -55,7 +83,7 @@ async fn a_batch_grows_while_an_earlier_one_is_in_flight() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_partition_without_an_answer_holds_up_no_other_of_its_leader() {
+async fn a_partition_without_an_answer_delays_the_others_only_once() {
     let broker = Broker::start(2, |n| match n {
         0 => ProduceBehavior::Ignored,
         _ => ProduceBehavior::Normal,
@@ -68,9 +96,13 @@ async fn a_partition_without_an_answer_holds_up_no_other_of_its_leader() {
     let producer = producer(&broker, config).await;
     let _unanswered = send_all(&producer, &values(1)).await;
     tokio::time::sleep(ROUND_TRIP).await;
-    let (record, started) = (Record::new(TOPIC).partition(1), Instant::now());
-    producer.send(record.value(b"v")).await.unwrap();
-    assert!(started.elapsed() < ROUND_TRIP);
+    // The missing answer is awaited once, for 20 ms from its request on.
+    let started = Instant::now();
+    for _ in 0..10 {
+        let record = Record::new(TOPIC).partition(1);
+        producer.send(record.value(b"v")).await.unwrap();
+    }
+    assert!(started.elapsed() <= ROUND_TRIP);
 }
 
 #[tokio::test(start_paused = true)]

@@ -74,6 +74,12 @@ impl PartitionPipeline {
         Error::timed_out(message, outcome)
     }
 
+    /// Returns when a request was sent, if it is still in flight.
+    pub(in crate::producer) fn sent_at(&self, correlation_id: u64) -> Option<Instant> {
+        let request = self.queue[self.find(correlation_id)?].request.as_ref()?;
+        Some(request.sent_at)
+    }
+
     /// Returns whether a request has been unanswered for longer than a working broker ever needs.
     pub(in crate::producer) fn is_stuck(&self, config: &ProducerConfig, now: Instant) -> bool {
         self.stuck_at(config).is_some_and(|at| now >= at)

@@ -1,4 +1,4 @@
-//! Sends the batches that are not full, without a timer.
+//! Sends the batches that are not full, in waves.
 
 use tokio::{sync::mpsc, task::yield_now, time::Instant};
 
@@ -8,17 +8,42 @@ use super::{Command, Event, Sender};
 const MAX_YIELDS: usize = 4;
 
 impl Sender {
-    /// Notes a pipeline whose open batch may leave.
-    pub(super) fn line_up(&mut self, index: usize) {
-        if self.is_due(index) {
-            self.due.insert(index);
+    /// Notes a pipeline whose open batch may leave, now or with the next wave.
+    pub(super) fn line_up(&mut self, index: usize, now: Instant) {
+        if self.is_due(index, now)
+            && let Some(pipeline) = self.pipelines.get_mut(&index)
+        {
+            pipeline.held_until = self.wave.hold(index, now);
+            if pipeline.held_until.is_none() {
+                self.due.insert(index);
+            }
         }
     }
 
-    fn is_due(&self, index: usize) -> bool {
+    /// Lines up the next wave if a response completes the last one.
+    pub(super) fn count_answer(&mut self, index: usize, correlation_id: u64) {
+        let pipeline = self.pipelines.get(&index);
+        let Some(sent_at) = pipeline.and_then(|it| it.sent_at(correlation_id)) else {
+            return;
+        };
+        let now = Instant::now();
+        self.wave.on_answer(index, now - sent_at);
+        self.line_up_held(now);
+    }
+
+    fn line_up_held(&mut self, now: Instant) {
+        for index in self.wave.release(now) {
+            if let Some(pipeline) = self.pipelines.get_mut(&index) {
+                pipeline.held_until = None;
+                self.due.insert(index);
+            }
+        }
+    }
+
+    fn is_due(&self, index: usize, now: Instant) -> bool {
         let pipeline = self.pipelines.get(&index);
         let due = pipeline.and_then(|it| it.open_batch_due(&self.accumulator.config));
-        due.is_some_and(|due| due <= Instant::now())
+        due.is_some_and(|due| due <= now)
     }
 
     /// Lets the tasks that are ready add their records. An acknowledgement wakes
@@ -51,11 +76,16 @@ impl Sender {
     }
 
     pub(super) fn send_due(&mut self) {
-        while let Some(index) = self.due.pop_first() {
-            if let Some(pipeline) = self.pipelines.get(&index).filter(|_| self.is_due(index)) {
+        let now = Instant::now();
+        self.line_up_held(now);
+        for index in std::mem::take(&mut self.due) {
+            if let Some(pipeline) = self.pipelines.get(&index)
+                && self.is_due(index, now)
+            {
                 pipeline.partition.flush();
-                self.drive(index);
+                self.wave.join(index, now);
             }
+            self.drive(index);
         }
     }
 }
