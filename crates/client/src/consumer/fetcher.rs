@@ -122,8 +122,8 @@ enum StreamEnd {
 }
 
 impl Fetcher {
-    /// Reads until the end, or until the receiver of `batches` is dropped. After a permanent error,
-    /// that error is the last message.
+    /// Reads until the end, or until the consumer aborts this task. After a permanent error, that
+    /// error is the last message.
     pub(super) async fn run(mut self, batches: mpsc::Sender<Result<FetchEvent>>) {
         let mut attempt = 0;
         let mut leader: Option<Box<str>> = None;
@@ -185,10 +185,7 @@ impl Fetcher {
                 attempt + 1
             };
             let (first, most) = (self.config.retry_backoff, self.config.retry_backoff_max);
-            tokio::select! {
-                () = sleep(backoff(attempt, first, most)) => {}
-                () = batches.closed() => return,
-            }
+            sleep(backoff(attempt, first, most)).await;
         }
     }
 
@@ -301,7 +298,6 @@ impl Fetcher {
             () = self.counters.silence(timeout) => {
                 return Err(Error::no_response(&address, timeout));
             }
-            () = batches.closed() => return Ok(StreamEnd::Finished),
         };
         self.check_topic_id(&stream.headers)?;
         self.outage.on_stream_opened();
@@ -324,7 +320,6 @@ impl Fetcher {
                     self.warn_of_silence(timeout);
                     continue;
                 }
-                () = batches.closed() => return Ok(StreamEnd::Finished),
             };
             let Some(Fetched {
                 response,
@@ -361,10 +356,8 @@ impl Fetcher {
                 return Ok(StreamEnd::Finished);
             }
             // The client exceeded its quota. Do not fetch this partition until the time has passed.
-            tokio::select! {
-                () = sleep(throttle), if !throttle.is_zero() => {}
-                () = batches.closed(), if !throttle.is_zero() => return Ok(StreamEnd::Finished),
-                else => {}
+            if !throttle.is_zero() {
+                sleep(throttle).await;
             }
             if single_message {
                 return Ok(match self.position > before {

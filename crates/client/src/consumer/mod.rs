@@ -8,6 +8,7 @@ mod assign;
 mod buffer;
 mod caught_up;
 mod config;
+mod fetch_task;
 mod fetcher;
 mod following;
 mod lookup;
@@ -29,18 +30,16 @@ use std::{
 
 use futures::Stream;
 use quipu_model::{Cursor, Offset, TopicId, batch::Record as StoredRecord};
-use tokio::{
-    sync::{mpsc, watch},
-    task::coop,
-};
+use tokio::{sync::watch, task::coop};
 
 use self::{
     buffer::Buffer,
     caught_up::Reached,
+    fetch_task::{Arrivals, FetchTask},
     fetcher::{ConnectionPool, Fetcher},
     following::FollowedTopic,
     outage::Outage,
-    partition::{AssignedPartition, FetchTask},
+    partition::AssignedPartition,
     statistics::FetchCounters,
     topic_ids::TopicIds,
 };
@@ -114,6 +113,7 @@ pub struct Consumer {
     cluster: Arc<Cluster>,
     connections: Arc<ConnectionPool>,
     buffer: Arc<Buffer>,
+    arrivals: Arc<Arrivals>,
     config: ConsumerConfig,
     /// The group of a member, which waits for topics and partitions that a broker does not know.
     group: Option<Arc<str>>,
@@ -151,6 +151,7 @@ impl Consumer {
             cluster,
             connections: Arc::default(),
             buffer: Arc::default(),
+            arrivals: Arc::default(),
             config,
             group: None,
             partitions: Vec::new(),
@@ -353,11 +354,15 @@ impl Consumer {
     }
 
     fn poll_partitions(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<CurrentBatch>>> {
+        if let Some(woken) = self.arrivals.take(cx) {
+            let tasks = self.partitions.iter_mut().flat_map(|it| &mut it.fetch_task);
+            tasks.for_each(|it| it.note(woken));
+        }
         let count = self.partitions.len();
         let mut pending = false;
         for step in 0..count {
             let at = (self.next_partition + step) % count;
-            let polled = self.partitions[at].poll_records(cx);
+            let polled = self.partitions[at].poll_records();
             self.has_skipped |= self.partitions[at].skipped.is_some();
             match polled {
                 Poll::Ready(Some(records)) => {
@@ -440,9 +445,7 @@ impl Consumer {
             counters: Arc::clone(&self.counters),
             observed: Arc::clone(&assigned.observed),
         };
-        let (sender, messages) = mpsc::channel(self.config.prefetch);
-        let task = tokio::spawn(fetcher.run(sender));
-        Some(FetchTask { messages, task })
+        Some(FetchTask::spawn(fetcher, &self.arrivals))
     }
 }
 

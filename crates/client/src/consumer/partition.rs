@@ -1,18 +1,13 @@
 //! The position of a consumer in one partition, and the batches that wait there.
 
-use std::{
-    collections::VecDeque,
-    ops::Range,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{collections::VecDeque, ops::Range, sync::Arc, task::Poll};
 
 use parking_lot::Mutex;
 use quipu_model::{Cursor, Offset, RecordBatch, TimestampMs, batch::Record as StoredRecord};
-use tokio::{sync::mpsc, task::JoinHandle};
 
 use super::{
     buffer::Space,
+    fetch_task::FetchTask,
     fetcher::{FetchEvent, Observed, UncheckedBatch},
     statistics::PartitionProgress,
     topic_ids::SharedTopicId,
@@ -47,18 +42,6 @@ pub(super) struct AssignedPartition {
     /// The latest offsets that the position passed without a record. A reset can move it backwards.
     pub(super) skipped: Option<Range<Offset>>,
     pub(super) observed: Arc<Mutex<Observed>>,
-}
-
-#[derive(Debug)]
-pub(super) struct FetchTask {
-    pub(super) messages: mpsc::Receiver<Result<FetchEvent>>,
-    pub(super) task: JoinHandle<()>,
-}
-
-impl Drop for FetchTask {
-    fn drop(&mut self) {
-        self.task.abort();
-    }
 }
 
 impl AssignedPartition {
@@ -159,10 +142,7 @@ impl AssignedPartition {
 
     /// Returns the records of the next batch, or `Ready(None)` at the end. While the partition is
     /// paused, this is always `Pending`.
-    pub(super) fn poll_records(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Vec<StoredRecord>>>> {
+    pub(super) fn poll_records(&mut self) -> Poll<Option<Result<Vec<StoredRecord>>>> {
         if self.paused {
             return Poll::Pending;
         }
@@ -187,7 +167,7 @@ impl AssignedPartition {
             let Some(fetch_task) = &mut self.fetch_task else {
                 return Poll::Ready(None);
             };
-            match std::task::ready!(fetch_task.messages.poll_recv(cx)) {
+            match std::task::ready!(fetch_task.poll_message()) {
                 Some(Ok(FetchEvent::Batches(batches, next, space))) => {
                     self.space = Some(space);
                     self.batches.extend(batches);
