@@ -12,11 +12,14 @@ use futures::{
     stream::{self, BoxStream, Fuse},
 };
 use http_body::Frame;
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{encode_varint, encoded_len_varint},
+};
 use quipu_proto::v1::FetchResponse;
 use tonic::{Status, body::Body};
 
-use crate::handover;
+use crate::{handover, produce_body::PREFIX_BYTES};
 
 /// Smaller batches are copied, and share a frame with the following messages that are ready.
 const MIN_UNCOPIED_BYTES: usize = 32 << 10;
@@ -111,14 +114,16 @@ impl http_body::Body for FetchBody {
 /// any order of fields, so the batches can be last.
 fn encode_up_to_batches(mut message: FetchResponse, buffer: &mut BytesMut) -> Bytes {
     let batches = std::mem::take(&mut message.batches);
-    let mut fields = message.encode_to_vec();
-    fields.put_u8(BATCHES_KEY);
-    prost::encoding::encode_varint(batches.len() as u64, &mut fields);
+    let fields = message.encoded_len() + 1 + encoded_len_varint(batches.len() as u64);
+    let copied = Some(batches.len()).filter(|it| *it < MIN_UNCOPIED_BYTES);
+    buffer.reserve(PREFIX_BYTES + fields + copied.unwrap_or(0));
     let is_compressed = 0;
     buffer.put_u8(is_compressed);
     // A fetch returns a few MiB or one batch, so the length has at most 32 bits.
-    buffer.put_u32((fields.len() + batches.len()) as u32);
-    buffer.put_slice(&fields);
+    buffer.put_u32((fields + batches.len()) as u32);
+    message.encode_raw(buffer);
+    buffer.put_u8(BATCHES_KEY);
+    encode_varint(batches.len() as u64, buffer);
     batches
 }
 

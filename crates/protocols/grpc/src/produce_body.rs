@@ -18,7 +18,7 @@ use tonic::{Status, body::Body};
 use crate::handover;
 
 /// Each gRPC message starts with a flag for compression and its length.
-const PREFIX_BYTES: usize = 5;
+pub(crate) const PREFIX_BYTES: usize = 5;
 /// Smaller messages are copied. A slice keeps the connection's whole buffer in memory, and the
 /// memory budget counts only the slice.
 const MIN_UNCOPIED_BYTES: usize = 256 << 10;

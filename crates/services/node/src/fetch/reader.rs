@@ -5,7 +5,7 @@ use std::{ops::RangeInclusive, pin::pin, sync::Arc};
 use futures::FutureExt;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Baseline, Isolation, LeaderEpoch, Offset, OffsetGaps, TopicId};
-use quipu_replication::Partition;
+use quipu_replication::{Partition, Watched};
 use quipu_storage::{AbortedTransaction, ReadBatches};
 use tokio::time::sleep;
 
@@ -195,31 +195,44 @@ impl PartitionReader {
     /// # Errors
     /// Returns an error if this node no longer serves the reader.
     pub(super) async fn changed(&self, seen: Offset) -> Result<(), BrokerError> {
-        let partition = self.partition();
-        let (mut high_watermark, mut leadership) =
-            (partition.high_watermark(), partition.leadership());
+        let mut high_watermark = self.partition().high_watermark();
+        let interruption = self.interruption();
         let role = self.role()?;
-        // The last stable offset moves when the high watermark passes a marker.
-        let moved = async {
-            loop {
-                // A borrowed value must not wait for the lock of the log.
-                let now = *high_watermark.borrow_and_update();
-                if LogEnds::at(partition, now).readable(self.isolation) != seen {
-                    return true;
-                }
-                if high_watermark.changed().await.is_err() {
-                    return false;
-                }
-            }
-        };
         let is_running = tokio::select! {
-            is_running = moved => is_running,
-            changed = leadership.changed() => changed.is_ok(),
+            is_running = self.moved(&mut high_watermark, seen) => is_running,
+            is_running = interruption => is_running,
             // No event notifies a follower that it has fallen behind.
             () = sleep(ROLE_CHECK_INTERVAL), if role == ReadRole::Follower => true,
-            () = self.found.running.stopped.cancelled() => false,
         };
         is_running.then_some(()).ok_or_else(|| self.stopped_error())
+    }
+
+    /// Resolves when the readable end differs from `seen`. Returns whether the replica still runs.
+    pub(super) async fn moved(&self, high_watermark: &mut Watched<Offset>, seen: Offset) -> bool {
+        // The last stable offset moves when the high watermark passes a marker.
+        loop {
+            // A borrowed value must not wait for the lock of the log.
+            let now = *high_watermark.borrow_and_update();
+            if LogEnds::at(self.partition(), now).readable(self.isolation) != seen {
+                return true;
+            }
+            if high_watermark.changed().await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    /// Resolves when the leadership has changed since this call. Returns whether the replica still
+    /// runs.
+    pub(super) fn interruption(&self) -> impl Future<Output = bool> + Send + use<> {
+        let mut leadership = self.partition().leadership();
+        let stopped = self.found.running.stopped.clone();
+        async move {
+            tokio::select! {
+                changed = leadership.changed() => changed.is_ok(),
+                () = stopped.cancelled() => false,
+            }
+        }
     }
 
     /// Resolves when a read can have another result than `last`. See [`Self::changed`].

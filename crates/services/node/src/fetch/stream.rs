@@ -2,8 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use quipu_metadata::{BrokerError, Traffic};
 use quipu_model::{LeaderEpoch, Offset, TopicId};
+use quipu_replication::Watched;
 use quipu_storage::ReadBatches;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
@@ -46,6 +48,8 @@ impl Fetcher {
             epoch: reader.partition().leader().1,
             next_role_check: Instant::now(),
             owes_ends: reader.baseline.is_some(),
+            high_watermark: reader.partition().high_watermark(),
+            interruption: FuturesUnordered::new(),
             reader,
             end,
             messages_left: usize::MAX,
@@ -73,6 +77,10 @@ pub struct FetchStream {
     next_role_check: Instant,
     /// Whether the next message must not wait for records, so that the client learns its lag.
     owes_ends: bool,
+    high_watermark: Watched<Offset>,
+    /// Ends a wait for records when the role is due for a check. It outlasts many messages, and the
+    /// set polls it only when it is woken, so a message needs no timer and no subscription.
+    interruption: FuturesUnordered<BoxFuture<'static, bool>>,
     end: Option<Offset>,
     messages_left: usize,
     /// The memory of the last message. It is released when the next message is requested, because
@@ -173,8 +181,9 @@ impl FetchStream {
 
     /// Waits until the client no longer exceeds its quota, or until the partition is no longer
     /// served.
-    async fn wait_for_quota(&self) {
+    async fn wait_for_quota(&mut self) {
         tokio::select! {
+            biased;
             () = self.fetcher.quotas.wait_for_quota(&self.client, Traffic::Fetch) => {}
             () = self.reader.found.running.stopped.cancelled() => {}
         }
@@ -242,11 +251,26 @@ impl FetchStream {
                 }
                 self.check_role()?;
             }
-            timeout(ROLE_CHECK_INTERVAL, self.reader.changed(end))
-                .await
-                .unwrap_or(Ok(()))?;
+            self.wait_for_change(end).await?;
             has_waited = true;
         }
+    }
+
+    /// Waits until the readable end differs from `seen`, or the role is due for a check.
+    async fn wait_for_change(&mut self, seen: Offset) -> Result<(), BrokerError> {
+        if self.interruption.is_empty() {
+            let interruption = timeout(ROLE_CHECK_INTERVAL, self.reader.interruption());
+            self.reader.role()?;
+            let interruption = async { interruption.await.unwrap_or(true) };
+            self.interruption.push(Box::pin(interruption));
+        }
+        let is_running = tokio::select! {
+            biased;
+            Some(is_running) = self.interruption.next() => is_running,
+            is_running = self.reader.moved(&mut self.high_watermark, seen) => is_running,
+        };
+        let stopped = || self.reader.stopped_error();
+        is_running.then_some(()).ok_or_else(stopped)
     }
 
     /// A follower refers the client to each new leader, which then reports its commits at once.
