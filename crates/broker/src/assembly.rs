@@ -384,6 +384,7 @@ fn services(
         transactions: Arc::clone(&transactions),
         produce_memory: produce_memory.clone(),
         intake: Arc::new(Intake::new(Arc::clone(environment.replicator.timing()))),
+        newcomers: quipu_node::Newcomers::default(),
         metrics: Arc::clone(&metrics),
         schemas: SchemaGate::new(
             Arc::clone(&schemas) as _,

@@ -11,7 +11,7 @@ use quipu_model::{
     acl::{Operation, ResourceType},
 };
 use quipu_node::{
-    ClientMemory, EpochEnd, Fetch, Fetched, ListedOffset, MemoryPermit, OffsetQuery,
+    ClientMemory, EpochEnd, Fetch, Fetched, Holder, ListedOffset, MemoryPermit, OffsetQuery,
     PartitionReader, PollLimits, Prepared, Produce, QuotaClient, Quotas, RangeBound, RangeQuery,
     Ticket, Work,
 };
@@ -44,7 +44,7 @@ impl ChargedProduce<'_> {
         services
             .appender
             .prepare(request, &*services.queues)
-            .inspect(|it| self.count(it))
+            .and_then(|it| self.admit(it))
     }
 
     /// Like [`Self::prepare`], for a batch of a transaction. It is always acknowledged by a quorum.
@@ -66,12 +66,14 @@ impl ChargedProduce<'_> {
             services
                 .appender
                 .prepare_in(Some((id, version)), request, &*services.queues);
-        prepared.inspect(|it| self.count(it))
+        prepared.and_then(|it| self.admit(it))
     }
 
-    fn count(&self, prepared: &Prepared) {
-        let traffic = self.session.traffic();
+    fn admit(&self, prepared: Prepared) -> Result<Prepared, BrokerError> {
+        let (caller, traffic) = (self.session.caller(), self.session.traffic());
+        let prepared = prepared.of_holder(|| Holder::of(caller.principal(), caller.address()))?;
         traffic.produced(prepared.records(), prepared.size() as u64);
+        Ok(prepared)
     }
 }
 

@@ -53,6 +53,12 @@ impl Partition {
         self.log().producers()
     }
 
+    /// Returns how many more producers the log can remember, or `None` if it knows this one.
+    pub fn places_for_new(&self, id: ProducerId) -> Option<usize> {
+        let is_new = self.log().producer_entry(id).is_none();
+        is_new.then(|| self.log().producer_places())
+    }
+
     /// See [`PartitionLog::may_have_forgotten`].
     pub fn may_have_forgotten(&self, id: ProducerId) -> Option<TimestampMs> {
         self.log().may_have_forgotten(id)

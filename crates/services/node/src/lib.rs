@@ -15,6 +15,7 @@ mod intake;
 mod isolation;
 mod memory;
 mod metrics;
+mod newcomers;
 mod node;
 mod owners;
 mod partitions;
@@ -52,6 +53,7 @@ pub use memory::{
     MemoryPermit,
 };
 pub use metrics::Metrics;
+pub use newcomers::{CrowdedPartition, Holder, Newcomers};
 pub use node::{
     ClusterDescription, Coordinated, EpochEnd, Extent, LeaderCall, ListedOffset, Node,
     NodeDescription, NodeLoad, OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PeerReply,

@@ -17,6 +17,7 @@ use crate::{
     intake::Intake,
     memory::{MemoryBudget, MemoryPermit},
     metrics::Metrics,
+    newcomers::{Holder, Newcomers},
     node::{Node, RequestPartition},
     owners::{Ending, Owners, StoredBatch, closed_error},
     schema_gate::SchemaGate,
@@ -105,6 +106,7 @@ pub struct Appender {
     /// Limits the memory of unanswered produce requests.
     pub produce_memory: MemoryBudget,
     pub intake: Arc<Intake>,
+    pub newcomers: Newcomers,
     pub metrics: Arc<Metrics>,
     pub schemas: SchemaGate,
     pub owners: Owners,
@@ -351,6 +353,17 @@ impl Prepared {
     /// The partition that the batch goes to.
     pub fn key(&self) -> PartitionKey {
         self.found.running.partition.key()
+    }
+
+    /// Counts a new producer to its holder.
+    ///
+    /// # Errors
+    /// Returns the error of [`Newcomers::admit`].
+    pub fn of_holder(self, holder: impl FnOnce() -> Holder) -> Result<Self, BrokerError> {
+        let newcomers = &self.appender.newcomers;
+        let admitted = newcomers.admit(&self.found, self.batch.header(), holder);
+        admitted.inspect_err(|it| self.appender.metrics.append_failed(it.reason))?;
+        Ok(self)
     }
 
     /// Returns the size of the batch in bytes.

@@ -10,7 +10,7 @@ use quipu_model::{Decision, Offset, ProducerId, batch::BatchHeader};
 use super::{
     Inner, PartitionLog, ReadError,
     marker_index::IndexedMarker,
-    producers::{MAX_OPEN_TRANSACTIONS, MAX_PRODUCERS, needs_marker},
+    producers::{MAX_OPEN_TRANSACTIONS, MAX_PRODUCERS, RESERVED_PRODUCERS, needs_marker},
     read::read_batches,
     segment::Segment,
     types::{AbortedTransaction, ProducerEntry, ReadBatches},
@@ -67,17 +67,22 @@ impl PartitionLog {
 
     /// Returns `false` if the log has [`MAX_PRODUCERS`] that have not expired.
     pub fn can_add_producer(&self) -> bool {
+        self.producer_places() > 0
+    }
+
+    /// Returns how many more producers the log can remember.
+    pub fn producer_places(&self) -> usize {
         let core = &mut self.inner.lock().core;
         let (table, expiry_ms) = (&mut core.producers, core.config.producer_expiry_ms);
         // A partition that refuses all appends causes no checkpoint, which would do this.
-        if table.len() >= MAX_PRODUCERS
+        if table.len() >= MAX_PRODUCERS - RESERVED_PRODUCERS
             && let Some(now) = self.context.clock.confirmed()
             && table.expire_if_due(now, expiry_ms)
             && table.len() >= MAX_PRODUCERS
         {
             tracing::warn!(topic_id = %self.key.topic, partition = %self.key.partition, "a partition has {MAX_PRODUCERS} producers, and refuses new ones: reuse producers, or lower producer.id.expiration.ms");
         }
-        table.len() < MAX_PRODUCERS
+        MAX_PRODUCERS.saturating_sub(table.len())
     }
 
     /// Returns the producers that have an open transaction, oldest transaction first.

@@ -9,7 +9,7 @@ use prometheus_client::{
 };
 use quipu_coordinator::{BudgetUse, queue::KeptState};
 use quipu_exchanges::Exchanges;
-use quipu_node::Groups;
+use quipu_node::{CrowdedPartition, Groups};
 use quipu_queues::Queues;
 use quipu_streams::Streams;
 
@@ -78,7 +78,27 @@ impl Budgets {
             100.0 * ratio
         ));
         let reports = self.reports().into_iter();
-        reports.filter_map(Report::problem).chain(of_groups)
+        let of_producers = self.crowded_partition().map(|it| self.describe(&it));
+        let others = of_groups.into_iter().chain(of_producers);
+        reports.filter_map(Report::problem).chain(others)
+    }
+
+    /// Returns the most crowded partition, unless its topic is deleted.
+    fn crowded_partition(&self) -> Option<CrowdedPartition> {
+        let crowded = self.queues.appender.newcomers.most_crowded();
+        crowded.filter(|it| self.queues.node.topic_name(it.key.topic).is_some())
+    }
+
+    fn describe(&self, crowded: &CrowdedPartition) -> String {
+        let topic = self.queues.node.topic_name(crowded.key.topic);
+        format!(
+            "partition {} of {} remembers {} producers, which is {:.0} % of its limit, and most new ones come from {}. From 90 % on, it refuses those who open many: let that application reuse its producers, or lower the cluster setting producer.id.expiration.ms",
+            crowded.key.partition,
+            topic.map_or_else(|| crowded.key.topic.to_string(), |it| it.to_string()),
+            crowded.producers,
+            100.0 * crowded.ratio(),
+            crowded.largest,
+        )
     }
 }
 
@@ -120,6 +140,13 @@ impl BudgetMetrics {
             holder: String::new(),
         };
         self.0.get_or_create(&labels).set(of_groups);
+        if let Some(crowded) = budgets.crowded_partition() {
+            let labels = Labels {
+                budget: "producers",
+                holder: label_value(&crowded.largest.to_string()),
+            };
+            self.0.get_or_create(&labels).set(crowded.ratio());
+        }
         for Report { name, usage, .. } in budgets.reports() {
             let ratio = usage.ratio();
             // The largest holder of an empty budget changes often, which would make many series.
