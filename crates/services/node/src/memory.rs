@@ -104,7 +104,7 @@ impl From<Option<OwnedSemaphorePermit>> for MemoryPermit {
 }
 
 impl MemoryBudget {
-    /// The node counts as not ready if all attempts to take memory fail for this long.
+    /// The status reports a problem if all attempts to take memory fail for this long.
     const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
     /// The part of a budget that is reserved for tiny requests: a sixteenth.

@@ -34,11 +34,13 @@ struct NodeProblem {
 
 impl NodeProblem {
     /// Whether clients should use other nodes. A node with a full disk still serves reads, and a
-    /// node with a wrong clock or a warning about its certificate serves all requests.
+    /// node with a wrong clock or a warning about its certificate serves all requests. Clients that
+    /// hold all memory would follow the others to the next node, so they make no node unready.
     fn stops_service(&self) -> bool {
         !matches!(
             self.kind,
             ProblemKind::NodeDiskFull
+                | ProblemKind::NodeOutOfMemory
                 | ProblemKind::NodeClockDiffers
                 | ProblemKind::NodeCertificate
         )
