@@ -25,7 +25,7 @@ x-broker: &broker
   # checkpoint.
   stop_grace_period: 60s
   ulimits:
-    nofile: 16384
+    nofile: 65536
   # This only checks that the broker responds. For the health of the cluster, use `quipu cluster
   # status`.
   healthcheck:

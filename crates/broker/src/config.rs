@@ -130,7 +130,7 @@ impl BrokerConfig {
             feature_level: FEATURE_LEVEL,
             default_partitions: 1,
             memory_bytes: 512 << 20,
-            max_connections: 4096,
+            max_connections: 10_000,
             catch_up_rate: NonZeroU64::MAX,
             has_console: false,
             shutdown_grace: Duration::from_secs(10),

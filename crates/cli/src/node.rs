@@ -239,14 +239,14 @@ fn broker_config(
         "--default-partitions is {}: use 1 to 10000",
         config.default_partitions
     );
-    let connections = settings.max_connections.unwrap_or(config.max_connections);
     let ports = listeners.kafka.len()
         + listeners.grpc.len()
         + settings.sqs_listen.iter().len()
         + settings.amqp_listen.iter().len()
         + settings.redis_listen.iter().len()
         + settings.schema_listen.iter().len();
-    config.max_connections = limit_connections(connections, ports as u64);
+    let (setting, default) = (settings.max_connections, config.max_connections);
+    config.max_connections = limit_connections(setting, default, ports as u64);
     if let Some(memory) = memory.or_else(crate::memory_limit::default_memory_bytes) {
         config.memory_bytes = memory;
     }

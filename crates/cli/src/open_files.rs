@@ -17,12 +17,14 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// Returns the maximum number of connections for each of the client listeners. It is
-/// `requested`, unless the connections could then take more than half of the process's open files.
-pub(crate) fn limit_connections(requested: usize, listeners: u64) -> usize {
+/// Returns the maximum number of connections for each of the client listeners. It is the setting or
+/// its default, unless the connections could then take more than half of the process's open files.
+pub(crate) fn limit_connections(setting: Option<usize>, default: usize, listeners: u64) -> usize {
+    let requested = setting.unwrap_or(default);
     let limit = getrlimit(Resource::Nofile).current;
     let max = limit.map_or(usize::MAX, |limit| (limit / 2 / listeners) as usize);
-    if max < requested {
+    // Half of the default serves as many clients as a node is designed for.
+    if max < setting.unwrap_or(default / 2) {
         tracing::warn!(
             max_connections = max,
             configured = requested,

@@ -121,7 +121,7 @@ pub(crate) struct NodeSettings {
     #[arg(long, env = "QUIPU_RACK", value_name = "NAME")]
     pub(crate) rack: Option<String>,
     /// The maximum number of gRPC connections. The same limit applies to each other protocol
-    /// [default: 4096]
+    /// [default: 10000]
     #[arg(long, env = "QUIPU_MAX_CONNECTIONS", value_name = "N")]
     pub(crate) max_connections: Option<usize>,
     /// The maximum memory for client requests in flight and for members of groups. Under the memory
