@@ -11,6 +11,7 @@ mod body;
 mod client;
 mod config;
 mod digests;
+mod direct;
 mod error;
 mod exchange;
 mod login;
@@ -27,4 +28,6 @@ mod signature;
 mod wire;
 
 pub use config::{AccessKey, SqsConfig};
+pub use direct::Actions;
+pub use move_task::Supervisor;
 pub use server::serve;

@@ -1,8 +1,9 @@
 //! Runs the model of one front on whole brokers, and accounts for every confirmed message.
 //!
-//! [`amqp`] and [`streams`] list their checks.
+//! [`amqp`], [`sqs`] and [`streams`] list their checks.
 
 mod amqp;
+mod sqs;
 mod streams;
 
 use std::{
@@ -37,6 +38,7 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Front {
     Amqp,
+    Sqs,
     Streams,
 }
 
@@ -66,6 +68,7 @@ pub(crate) async fn run(
     };
     match front {
         Front::Amqp => Box::pin(amqp::run(&mut client, disturbing)).await,
+        Front::Sqs => Box::pin(sqs::run(&mut client, disturbing)).await,
         Front::Streams => Box::pin(streams::run(&mut client, disturbing)).await,
     }
 }
