@@ -44,6 +44,7 @@ mod redrive;
 mod route;
 
 mod router;
+mod scale;
 mod scan;
 mod schedule_discards;
 mod schedule_leader;

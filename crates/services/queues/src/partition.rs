@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::{
     demand::Demand,
     messages::QueueLength,
+    scale::Scale,
     turn::{Spare, Turn},
 };
 
@@ -57,15 +58,8 @@ pub struct QueuePartition {
     kafka: Mutex<KafkaDeliveries>,
     pub(crate) demand: Demand,
     /// For the groups with a limit in bytes. Records never change, so a sum outlives a leadership.
-    pub(crate) weights: tokio::sync::Mutex<HashMap<GroupId, Weight>>,
+    pub(crate) scales: tokio::sync::Mutex<HashMap<GroupId, Scale>>,
     pub(crate) measured: Resting<Measured>,
-}
-
-/// The size of the values at some offsets.
-#[derive(Debug, Default)]
-pub(crate) struct Weight {
-    pub(crate) offsets: Vec<quipu_coordinator::queue::OffsetRange>,
-    pub(crate) bytes: u64,
 }
 
 impl QueuePartition {
@@ -89,7 +83,7 @@ impl QueuePartition {
             turns: Mutex::default(),
             kafka: Mutex::new(KafkaDeliveries::Never),
             demand: Demand::default(),
-            weights: Default::default(),
+            scales: Default::default(),
             measured: Resting::default(),
         }
     }

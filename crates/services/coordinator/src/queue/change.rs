@@ -60,6 +60,10 @@ pub(super) enum Change {
     Redrive(Vec<Record>),
     /// Move tasks have brought these messages.
     Moved(Vec<MoveId>),
+    Weigh {
+        removed: Vec<OffsetRange>,
+        added: Weights,
+    },
     /// Removes the message ids of the records before this offset.
     ForgetIds(Offset),
     Forward(Forwarding),
@@ -84,6 +88,7 @@ impl Change {
             Self::Park(runs) => runs.is_empty(),
             Self::Redrive(records) => records.is_empty(),
             Self::Moved(ids) => ids.is_empty(),
+            Self::Weigh { removed, added } => removed.is_empty() && added.is_empty(),
             Self::Start(_)
             | Self::ForgetIds(_)
             | Self::Forward(_)
@@ -138,6 +143,17 @@ impl Details {
         8 * times + 14 * self.attributes.len() + 24 * self.ids.len() + dead
     }
 }
+
+/// The size of the values of some records. Records never change, so a weight stays true.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Weight {
+    /// A hash of the offsets of the records.
+    pub fingerprint: u64,
+    pub bytes: u64,
+}
+
+/// Weights with the ranges that contain their records. The ranges are disjoint and ascending.
+pub type Weights = Vec<(OffsetRange, Weight)>;
 
 /// A batch that a group forwards to another topic.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -536,6 +536,11 @@ impl QueueCoordinator {
                 let redriven = Vec::from_iter(redriven.cloned());
                 redriven_bytes = redriven.iter().map(size_of_record).sum();
                 changes.extend(Some(Change::Redrive(redriven)).filter(|it| !it.is_empty()));
+                let weights = known.map(|it| Change::Weigh {
+                    removed: Vec::new(),
+                    added: it.weights.overlapping(range).collect(),
+                });
+                changes.extend(weights.filter(|it| !it.is_empty()));
                 let first = known.filter(|_| range.first == Offset::ZERO);
                 let forwarding = first.and_then(|it| it.forwarding.clone());
                 changes.extend(forwarding.map(Change::Forward));

@@ -21,7 +21,7 @@ use quipu_model::{
 };
 
 use super::{
-    change::{Details, Forwarding},
+    change::{Details, Forwarding, Weight},
     codec::{Reader, Writer},
     locks::Counts,
     message_ids::MessageId,
@@ -101,6 +101,20 @@ impl Field for Attributes {
                 .number()?
                 .checked_sub(1)
                 .map(|at| TimestampMs::new(at.cast_signed())),
+        })
+    }
+}
+
+impl Field for Weight {
+    fn write(&self, writer: &mut Writer) {
+        writer.number(self.fingerprint);
+        writer.number(self.bytes);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        Ok(Self {
+            fingerprint: reader.number()?,
+            bytes: reader.number()?,
         })
     }
 }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use quipu_model::{Offset, TimestampMs};
 
 use super::{
-    change::{Change, Chunk, Details, Forwarding, Unfinished},
+    change::{Change, Chunk, Details, Forwarding, Unfinished, Weight},
     delays::Delays,
     former_holders::FormerHolders,
     last_attempts::LastAttempts,
@@ -86,6 +86,7 @@ pub(super) struct Group {
     pub(super) order: Order,
     pub(super) ids: MessageIds,
     pub(super) moved: Moved,
+    pub(super) weights: Runs<Weight>,
     pub(super) forwarding: Option<Forwarding>,
     pub(super) last_attempts: LastAttempts,
     /// Whether a member received fewer records than it could because of a limit on locks.
@@ -216,6 +217,7 @@ impl Group {
             + self.soon.memory_bytes()
             + self.later.memory_bytes()
             + self.parked.memory_bytes()
+            + self.weights.len() * (Self::RUN_BYTES + size_of::<Weight>())
             + self.redriven.memory_bytes();
         let window = self.waiting.len() * Self::RUN_BYTES + self.order.waiting_bytes();
         self.account.deliveries.set(deliveries);
@@ -329,6 +331,14 @@ impl Group {
                 }
             }
             Change::Moved(ids) => ids.iter().for_each(|it| self.moved.add(*it)),
+            Change::Weigh { removed, added } => {
+                for range in removed.iter().chain(added.iter().map(|it| &it.0)) {
+                    self.weights.remove(*range);
+                }
+                for (range, weight) in added {
+                    self.weights.insert(*range, *weight);
+                }
+            }
             Change::ForgetIds(end) => self.ids.remove(OffsetRange::new(Offset::ZERO, *end)),
             Change::Forward(forwarding) => self.forwarding = Some(forwarding.clone()),
             Change::Snapshot(chunk) => self.restore(chunk, now),
@@ -431,6 +441,7 @@ impl Group {
     fn restore(&mut self, chunk: &Chunk, now: Tenths) {
         self.finish(&[chunk.range]);
         self.ids.remove(chunk.range);
+        self.weights.remove(chunk.range);
         self.next = chunk.next;
         self.add_details(&chunk.details);
         for run in &chunk.runs {

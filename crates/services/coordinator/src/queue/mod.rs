@@ -58,6 +58,7 @@ mod snapshot;
 #[cfg(test)]
 mod tests;
 mod view;
+mod weights;
 mod window;
 
 pub use self::{
@@ -65,7 +66,7 @@ pub use self::{
         AcknowledgeKind, Acknowledgement, Receipt, SessionEnd, SettleAction, Settlement, Stamp,
     },
     acquire::{Acquire, AcquireMode, Acquired, ReadRange, Retries},
-    change::Forwarding,
+    change::{Forwarding, Weight, Weights},
     coordinator::{Effects, QueueCoordinator, QueueNotification},
     error::QueueError,
     forward::{Outbox, Outgoing},

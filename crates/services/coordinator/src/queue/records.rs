@@ -34,6 +34,8 @@
 //! 16 redrive  count | record …                     the contents of redriven records. It needs
 //!                                                  feature level 13, and follows 8 or 12
 //! 17 moved    count | (source | message) …         the ids of moved messages. It needs level 13
+//! 18 weigh    ranges | count | (distance | length | fingerprint | bytes) …
+//!                                                  removes and adds weights. It needs level 13
 //!
 //! a member:   length | UTF-8 bytes
 //! ranges:     count | (distance from the end of the range before | length) …
@@ -72,6 +74,7 @@ impl Change {
     const PARK: u8 = 15;
     const REDRIVE: u8 = 16;
     const MOVED: u8 = 17;
+    const WEIGH: u8 = 18;
 
     /// Returns the approximate size of the encoded change.
     fn approximate_bytes(&self) -> usize {
@@ -86,6 +89,7 @@ impl Change {
             } => 16 + 4 * (scanned.len() + waiting.len()) + details.approximate_bytes(),
             Self::Redrive(records) => records.iter().map(size_of_record).sum(),
             Self::Moved(ids) => 8 + 20 * ids.len(),
+            Self::Weigh { removed, added } => 8 + 4 * removed.len() + 20 * added.len(),
             Self::Park(runs) => 8 + 4 * runs.len(),
             Self::Forward(batch) => 16 + 4 * batch.ranges.len(),
             Self::Lock { ranges, .. } => 40 + 4 * ranges.len(),
@@ -181,6 +185,11 @@ impl Change {
                 writer.byte(Self::MOVED);
                 ids.write(writer);
             }
+            Self::Weigh { removed, added } => {
+                writer.byte(Self::WEIGH);
+                encode_ranges(removed, writer);
+                added.write(writer);
+            }
             Self::Delete => writer.byte(Self::DELETE),
             Self::Snapshot(chunk) => {
                 writer.byte(Self::SNAPSHOT);
@@ -238,6 +247,10 @@ impl Change {
             Self::PARK => Self::Park(Field::read(reader)?),
             Self::REDRIVE => Self::Redrive(Field::read(reader)?),
             Self::MOVED => Self::Moved(Field::read(reader)?),
+            Self::WEIGH => Self::Weigh {
+                removed: decode_ranges(reader)?,
+                added: Field::read(reader)?,
+            },
             _ => return Err(DecodeError::UnknownFormat),
         })
     }

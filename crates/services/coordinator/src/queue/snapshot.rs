@@ -165,6 +165,11 @@ fn describe(group: &Group, from: Offset, max: usize, now: Tenths) -> Chunk {
         group.soon.within(rest).nth(max).map(|it| it.0),
         group.later.within(rest).nth(max).map(|it| it.0),
         group.ids.within(rest).nth(max).map(|it| it.0),
+        group
+            .weights
+            .overlapping(rest)
+            .nth(max)
+            .map(|it| it.0.first),
         group.redriven.chunk_end(rest),
     ];
     let range = OffsetRange::new(from, ends.into_iter().flatten().fold(rest.end, Offset::min));

@@ -18,3 +18,4 @@ mod redrives;
 mod replay;
 mod retries;
 mod scanning;
+mod weights;
