@@ -42,9 +42,28 @@ def test_a_hint_of_a_queue_changes_no_result(client, arguments):
 
 
 @pytest.mark.parametrize("arguments", [{"x-priority": -5}, {"x-cancel-on-ha-failover": True}])
-def test_a_hint_of_a_consumer_changes_no_result(each, arguments):
+def test_an_argument_changes_no_result_of_the_only_consumer(each, arguments):
     inbox = each.consume(each.filled(3), arguments=arguments)
     assert bodies(each.receive_only(inbox, 3)) == ["0", "1", "2"]
+
+
+def test_a_standby_consumer_gets_only_what_the_active_one_has_no_room_for(each):
+    queue, channel = each.queue(), each.connection.channel()
+    standby = each.consume(queue, auto_ack=True)
+    channel.basic_qos(prefetch_count=100)
+    active = each.consume(queue, channel, arguments={"x-priority": 5})
+    each.publish(queue, *range(103))
+    assert bodies(each.receive_only(standby, 3)) == ["100", "101", "102"]
+    channel.basic_ack(each.receive_only(active, 100)[-1].method.delivery_tag, multiple=True)
+    channel.basic_cancel(active.tag)
+    each.publish(queue, "later")
+    assert each.receive(standby, 4)[-1].body == b"later"
+
+
+def test_a_priority_that_is_no_number_is_refused(client):
+    queue = client.queue()
+    with client.refused(406, "x-priority"):
+        client.consume(queue, arguments={"x-priority": "high"})
 
 
 @pytest.mark.parametrize("arguments", REFUSED, ids=str)

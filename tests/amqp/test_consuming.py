@@ -275,6 +275,15 @@ def test_a_consumer_timeout_closes_the_channel_and_returns_the_message(client):
     assert client.get(queue).properties.headers["x-delivery-count"] == 1
 
 
+@pytest.mark.quipu
+def test_the_timeout_of_a_consumer_replaces_that_of_its_queue(client):
+    queue = client.filled(1, consumer_timeout=3_600_000)
+    with client.refused(406, "timed out"):
+        client.consume(queue, arguments={"x-consumer-timeout": 100})
+        client.wait(lambda: False, "the channel stays open")
+    assert client.get(queue).method.redelivered
+
+
 def test_normal_messages_of_a_quorum_queue_do_not_starve(client):
     queue = client.queue(queue_type="quorum")
     client.publish(queue, "normal")

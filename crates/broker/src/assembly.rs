@@ -219,6 +219,7 @@ impl Parts {
             exchanges: ExchangesServer::new(ExchangesService {
                 topology: Arc::clone(&self.services.exchanges.topology),
                 owners: Arc::clone(&self.services.exchanges.owners),
+                consumers: Arc::clone(&self.services.exchanges.consumers),
             })
             .max_decoding_message_size(MAX_MESSAGE_BYTES),
             schemas: SchemaCatalogServer::new(SchemasService(Arc::clone(&self.services.schemas)))

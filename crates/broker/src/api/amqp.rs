@@ -13,9 +13,9 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quipu_exchanges::Exchanges;
 pub use quipu_exchanges::{
-    Confirm, ConsumerEnd, Counts, DEFAULT_VHOST, Declaration, Delivery, Discard, Discards,
-    ExchangeError, Malformed, Message, NewConsumer, Properties, Property, Queue, REPLY_TO, Refusal,
-    Registration, Routed, Table, TableWriter, Ticket, Value,
+    Confirm, ConsumerEnd, ConsumerOptions, Counts, DEFAULT_VHOST, Declaration, Delivery, Discard,
+    Discards, ExchangeError, Malformed, Message, NewConsumer, Properties, Property, Queue,
+    REPLY_TO, Refusal, Registration, Routed, Table, TableWriter, Ticket, Value,
 };
 use quipu_metadata::Reason;
 use quipu_model::acl::Operation;

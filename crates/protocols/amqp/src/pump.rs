@@ -8,11 +8,14 @@ use std::{
 use futures::FutureExt;
 use quipu_broker::api::{
     MemberId,
-    amqp::{ConsumerEnd, Deliveries, ExchangeError, Queue, Receiver, Refusal, Registration},
+    amqp::{
+        ConsumerEnd, ConsumerOptions, Deliveries, ExchangeError, Queue, Receiver, Refusal,
+        Registration,
+    },
 };
 use tokio::{
     sync::{mpsc, oneshot},
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -25,12 +28,15 @@ use crate::{
 
 const MAX_MESSAGES: u32 = 1024;
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
+/// The time after which a consumer counts as blocked if its channel is busy with another method.
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The member of a queue that holds the locks of deliveries.
 #[derive(Debug)]
 pub(crate) struct Holder {
     pub(crate) queue: Arc<Queue>,
     pub(crate) member: MemberId,
+    pub(crate) options: ConsumerOptions,
     /// The credit of the consumer and of its channel. `None` if no limit applies to the deliveries.
     pub(crate) credits: Option<(Credit, Arc<Credit>)>,
     /// The number of its requests with settlements that are in flight.
@@ -38,10 +44,15 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    pub(crate) fn new(queue: Arc<Queue>, credits: Option<(Credit, Arc<Credit>)>) -> Arc<Self> {
+    pub(crate) fn new(
+        queue: Arc<Queue>,
+        options: ConsumerOptions,
+        credits: Option<(Credit, Arc<Credit>)>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             queue,
             member: MemberId::generate(Queue::MEMBER_PREFIX),
+            options,
             credits,
             requests: AtomicUsize::new(0),
         })
@@ -96,19 +107,21 @@ pub(crate) struct Pump {
 
 impl Pump {
     pub(crate) async fn run(self, receiver: Receiver) {
-        let kind = tokio::select! {
-            result = self.pump(receiver) => match result {
-                None => return,
-                Some(error) if error.refusal == Refusal::NotFound => EventKind::QueueDeleted,
-                Some(error) => EventKind::Failed(error.into()),
-            },
-            end = Box::pin(self.registration.ended()) => match end {
+        let end = tokio::select! {
+            result = self.pump(receiver) => result.map(|error| match error.refusal {
+                Refusal::NotFound => EventKind::QueueDeleted,
+                _ => EventKind::Failed(error.into()),
+            }),
+            end = Box::pin(self.registration.ended()) => Some(match end {
                 ConsumerEnd::QueueDeleted => EventKind::QueueDeleted,
                 ConsumerEnd::Overrun => EventKind::Failed(self.holder.queue.overrun().into()),
                 ConsumerEnd::Forgotten => EventKind::Failed(Code::ConnectionForced.error("the cluster has not reached this node for some time, and has ended its consumers: connect again")),
-            },
+            }),
         };
-        self.report(kind);
+        self.registration.set_room(false);
+        if let Some(kind) = end {
+            self.report(kind);
+        }
     }
 
     fn report(&self, kind: EventKind) {
@@ -147,9 +160,12 @@ impl Pump {
                 Ok(taken) => {
                     let (sent, is_sent) = oneshot::channel();
                     self.report(EventKind::Taken(taken, sent));
-                    let _ = self.stop.run_until_cancelled(is_sent).await?;
+                    self.stop
+                        .run_until_cancelled(self.wait_for_channel(is_sent))
+                        .await?;
                 }
                 Err(error) if error.refusal == Refusal::Unavailable => {
+                    self.registration.set_room(false);
                     self.stop.run_until_cancelled(sleep(RETRY_BACKOFF)).await?
                 }
                 Err(error) => return Some(error),
@@ -157,11 +173,19 @@ impl Pump {
         }
     }
 
+    async fn wait_for_channel(&self, mut is_sent: oneshot::Receiver<()>) {
+        if timeout(SEND_TIMEOUT, &mut is_sent).await.is_err() {
+            self.registration.set_room(false);
+            let _ = is_sent.await;
+        }
+    }
+
     fn has_rivals(&self) -> bool {
         !self.holder.queue.options.has_single_consumer && self.registration.has_rivals()
     }
 
-    /// Waits until the client can take messages and the queue may have some. Returns the credit.
+    /// Waits until the client can take messages and the queue may have some that no consumer with a
+    /// higher priority can take. Returns the credit.
     async fn wait<'a>(
         &self,
         receiver: &mut Receiver,
@@ -169,14 +193,17 @@ impl Pump {
         share: Option<u32>,
     ) -> u32 {
         loop {
-            // A consumer that waited for its client during its turn would delay its rivals.
-            turn.take_if(|_| {
-                !self.holder.has_credit()
-                    || self.link.outbox.has_room().now_or_never().is_none()
-                    || !receiver.throttle_time().is_zero()
-            });
+            let is_blocked = !self.holder.has_credit()
+                || self.link.outbox.has_room().now_or_never().is_none()
+                || !receiver.throttle_time().is_zero();
+            if is_blocked {
+                // A consumer that waited for its client during its turn would delay its rivals.
+                *turn = None;
+                self.registration.set_room(false);
+            }
             if turn.is_none() {
                 self.wait_for_client(receiver).await;
+                self.registration.set_room(true);
             }
             if share.is_some() {
                 // This adds the partitions that have received messages meanwhile.
@@ -188,6 +215,11 @@ impl Pump {
                 let started = Instant::now();
                 receiver.ready().await;
                 turns.waited(started.elapsed());
+            }
+            if let Some(node) = self.registration.outranked_on().await {
+                *turn = None;
+                self.registration.give_way(node).await;
+                continue;
             }
             let most = match self.has_rivals() {
                 true => share.unwrap_or_else(|| turns.share()),

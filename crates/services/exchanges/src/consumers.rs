@@ -4,18 +4,24 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
+use quipu_metadata::PRECEDENCE_LEVEL;
+use quipu_model::NodeId;
 use quipu_proto::{
     internal::v1::{AmqpConsumer, AmqpOwner, amqp_entry::Kind},
-    peer::v1::{VolatileConsumer, VolatileReply, volatile_call::Operation},
+    peer::v1::{
+        PrecedenceRequest, VolatileConsumer, VolatileReply, exchanges_client::ExchangesClient,
+        volatile_call::Operation,
+    },
 };
 use quipu_queues::{QueueLength, Queues};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::{
     entries::{cancel, consumer_key, new_id, put, remove},
     error::{ExchangeError, Refusal},
     names::is_reply_address,
     queue::Queue,
+    ranks::{MAX_WAIT, Rank, Ranks},
     sync::TopologyCopy,
     volatile::QueueOwners,
     volatile_queues::LEASE,
@@ -25,12 +31,15 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The locks of a consumer whose node has failed end within this time after a change of leader.
 const MAX_HANDOVER: Duration = Duration::from_secs(35);
+/// The time after which the consumers of a node that does not answer count as blocked.
+const PRECEDENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug, Default)]
 pub struct NewConsumer {
     pub tag: String,
     pub exclusive: bool,
     pub prefetch: u32,
+    pub priority: i64,
     /// The user and the address.
     pub client: String,
 }
@@ -51,6 +60,9 @@ pub struct Registration {
     consumers: Arc<Consumers>,
     pub(crate) queue: Arc<Queue>,
     id: u64,
+    rank: Rank,
+    /// The nodes with consumers of a higher priority, as a volatile queue has last named them.
+    outranking_nodes: Mutex<Vec<u64>>,
 }
 
 /// The consumers of this node.
@@ -62,6 +74,7 @@ pub struct Consumers {
     queues: Arc<Queues>,
     /// The ids of those of replicated queues.
     ids: Mutex<HashSet<u64>>,
+    pub(crate) ranks: Ranks,
 }
 
 impl Consumers {
@@ -77,11 +90,36 @@ impl Consumers {
             owners: Arc::clone(owners),
             queues: Arc::clone(queues),
             ids: Mutex::default(),
+            ranks: Ranks::default(),
         }
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
         self.ids.lock().contains(&id)
+    }
+
+    /// Returns whether a node has a consumer with room and a higher priority. A consumer that
+    /// cannot be asked must hold up no message.
+    async fn ask(&self, node: NodeId, request: PrecedenceRequest) -> bool {
+        let own = &self.topology.node;
+        if node == own.id {
+            return self.ranks.answer(request).await;
+        }
+        let addresses = &own.node_addresses;
+        let can_answer =
+            addresses.is_reachable(node) && own.metadata.image().supports(PRECEDENCE_LEVEL);
+        let Some(address) = addresses.address_of(node).filter(|_| can_answer) else {
+            return false;
+        };
+        let wait = if request.waits {
+            MAX_WAIT
+        } else {
+            Duration::ZERO
+        };
+        let deadline = Instant::now() + wait + PRECEDENCE_TIMEOUT;
+        let send = |channel| async move { ExchangesClient::new(channel).precedence(request).await };
+        let answer = timeout_at(deadline, own.peers.call(&address, send, deadline)).await;
+        matches!(answer, Ok(Ok(it)) if it.is_outranked)
     }
 
     /// Returns `None` if the queue is unavailable.
@@ -109,28 +147,24 @@ impl Consumers {
             tag,
             exclusive,
             prefetch,
+            priority,
             client,
         } = new;
         let registration = Registration {
             consumers: Arc::clone(self),
             queue: Arc::clone(&queue),
             id: new_id(),
+            rank: self.ranks.add(queue.id(), priority),
+            outranking_nodes: Mutex::default(),
         };
         let id = registration.id;
         let in_use = || Refusal::AccessRefused.error(format!("{queue} in exclusive use"));
         if queue.volatile_on().is_some() {
-            let reply = self
-                .owners
-                .on_owner(
-                    &queue,
-                    Operation::Consume(VolatileConsumer {
-                        id,
-                        exclusive,
-                        renews: false,
-                    }),
-                )
-                .await?;
-            return match reply {
+            let new = VolatileConsumer {
+                exclusive,
+                ..VolatileConsumer::default()
+            };
+            return match registration.lease(new).await? {
                 VolatileReply {
                     lacks_memory: true, ..
                 } => Err(queue.overrun()),
@@ -154,6 +188,7 @@ impl Consumers {
             exclusive,
             prefetch,
             client,
+            priority,
         };
         self.topology
             .change(put(&queue.vhost, Kind::Consumer(consumer), Some(0)))
@@ -170,6 +205,15 @@ impl Consumers {
             return Err(in_use());
         }
         registration.position().map_err(|_| queue.missing())?;
+        // The other consumers must give way from the next message on.
+        let outranks = self
+            .topology
+            .read()
+            .consumers(&queue)
+            .any(|it| it.priority < priority);
+        if outranks {
+            self.topology.propagate().await;
+        }
         Ok(registration)
     }
 }
@@ -194,16 +238,73 @@ impl Registration {
             .is_some_and(|it| it.id == self.id))
     }
 
+    /// Adds the consumer to a volatile queue, or renews its lease.
+    async fn lease(&self, terms: VolatileConsumer) -> Result<VolatileReply, ExchangeError> {
+        let consumer = VolatileConsumer {
+            id: self.id,
+            priority: self.rank.priority,
+            node: self.consumers.owner.node,
+            ..terms
+        };
+        let owners = &self.consumers.owners;
+        let reply = owners
+            .on_owner(&self.queue, Operation::Consume(consumer))
+            .await?;
+        self.outranking_nodes
+            .lock()
+            .clone_from(&reply.outranking_nodes);
+        Ok(reply)
+    }
+
     async fn renew(&self) -> Result<VolatileReply, ExchangeError> {
         let renewal = VolatileConsumer {
-            id: self.id,
-            exclusive: false,
             renews: true,
+            ..VolatileConsumer::default()
         };
-        self.consumers
-            .owners
-            .on_owner(&self.queue, Operation::Consume(renewal))
-            .await
+        self.lease(renewal).await
+    }
+
+    /// Notes whether the client can take a message. While it can, consumers with a lower priority
+    /// get none.
+    pub fn set_room(&self, has_room: bool) {
+        self.rank.set_room(has_room);
+    }
+
+    fn question(&self, waits: bool) -> PrecedenceRequest {
+        PrecedenceRequest {
+            queue: self.queue.id(),
+            priority: self.rank.priority,
+            waits,
+        }
+    }
+
+    /// Returns a node on which a consumer with a higher priority has room. A single active consumer
+    /// gives way to none.
+    pub async fn outranked_on(&self) -> Option<NodeId> {
+        let topology = &self.consumers.topology;
+        if self.queue.options.has_single_consumer {
+            return None;
+        }
+        if self.rank.is_outranked() {
+            return Some(topology.node.id);
+        }
+        let nodes = match self.queue.volatile_on() {
+            Some(_) => self.outranking_nodes.lock().clone(),
+            None => topology
+                .read()
+                .outranking_nodes(&self.queue, self.rank.priority),
+        };
+        for node in nodes.into_iter().map(NodeId::new) {
+            if Box::pin(self.consumers.ask(node, self.question(false))).await {
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    /// Waits until no consumer with a higher priority has room on a node.
+    pub async fn give_way(&self, node: NodeId) {
+        while Box::pin(self.consumers.ask(node, self.question(true))).await {}
     }
 
     /// Returns whether the queue may have further consumers.

@@ -28,6 +28,7 @@ mod properties;
 mod publish;
 mod queue;
 mod queue_entries;
+mod ranks;
 mod record;
 mod replicated;
 mod router;
@@ -55,7 +56,7 @@ pub use message::{Delivery, Message};
 pub use names::{
     DEFAULT_VHOST, REPLY_TO, exchange_resource, is_server_named, queue_alias, queue_resource,
 };
-pub use options::Options;
+pub use options::{ConsumerOptions, Options};
 pub use properties::{Properties, Property};
 pub use publish::Publisher;
 pub use queue::{Counts, Queue};

@@ -1,4 +1,4 @@
-//! The arguments of a queue that have an effect.
+//! The arguments of queues and consumers that have an effect.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::{
 pub(crate) const MIN_TTL: Duration = quipu_coordinator::queue::QueueCoordinator::MIN_TTL;
 /// The delivery limit of a quorum queue without `x-delivery-limit`.
 const DEFAULT_DELIVERY_LIMIT: u64 = 20;
+/// The time in which a consumer must settle a delivery, unless it or its queue sets another.
+const DEFAULT_CONSUMER_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// Makes a queue a further group on an existing topic. A policy cannot set it.
 pub(crate) const SHARED_TOPIC: &str = "x-quipu-topic";
@@ -72,10 +74,16 @@ pub struct Options {
     /// Negative for no limit.
     delivery_limit: Option<i64>,
     pub has_single_consumer: bool,
-    /// The time in which a consumer must settle a delivery.
-    pub consumer_timeout: Option<Duration>,
+    consumer_timeout: Option<Duration>,
     /// The topic of a queue that only reads, and to which no exchange routes.
     pub shared_topic: Option<TopicName>,
+}
+
+/// The arguments of `basic.consume`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ConsumerOptions {
+    pub priority: i64,
+    timeout: Option<Duration>,
 }
 
 struct Reader<'a> {
@@ -282,5 +290,57 @@ impl Options {
             _ => Some(given.min(self.max_priority)),
         }
         .filter(|it| *it > 0)
+    }
+}
+
+impl ConsumerOptions {
+    /// `subject` names the queue in errors.
+    ///
+    /// # Errors
+    /// Returns an error if an argument has an invalid value.
+    pub fn parse(arguments: &Table, subject: &str) -> Result<Self, ExchangeError> {
+        let given = Reader {
+            arguments,
+            policy: &Table::default(),
+            subject,
+        };
+        Ok(Self {
+            priority: given
+                .first("x-priority", "an integer", Value::as_integer)?
+                .unwrap_or(0),
+            timeout: given.duration(CONSUMER_TIMEOUT, 1)?,
+        })
+    }
+
+    /// Returns the time in which the consumer must settle a delivery of a queue.
+    pub fn timeout(&self, queue: &Options) -> Duration {
+        let given = self.timeout.or(queue.consumer_timeout);
+        given.unwrap_or(DEFAULT_CONSUMER_TIMEOUT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::TableWriter;
+
+    #[test]
+    fn a_delivery_has_the_timeout_of_its_consumer_or_of_its_queue_or_half_an_hour() {
+        let table = |minutes: Option<i64>| {
+            let with = |it: i64| {
+                TableWriter::default().with(CONSUMER_TIMEOUT, &Value::integer(it * 60_000))
+            };
+            minutes.map(with).unwrap_or_default().finish()
+        };
+        for (of_consumer, of_queue, expected) in [
+            (None, None, 30),
+            (None, Some(90), 90),
+            (Some(120), Some(90), 120),
+            (Some(1), None, 1),
+        ] {
+            let queue = Options::parse(&table(of_queue), &Table::default(), "q").unwrap();
+            let consumer = ConsumerOptions::parse(&table(of_consumer), "q").unwrap();
+            assert_eq!(consumer.timeout(&queue), Duration::from_mins(expected));
+        }
     }
 }

@@ -95,8 +95,13 @@ impl TopologyCopy {
     /// Returns the present entry of a queue that had none or no key. It has the lasting key.
     pub fn later_entry(&self, queue: &Queue) -> Option<Arc<Queue>> {
         let lacks_key = queue.number == 0 || queue.stored.user_key.is_empty();
-        let current = lacks_key.then(|| self.read().queue(&queue.vhost, queue.name()));
-        current.flatten().filter(|it| it.id() == queue.id())
+        lacks_key.then(|| self.entry_of(queue)).flatten()
+    }
+
+    /// Returns a queue as its entry describes it at present, or `None` if it has none.
+    pub fn entry_of(&self, queue: &Queue) -> Option<Arc<Queue>> {
+        let current = self.read().queue(&queue.vhost, queue.name());
+        current.filter(|it| it.id() == queue.id())
     }
 
     /// Stores a queue that has needed no entry so far: a server-named one, or one that was created

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use quipu_node::CatalogRequest;
 use quipu_proto::peer::v1::{
-    RefreshRequest, RefreshResponse, TopologyRequest, TopologyResponse, VolatileRequest,
-    VolatileResponse, exchanges_server,
+    PrecedenceRequest, PrecedenceResponse, RefreshRequest, RefreshResponse, TopologyRequest,
+    TopologyResponse, VolatileRequest, VolatileResponse, exchanges_server,
 };
 use tonic::{Request, Response, Status};
 
-use crate::{sync::TopologyCopy, volatile::QueueOwners};
+use crate::{consumers::Consumers, sync::TopologyCopy, volatile::QueueOwners};
 
 /// The gRPC service `quipu.peer.v1.Exchanges`.
 #[derive(Clone, Debug)]
 pub struct ExchangesService {
     pub topology: Arc<TopologyCopy>,
     pub owners: Arc<QueueOwners>,
+    pub consumers: Arc<Consumers>,
 }
 
 impl exchanges_server::Exchanges for ExchangesService {
@@ -62,5 +63,13 @@ impl exchanges_server::Exchanges for ExchangesService {
     ) -> Result<Response<VolatileResponse>, Status> {
         let replies = self.owners.perform(request.into_inner().calls).await;
         Ok(Response::new(VolatileResponse { replies }))
+    }
+
+    async fn precedence(
+        &self,
+        request: Request<PrecedenceRequest>,
+    ) -> Result<Response<PrecedenceResponse>, Status> {
+        let is_outranked = self.consumers.ranks.answer(request.into_inner()).await;
+        Ok(Response::new(PrecedenceResponse { is_outranked }))
     }
 }

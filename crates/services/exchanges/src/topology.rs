@@ -1,7 +1,7 @@
 //! A node's copy of the topology, with the indexes that routing needs.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -43,6 +43,8 @@ pub(crate) struct Vhost {
     pub(crate) bindings: HashMap<String, Bindings>,
     /// By queue, the oldest first.
     pub(crate) consumers: HashMap<String, BTreeMap<u64, AmqpConsumer>>,
+    /// The nodes of the consumers: by queue, and then by priority and the number of the entry.
+    ranked: HashMap<String, BTreeMap<(i64, u64), u64>>,
     pub(crate) policies: BTreeMap<String, (AmqpPolicy, NamePattern)>,
 }
 
@@ -69,6 +71,7 @@ impl Default for Vhost {
             queues: HashMap::new(),
             bindings: HashMap::new(),
             consumers: HashMap::new(),
+            ranked: HashMap::new(),
             policies: BTreeMap::new(),
         }
     }
@@ -111,6 +114,17 @@ impl Topology {
             .vhost(&queue.vhost)
             .and_then(|it| it.consumers.get(queue.name()));
         all.map_or(0, BTreeMap::len)
+    }
+
+    /// Returns the nodes on which a replicated queue has consumers with a higher priority.
+    pub(crate) fn outranking_nodes(&self, queue: &Queue, priority: i64) -> Vec<u64> {
+        let all = self
+            .vhost(&queue.vhost)
+            .and_then(|it| it.ranked.get(queue.name()));
+        let higher = all
+            .into_iter()
+            .flat_map(|it| it.range((priority, u64::MAX)..));
+        Vec::from_iter(higher.map(|it| *it.1).collect::<BTreeSet<_>>())
     }
 
     pub(crate) fn watch(&mut self, queue: &Queue) -> watch::Receiver<()> {
@@ -198,13 +212,12 @@ impl Topology {
                     .or_default()
                     .insert(number, it);
             }
-            Some(Kind::Consumer(it)) => drop(
-                vhost
-                    .consumers
-                    .entry(it.queue.clone())
-                    .or_default()
-                    .insert(number, it),
-            ),
+            Some(Kind::Consumer(it)) => {
+                let ranked = vhost.ranked.entry(it.queue.clone()).or_default();
+                ranked.insert((it.priority, number), it.owner.map_or(0, |it| it.node));
+                let consumers = vhost.consumers.entry(it.queue.clone()).or_default();
+                consumers.insert(number, it);
+            }
             Some(Kind::Policy(it)) => vhost
                 .policies
                 .extend(NamePattern::new(&it.pattern).map(|regex| (it.name.clone(), (it, regex)))),
@@ -234,11 +247,10 @@ impl Topology {
                     vhost.bindings.remove(&it.source);
                 }
             }
-            Some(Kind::Consumer(it)) => drop(remove_numbered(
-                &mut vhost.consumers,
-                &it.queue,
-                entry.number,
-            )),
+            Some(Kind::Consumer(it)) => {
+                remove_numbered(&mut vhost.ranked, &it.queue, (it.priority, entry.number));
+                remove_numbered(&mut vhost.consumers, &it.queue, entry.number);
+            }
             Some(Kind::Policy(it)) => drop(vhost.policies.remove(&it.name)),
             Some(Kind::Root(_)) | None => {}
         }
@@ -246,10 +258,10 @@ impl Topology {
 }
 
 /// Returns whether the entry was the last one with its name.
-fn remove_numbered<T>(
-    all: &mut HashMap<String, BTreeMap<u64, T>>,
+fn remove_numbered<N: Ord + Copy, T>(
+    all: &mut HashMap<String, BTreeMap<N, T>>,
     name: &str,
-    number: u64,
+    number: N,
 ) -> bool {
     let was_last = all
         .get_mut(name)

@@ -319,6 +319,7 @@ fn size_of_message(given: &VolatileMessage) -> usize {
 
 fn perform(state: &mut State, operation: Option<Operation>, now: Instant) -> VolatileReply {
     let (mut is_accepted, mut messages, mut queue) = (true, Vec::new(), None);
+    let mut outranking_nodes = Vec::new();
     match operation {
         Some(Operation::Describe(is_use)) => {
             state.expire_head(now);
@@ -331,7 +332,10 @@ fn perform(state: &mut State, operation: Option<Operation>, now: Instant) -> Vol
         Some(Operation::Publish(message)) => is_accepted = state.publish(message, now),
         Some(Operation::Take(max)) => messages = state.take(max, now),
         Some(Operation::Settle(settle)) => state.settle(&settle, now),
-        Some(Operation::Consume(consumer)) => is_accepted = state.consume(consumer, now),
+        Some(Operation::Consume(consumer)) => {
+            outranking_nodes = state.outranking_nodes(consumer.priority);
+            is_accepted = state.consume(consumer, now);
+        }
         Some(Operation::Cancel(id)) => state.cancel(id, now),
         Some(Operation::Purge(_)) => {
             let before = state.describe();
@@ -346,6 +350,7 @@ fn perform(state: &mut State, operation: Option<Operation>, now: Instant) -> Vol
         is_refused: !is_accepted,
         messages,
         queue,
+        outranking_nodes,
         ..state.describe()
     }
 }

@@ -15,7 +15,9 @@ pub const FEATURE_LEVEL: u32 = 13;
 
 /// The level at which a delayed exchange holds its messages in a queue of its own.
 pub const DELAY_QUEUE_LEVEL: u32 = 13;
-/// The level at which the state of a queue holds its redriven records, and the ids of moved ones.
+/// The level at which each node tells the others about the priorities of its AMQP consumers.
+pub const PRECEDENCE_LEVEL: u32 = 13;
+/// The level at which the state of a queue holds redriven records, ids of moved ones, and weights.
 pub const REDRIVE_LEVEL: u32 = 13;
 /// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;

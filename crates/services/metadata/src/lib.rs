@@ -54,7 +54,9 @@ pub use decide::{
     partitions_to_replicate, shortened_topics, validate_change, with_missed,
 };
 pub use error::{BrokerError, GroupRequestError, NodeAddress, Outcome, Reason};
-pub use features::{DELAY_QUEUE_LEVEL, FEATURE_LEVEL, REDRIVE_LEVEL, UPGRADE_ADVICE};
+pub use features::{
+    DELAY_QUEUE_LEVEL, FEATURE_LEVEL, PRECEDENCE_LEVEL, REDRIVE_LEVEL, UPGRADE_ADVICE,
+};
 pub use floor::{FLOOR_LEVEL, FLOOR_RELEASE, RELEASE};
 pub use group_configs::{
     AMQP_BYTES_LABEL, AMQP_DELAYS_LABEL, AMQP_EARLIER_TTL_LABEL, AMQP_EXCHANGE_LABEL,

@@ -156,6 +156,12 @@ impl<'a> AmqpCalls<'a> {
         })
     }
 
+    /// Returns a queue with the policy that applies to it at present.
+    pub fn with_present_policy(self, queue: &Arc<Queue>) -> Arc<Queue> {
+        let current = self.exchanges().topology.entry_of(queue);
+        current.unwrap_or_else(|| Arc::clone(queue))
+    }
+
     /// Removes a consumer, and an auto-delete queue with its last one.
     pub fn end_consumer(self, consumer: &'a Registration) -> BoxFuture<'a, ()> {
         Box::pin(self.exchanges().end_consumer(consumer))

@@ -164,6 +164,8 @@ pub struct AmqpConsumer {
     pub prefetch: u32,
     #[prost(string, tag = "7")]
     pub client: ::prost::alloc::string::String,
+    #[prost(sint64, tag = "8")]
+    pub priority: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AmqpPolicy {

@@ -2297,6 +2297,23 @@ pub struct TopologyResponse {
 pub struct RefreshRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RefreshResponse {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrecedenceRequest {
+    /// The id of the queue.
+    #[prost(fixed64, tag = "1")]
+    pub queue: u64,
+    #[prost(sint64, tag = "2")]
+    pub priority: i64,
+    /// Whether to wait a few seconds for the answer to become false.
+    #[prost(bool, tag = "3")]
+    pub waits: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PrecedenceResponse {
+    /// Whether a consumer with a higher priority has room for a message.
+    #[prost(bool, tag = "1")]
+    pub is_outranked: bool,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolatileRequest {
     #[prost(message, repeated, tag = "1")]
@@ -2382,6 +2399,11 @@ pub struct VolatileConsumer {
     /// A renewal does not add a consumer whose lease has ended.
     #[prost(bool, tag = "3")]
     pub renews: bool,
+    #[prost(sint64, tag = "4")]
+    pub priority: i64,
+    /// The node of its client.
+    #[prost(uint64, tag = "5")]
+    pub node: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolatileResponse {
@@ -2410,9 +2432,13 @@ pub struct VolatileReply {
     /// The id of the oldest consumer.
     #[prost(fixed64, tag = "8")]
     pub first_consumer: u64,
-    /// With `is_missing`: the queue has exceeded its share of the memory of the node.
+    /// With `is_missing`: the queue has exceeded its share of the memory of the node. With
+    /// `is_refused`: a node of release 0.6 has no memory for the message.
     #[prost(bool, tag = "9")]
     pub lacks_memory: bool,
+    /// Set for `consume`: the nodes of the consumers with a higher priority.
+    #[prost(uint64, repeated, tag = "10")]
+    pub outranking_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Generated client implementations.
 pub mod exchanges_client {
@@ -2580,6 +2606,31 @@ pub mod exchanges_client {
                 .insert(GrpcMethod::new("quipu.peer.v1.Exchanges", "Volatile"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns whether a consumer on this node comes before one with a given priority.
+        pub async fn precedence(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PrecedenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrecedenceResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.peer.v1.Exchanges/Precedence",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.peer.v1.Exchanges", "Precedence"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2615,6 +2666,14 @@ pub mod exchanges_server {
             request: tonic::Request<super::VolatileRequest>,
         ) -> std::result::Result<
             tonic::Response<super::VolatileResponse>,
+            tonic::Status,
+        >;
+        /// Returns whether a consumer on this node comes before one with a given priority.
+        async fn precedence(
+            &self,
+            request: tonic::Request<super::PrecedenceRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrecedenceResponse>,
             tonic::Status,
         >;
     }
@@ -2710,6 +2769,12 @@ pub mod exchanges_server {
                     let inner = Arc::clone(&self.inner);
                     crate::unary::serve!(self, req, |request| async move {
                         <T as Exchanges>::volatile(&inner, request).await
+                    })
+                }
+                "/quipu.peer.v1.Exchanges/Precedence" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Exchanges>::precedence(&inner, request).await
                     })
                 }
                 _ => {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use quipu_broker::api::amqp::{
-    Deliveries, Message, NewConsumer, Queue, REPLY_TO, Receiver, Registration,
+    ConsumerOptions, Deliveries, Message, NewConsumer, Queue, REPLY_TO, Receiver, Registration,
 };
 use tokio::time::{Instant, timeout};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
@@ -95,8 +95,10 @@ impl Channel {
         }
         let (queue, own) = (self.queue_of(&request).await?, Credit::default());
         own.set_limit(self.prefetch);
+        let options = ConsumerOptions::parse(&request.arguments, &queue.to_string())?;
         let holder = Holder::new(
             Arc::clone(&queue),
+            options,
             (!request.no_ack).then(|| (own, Arc::clone(&self.credit))),
         );
         let mut receiver = Receiver::new(&self.link.session, &queue, &holder.member)?;
@@ -107,12 +109,14 @@ impl Channel {
             tag: tag.to_string(),
             exclusive: request.exclusive || request.queue == REPLY_TO,
             prefetch: self.prefetch.into(),
+            priority: options.priority,
             ..NewConsumer::default()
         };
         let (registration, stop) = (
             Arc::new(self.link.calls().register(queue, new).await?),
             CancellationToken::new(),
         );
+        registration.set_room(true);
         self.reply(request.waits, Reply::CONSUME_OK, |it| it.text(&*tag));
         let pump = Pump {
             link: Arc::clone(&self.link),
@@ -251,10 +255,8 @@ impl Channel {
     pub(super) async fn get(&mut self, name: &str, no_ack: bool) -> Result<()> {
         let queue = self.find_queue(name, false).await?;
         let known = self.getter.take().filter(|it| it.queue.id() == queue.id());
-        let holder = Arc::clone(
-            self.getter
-                .insert(known.unwrap_or_else(|| Holder::new(Arc::clone(&queue), None))),
-        );
+        let new = || Holder::new(Arc::clone(&queue), ConsumerOptions::default(), None);
+        let holder = Arc::clone(self.getter.insert(known.unwrap_or_else(new)));
         let mut receiver = Receiver::new(&self.link.session, &queue, &holder.member)?;
         for attempt in 0..GET_ATTEMPTS {
             let waiting = self.link.calls().counts(&queue).await?.waiting;

@@ -213,24 +213,26 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
         self.finish().await;
     }
 
-    /// Fails if a delivery is open for longer than its queue allows.
+    /// Fails if a delivery is open for longer than its timeout.
     /// `pause` is the delay of this check, in which the channel could take no acknowledgement.
     pub(super) fn check_timeouts(&mut self, pause: Duration) -> Result<()> {
         let now = Instant::now();
         for it in self.open.values_mut() {
             it.delivered_at = (it.delivered_at + pause).min(now);
         }
+        let exceeds = |it: &Open, queue: &Queue| {
+            now - it.delivered_at > it.holder.options.timeout(&queue.options)
+        };
+        // A policy can have raised the timeout since the consumer has started.
         let is_late = |it: &Open| {
-            it.holder
-                .queue
-                .options
-                .consumer_timeout
-                .is_some_and(|limit| now - it.delivered_at > limit)
+            let queue = &it.holder.queue;
+            exceeds(it, queue) && exceeds(it, &self.link.calls().with_present_policy(queue))
         };
         let Some((tag, late)) = self.open.iter().find(|it| is_late(it.1)) else {
             return Ok(());
         };
-        Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {} timed out: acknowledge sooner, or raise x-consumer-timeout", late.holder.queue)))
+        let (seconds, queue) = ((now - late.delivered_at).as_secs(), &late.holder.queue);
+        Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {queue} timed out after {seconds} s: acknowledge sooner, or raise x-consumer-timeout")))
     }
 
     /// Restarts the locks that are older than `age`.

@@ -122,6 +122,7 @@ pub struct Consume {
     pub(crate) tag: String,
     pub(crate) no_ack: bool,
     pub(crate) exclusive: bool,
+    pub(crate) arguments: Table,
     pub(crate) waits: bool,
 }
 
@@ -318,13 +319,14 @@ fn basic(id: u16, from: &mut Reader) -> Read<Option<Method>> {
             global: from.bits()? == [true],
         },
         20 => {
-            let (queue, tag, [_no_local, no_ack, exclusive, no_wait], _arguments) =
+            let (queue, tag, [_no_local, no_ack, exclusive, no_wait], arguments) =
                 (from.name()?, from.text()?, from.bits()?, from.table()?);
             Method::Consume(Consume {
                 queue,
                 tag,
                 no_ack,
                 exclusive,
+                arguments,
                 waits: !no_wait,
             })
         }

@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     mem::take,
     sync::Arc,
     time::Duration,
@@ -408,6 +408,12 @@ impl State {
         self.consumers.push((new, now + LEASE));
         self.has_had_consumer = true;
         true
+    }
+
+    /// Returns the nodes of the consumers with a higher priority.
+    pub(super) fn outranking_nodes(&self, priority: i64) -> Vec<u64> {
+        let higher = self.consumers.iter().filter(|it| it.0.priority > priority);
+        Vec::from_iter(higher.map(|it| it.0.node).collect::<BTreeSet<_>>())
     }
 
     pub(super) fn cancel(&mut self, id: u64, now: Instant) {
