@@ -9,7 +9,7 @@ import threading
 import time
 
 import pytest
-from pika.exceptions import AMQPConnectionError
+from pika.exceptions import AMQPConnectionError, NackError
 
 import brokers
 import raw
@@ -117,6 +117,58 @@ def test_a_single_active_consumer_has_a_successor_on_another_node(on):
     second.receive_only(waiting, 0)
     first.connection.close()
     assert bodies(second.receive(waiting, 5)) == list("01234")
+
+
+@pytest.mark.parametrize("durable", [True, False], ids=["replicated", "volatile"])
+def test_a_standby_consumer_gives_way_to_one_on_another_node_until_that_is_blocked(on, durable):
+    first, second, queue = on(1), on(2), unique("queue")
+    on(3).channel.queue_declare(queue, durable=durable, auto_delete=not durable)
+    first.channel.basic_qos(prefetch_count=100)
+    active = first.consume(queue, arguments={"x-priority": 5})
+    standby = second.consume(queue)
+    second.publish(queue, *range(103))
+    assert bodies(first.receive(active, 100)) == [str(number) for number in range(100)]
+    assert bodies(second.receive_only(standby, 3)) == ["100", "101", "102"]
+
+
+def test_a_standby_consumer_takes_over_from_one_on_a_dead_node(broker, on):
+    queue = on(1).queue()
+    doomed, surviving = others(broker.settled_leader(queue))
+    survivor = on(surviving)
+    standby = survivor.consume(queue)
+    on(doomed).consume(queue, arguments={"x-priority": 5})
+    broker.cluster.kill(doomed)
+    survivor.publish(queue, "job")
+    assert bodies(survivor.receive(standby, 1)) == ["job"]
+
+
+def test_a_subscriber_on_a_dead_node_fails_no_publish_that_another_queue_stores(broker, on):
+    queue = on(1).queue()
+    doomed, surviving = others(broker.settled_leader(queue))
+    publisher = on(surviving)
+    exchange = publisher.exchange("fanout")
+    publisher.channel.queue_bind(queue, exchange)
+    on(doomed).temporary(exchange)
+    publisher.channel.confirm_delivery()
+    publisher.publish("", "before", exchange=exchange)
+    broker.cluster.kill(doomed)
+    publisher.publish("", *range(10), exchange=exchange)
+    assert publisher.drain(queue) == ["before", *"0123456789"]
+
+
+def test_a_new_leader_knows_the_bytes_of_a_large_backlog(broker, on):
+    body, count = "x" * 500_000, 80
+    queue = on(1).queue(max_length_bytes=len(body) * count + 1, overflow="reject-publish")
+    leader = broker.settled_leader(queue)
+    publisher = on(others(leader)[0])
+    publisher.channel.confirm_delivery()
+    publisher.publish(queue, *[body] * count)
+    publisher.get(queue, auto_ack=False)
+    broker.cluster.kill(leader)
+    publisher.publish(queue, body, "x")
+    with pytest.raises(NackError):
+        publisher.publish(queue, "x")
+    publisher.channel.queue_delete(queue)
 
 
 def test_dead_letters_reach_a_volatile_queue_on_each_node(on):

@@ -121,9 +121,14 @@ impl LetterRouter for DeadLetters {
                         let (sender, ended) = oneshot::channel::<()>();
                         let discards = Arc::clone(&owners.local.discards);
                         owners.enqueue(node, parcel.to_call(), move |reply| {
-                            // The queues of an unreachable node are lost.
-                            let lost = reply.is_err().into();
-                            discards.note(Discard::Unreachable, parcel.queue.name(), lost);
+                            let name = parcel.queue.name();
+                            match reply {
+                                Ok(it) => {
+                                    discards.note(Discard::Refused, name, it.is_refused.into())
+                                }
+                                // The queues of an unreachable node are lost.
+                                Err(_) => discards.note(Discard::Unreachable, name, 1),
+                            }
                             drop(sender);
                         });
                         ended

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, RecordBatch, TimestampMs, batch::BatchBuilder};
 use quipu_node::{Lanes, LeaderCall, MemoryBudget, Records, Stored, WriteSource};
-use quipu_proto::peer::v1::volatile_call::Operation;
+use quipu_proto::peer::v1::{VolatileReply, volatile_call::Operation};
 use quipu_queues::Queues;
 use tokio::{
     sync::watch,
@@ -30,6 +30,8 @@ use crate::{
 /// The time in which an idle consumer can take the messages of a full queue.
 const DEMAND_TIMEOUT: Duration = Duration::from_millis(500);
 const DEMAND_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// The time in which the sweep ends the queues of a failed node, also after a change of its leader.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Sends the messages of this node's clients to their queues.
 #[derive(Debug)]
@@ -59,20 +61,53 @@ impl Publisher {
             match (target.key, target.queue.volatile_on()) {
                 (Some(key), _) => self.submit(key, Published(parcel, share)),
                 (None, Some(node)) => {
+                    let could_double = routed.awaits_confirm && routed.targets.len() > 1;
+                    let (own, call) = (Arc::clone(self), parcel.to_call());
                     self.router
                         .owners
-                        .enqueue(node, parcel.to_call(), move |reply| match reply {
-                            Ok(reply) if reply.is_refused => {
-                                share.end(Err(full(&parcel.queue).into()))
-                            }
-                            Ok(reply) if reply.is_missing => share.end_without_queue(&parcel),
-                            Ok(_) => share.end(Ok(())),
+                        .enqueue(node, call, move |reply| match reply {
+                            Ok(reply) => end_volatile(&reply, &parcel, share),
+                            Err(error) if could_double => own.await_removal(parcel, share, error),
                             Err(error) => share.end(Err(Refusal::NotFound.error(error.message))),
                         })
                 }
                 (None, None) => share.end_without_queue(&parcel),
             }
         }
+    }
+
+    /// Ends the part of a volatile queue whose node has not answered. Each retry would add a copy
+    /// to the other queues, so the confirm waits for the cluster to end this one. If the queue
+    /// survives, it may lack the message, which the publisher must learn.
+    fn await_removal(&self, parcel: Parcel, share: Share, error: BrokerError) {
+        let failure = Refusal::NotFound.error(error.message);
+        // Waiting messages must leave memory for other publishers.
+        if parcel.queue.number == 0 || self.memory.used() > self.memory.total() / 2 {
+            return share.end(Err(failure));
+        }
+        let (topology, owners) = (
+            Arc::clone(&self.router.topology),
+            Arc::clone(&self.router.owners),
+        );
+        let confirming = async move {
+            let mut changes = topology.watch(&parcel.queue);
+            let removed = timeout(REMOVAL_TIMEOUT, async {
+                while topology.entry_of(&parcel.queue).is_some() {
+                    // The topology keeps the sender while it has a receiver.
+                    let _ = changes.changed().await;
+                }
+            });
+            let Some(Ok(())) = topology.node.stop.run_until_cancelled(removed).await else {
+                return share.end(Err(failure));
+            };
+            owners
+                .local
+                .discards
+                .note(Discard::Unreachable, parcel.queue.name(), 1);
+            share.end_without_queue(&parcel);
+        };
+        let tasks = &self.queues.node.tasks;
+        tasks.spawn("confirm of a message", Box::pin(confirming));
     }
 
     /// Publishes a dead letter that is not stored anywhere, at most once.
@@ -169,6 +204,20 @@ fn full(queue: &Queue) -> BrokerError {
     BrokerError::new(Reason::QueueFull, format!("{queue} is full"))
 }
 
+/// Ends the part of a volatile queue with the reply of its node.
+fn end_volatile(reply: &VolatileReply, parcel: &Parcel, share: Share) {
+    match reply {
+        // A node of 0.6 keeps a queue that is out of memory, and tells its readers nothing. Only an
+        // error shows the loss without confirms. It omits the queue, whose name can be a secret.
+        VolatileReply { lacks_memory: true, .. } => share.end(Err(Refusal::Precondition.error(
+            "a temporary queue has no memory for the message: consume it faster, give it an x-max-length, or raise --memory",
+        ))),
+        VolatileReply { is_refused: true, .. } => share.end(Err(full(&parcel.queue).into())),
+        VolatileReply { is_missing: true, .. } => share.end_without_queue(parcel),
+        _ => share.end(Ok(())),
+    }
+}
+
 /// A message for a replicated queue, with the part of that queue in its ticket.
 #[derive(Debug)]
 pub struct Published(Parcel, Share);
@@ -235,6 +284,39 @@ impl WriteSource for Publisher {
                 let tasks = &self.queues.node.tasks;
                 tasks.spawn("confirm of a message", Box::pin(confirming));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_node::MemoryPermit;
+    use tokio::sync::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_lack_of_memory_on_an_older_node_is_no_refusal_that_the_queue_has_asked_for() {
+        let routed = Routed {
+            message: Arc::default(),
+            is_mandatory: false,
+            awaits_confirm: false,
+            targets: Vec::new(),
+            delay: Duration::ZERO,
+            held: None,
+        };
+        let parcel = Parcel::new(&routed, &Arc::new(Queue::example("q", &[])));
+        for (lacks_memory, expected) in [(false, Refusal::Full), (true, Refusal::Precondition)] {
+            let (sender, mut confirms) = mpsc::unbounded_channel();
+            let share = Share::of(&Arc::new(Ticket::new(1, sender, MemoryPermit::default())));
+            let reply = VolatileReply {
+                is_refused: true,
+                lacks_memory,
+                ..VolatileReply::default()
+            };
+            end_volatile(&reply, &parcel, share);
+            let failure = confirms.try_recv().unwrap().failure;
+            assert_eq!(failure.map(|it| it.refusal), Some(expected));
         }
     }
 }

@@ -40,6 +40,8 @@ pub struct Routed {
     pub message: Arc<Message>,
     /// Whether the publisher must learn that no queue has the message.
     pub is_mandatory: bool,
+    /// Whether the publisher waits for the outcome, and would send a refused message again.
+    pub awaits_confirm: bool,
     pub(crate) targets: Vec<Target>,
     /// The time for which the queues hold the message back, in place of a delay queue.
     pub(crate) delay: Duration,
@@ -96,6 +98,7 @@ impl Reach {
         Routed {
             message: Arc::new(message),
             is_mandatory: false,
+            awaits_confirm: false,
             targets: self.targets,
             delay: if self.delays_in_queues {
                 self.delay

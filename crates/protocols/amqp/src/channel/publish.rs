@@ -92,6 +92,7 @@ impl Channel {
                 .discards()
                 .note(Discard::Unroutable, &routed.message.exchange, 1);
         }
+        routed.awaits_confirm = !matches!(self.mode, Mode::Plain);
         link.calls().publish(routed, self.confirms.ticket(memory));
     }
 
