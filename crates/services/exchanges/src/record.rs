@@ -73,10 +73,7 @@ impl Message {
             all.push(headers::new(NAMES[property as usize], value));
         }
         let due = now.plus(delay);
-        let ttl = match queue.delays_for() {
-            Some(_) => Some(Duration::ZERO),
-            None => self.expiration().map(|it| it.max(MIN_TTL)),
-        };
+        let ttl = self.expiration().map(|it| it.max(MIN_TTL));
         let for_queue = [
             (DELIVER_AT, (!delay.is_zero()).then(|| due.get())),
             (EXPIRES_AT, ttl.map(|it| due.plus(it).get())),
