@@ -13,9 +13,11 @@
 //! | `deleted` | A new queue has no confirmed message of its predecessor |
 //! | `scheduled` | A one-time schedule is published once, unless its deletion was confirmed |
 //! | `delayed` | A confirmed message of a delayed exchange reaches its queue once |
+//! | `bytes` | A queue knows the size of its waiting bodies, and keeps all that fit, and no more |
 //! | `ordered` | No message overtakes another on its way to a single active consumer |
 
 mod account;
+mod bounded;
 mod delays;
 mod requests;
 mod schedules;
@@ -36,6 +38,7 @@ use tokio::{sync::oneshot, task::JoinSet, time::Instant};
 
 use self::{
     account::{Account, Sent},
+    bounded::Bounded,
     delays::Delays,
     schedules::Promises,
     topology::{ENTRY, KEYS},
@@ -85,10 +88,15 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
     let (sender, delays) = oneshot::channel();
     let collecting = Delays::collect(client.fork(), work.ending.clone());
     sources.spawn(async { drop(sender.send(collecting.await)) });
+    let (sender, bounded) = oneshot::channel();
+    let collecting = Bounded::collect(client.fork(), work.ending.clone());
+    sources.spawn(async { drop(sender.send(collecting.await)) });
     faults.await;
     work.ending.begin(sources).await?;
     let delays = delays.await.expect("the sources have ended");
     delays.check(client).await?;
+    let bounded = bounded.await.expect("the sources have ended");
+    bounded.check(client).await?;
     promises
         .await
         .expect("the sources have ended")

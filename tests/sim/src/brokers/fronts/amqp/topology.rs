@@ -20,6 +20,7 @@ pub(super) struct Rules {
     pub(super) ttl_ms: Option<u64>,
     pub(super) expires_ms: Option<u64>,
     pub(super) max_length: Option<u64>,
+    pub(super) max_bytes: Option<u64>,
     pub(super) overflow: Option<&'static str>,
     pub(super) delivery_limit: Option<u64>,
     pub(super) max_priority: Option<u64>,
@@ -42,7 +43,7 @@ impl Rules {
     }
 
     pub(super) fn drops_its_head(&self) -> bool {
-        self.max_length.is_some() && self.overflow.is_none()
+        self.max_length.or(self.max_bytes).is_some() && self.overflow.is_none()
     }
 
     pub(super) fn forwards_refused(&self) -> bool {
@@ -57,6 +58,7 @@ impl Rules {
             ("x-message-ttl", number(self.ttl_ms)),
             ("x-expires", number(self.expires_ms)),
             ("x-max-length", number(self.max_length)),
+            ("x-max-length-bytes", number(self.max_bytes)),
             ("x-overflow", self.overflow.map(Value::text)),
             ("x-delivery-limit", number(self.delivery_limit)),
             ("x-max-priority", number(self.max_priority)),
@@ -101,13 +103,18 @@ pub(super) fn lasting(rng: &mut Rng) -> Vec<Rules> {
         rules.max_length = maybe(1..20);
         rules.delivery_limit = maybe(0..3);
         rules.max_priority = maybe(1..4);
+        // A body has up to four bytes.
+        rules.max_bytes = maybe(4..60);
         let overflows = [
             None,
             None,
             Some("reject-publish"),
             Some("reject-publish-dlx"),
         ];
-        rules.overflow = rules.max_length.and(*rng.pick(&overflows));
+        rules.overflow = rules
+            .max_length
+            .or(rules.max_bytes)
+            .and(*rng.pick(&overflows));
         rules.is_neglected = rules.ttl_ms.is_some() && rng.per_mille(400);
         queues.push(rules);
     }
