@@ -71,7 +71,7 @@ impl ConsumerToken {
         Read::new(plain, request)
     }
 
-    /// Reads the partitions in turn, until it has `max_bytes`. It passes over those without a leader.
+    /// Reads the partitions in turn, until it has `max_bytes`. It skips those without a leader.
     async fn sweep(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
         let owned = &self.member.owned;
         let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
