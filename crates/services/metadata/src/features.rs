@@ -19,7 +19,7 @@ pub const DELAY_QUEUE_LEVEL: u32 = 13;
 pub const PRECEDENCE_LEVEL: u32 = 13;
 /// The level at which the state of a queue holds redriven records, ids of moved ones, and weights.
 pub const REDRIVE_LEVEL: u32 = 13;
-/// The level of the settings `offsets.retention.minutes` and `quipu.kafka.leader.acks.enable`.
+/// The level of the settings that 0.7 has added, such as `offsets.retention.minutes`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
 /// The level at which a topic stores who decides its number of replicas.
 pub(crate) const REPLICA_CHOICE_LEVEL: u32 = 13;
