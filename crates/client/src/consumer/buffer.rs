@@ -3,6 +3,9 @@
 //! Half of the limit is for messages that wait for the application. If they fill it, all fetchers
 //! stop until the application has taken half of them. The rest is for the messages that are being
 //! received, and for the flow-control windows of the connections.
+//!
+//! Space that is reserved for a requested message stops only further requests. An open stream that
+//! stopped for it could fill the window through which that message must come.
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -23,7 +26,27 @@ struct Usage {
     limit: usize,
     partitions: usize,
     queued: usize,
+    reserved: usize,
     is_full: bool,
+}
+
+impl Usage {
+    fn can_reserve(&self) -> bool {
+        !self.is_full && self.queued + self.reserved < self.limit / 2
+    }
+}
+
+/// The space of a requested message. Dropping it frees the space.
+#[derive(Debug)]
+pub(super) struct Reservation {
+    buffer: Arc<Buffer>,
+    bytes: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.buffer.update(|it| it.reserved -= self.bytes);
+    }
 }
 
 /// The space of a queued message. Dropping it frees the space.
@@ -45,6 +68,7 @@ impl Default for Buffer {
             limit: DEFAULT_LIMIT_BYTES,
             partitions: 0,
             queued: 0,
+            reserved: 0,
             is_full: false,
         }))
     }
@@ -84,6 +108,15 @@ impl Buffer {
         Space { buffer, bytes }
     }
 
+    /// Waits for room, and takes the space of a message that is about to be requested.
+    pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
+        // This cannot fail while the sender exists.
+        let _ = self.0.subscribe().wait_for(Usage::can_reserve).await;
+        self.update(|it| it.reserved += bytes);
+        let buffer = Arc::clone(self);
+        Reservation { buffer, bytes }
+    }
+
     pub(super) async fn has_room(&self) {
         // This cannot fail while the sender exists.
         let _ = self.0.subscribe().wait_for(|it| !it.is_full).await;
@@ -113,10 +146,30 @@ impl Buffer {
 
     fn update(&self, change: impl FnOnce(&mut Usage)) {
         self.0.send_if_modified(|usage| {
+            let (was_full, could_reserve) = (usage.is_full, usage.can_reserve());
             change(usage);
-            let was_full = usage.is_full;
             usage.is_full = usage.queued >= usage.limit / if was_full { 4 } else { 2 };
-            was_full && !usage.is_full
+            (was_full && !usage.is_full) || (!could_reserve && usage.can_reserve())
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn reserved_space_stops_further_requests_but_no_open_stream() {
+        let buffer = Arc::<Buffer>::default();
+        let requested = buffer.reserve(DEFAULT_LIMIT_BYTES).await;
+        let mut next = pin!(buffer.reserve(1));
+        assert!(next.as_mut().now_or_never().is_none());
+        assert_eq!(buffer.admit(ready(7), Duration::ZERO).await, Some(7));
+        drop(requested);
+        assert!(next.now_or_never().is_some());
     }
 }

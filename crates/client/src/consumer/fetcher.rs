@@ -140,7 +140,7 @@ impl Fetcher {
                     // If one of these fails, the consumer is gone, which ends the loop.
                     let _ = batches.send(fetched).await;
                     let emptied = batches.reserve_many(batches.max_capacity());
-                    self.pace.wait(emptied, true).await;
+                    drop(self.pace.wait(emptied, true).await);
                     continue;
                 }
                 Ok(StreamEnd::BufferFull) => {
@@ -270,8 +270,14 @@ impl Fetcher {
         let brokers = Arc::clone(&self.cluster.reachability);
         let failed = |status: tonic::Status| brokers.on_failure(&address, &status);
         let max_bytes = self.config.fetch_max_bytes.min(self.buffer.message_bytes());
-        let mut reserved = self.reserve_if_slow(max_bytes).await;
-        let single_message = reserved.is_some();
+        let known_end = self.observed.lock().readable_end;
+        let single_message = self.pace.is_slow() && known_end.is_none_or(|it| it > self.position);
+        // A partition that may be empty must not hold space that the others need.
+        let mut reserved = None;
+        if single_message && known_end.is_some() {
+            let bytes = self.pace.last_bytes.max(max_bytes as usize);
+            reserved = Some(self.pace.wait(self.buffer.reserve(bytes), false).await);
+        }
         let request = FetchStreamRequest {
             single_message,
             topic: self.topic.as_ref().to_owned(),
@@ -366,19 +372,6 @@ impl Fetcher {
                 });
             }
         }
-    }
-
-    /// Takes the space of one message, if the program is slow and the records are there.
-    async fn reserve_if_slow(&mut self, max_bytes: u32) -> Option<Space> {
-        let end = self.observed.lock().readable_end;
-        if !self.pace.is_slow() || end.is_none_or(|end| end <= self.position) {
-            return None;
-        }
-        self.pace.wait(self.buffer.has_room(), false).await;
-        Some(
-            self.buffer
-                .take(self.pace.last_bytes.max(max_bytes as usize)),
-        )
     }
 
     /// Fails if a stream reads another topic than the one to which the position belongs.

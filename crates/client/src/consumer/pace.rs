@@ -24,13 +24,14 @@ pub(super) struct Pace {
 impl Pace {
     /// Awaits room in the consumer. A long wait shows a slow program, and so does any wait after a
     /// stream has stalled.
-    pub(super) async fn wait(&mut self, room: impl Future, has_stalled: bool) {
+    pub(super) async fn wait<T>(&mut self, room: impl Future<Output = T>, has_stalled: bool) -> T {
         let began = Instant::now();
-        room.await;
+        let room = room.await;
         let is_long = began.elapsed() >= MAX_STALL / 2;
         if has_stalled || is_long && self.slow_until.is_some_and(|it| began < it) {
             self.slow_until = Some(Instant::now() + RECOVERY_INTERVAL);
         }
+        room
     }
 
     pub(super) fn is_slow(&self) -> bool {
