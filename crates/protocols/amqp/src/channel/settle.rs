@@ -231,8 +231,11 @@ false => Err(Code::PreconditionFailed.error("partial tx completion: the publishe
         let Some((tag, late)) = self.open.iter().find(|it| is_late(it.1)) else {
             return Ok(());
         };
-        let (seconds, queue) = ((now - late.delivered_at).as_secs(), &late.holder.queue);
-        Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {queue} timed out after {seconds} s: acknowledge sooner, or raise x-consumer-timeout")))
+        let queue = &late.holder.queue;
+        let present = self.link.calls().with_present_policy(queue);
+        let timeouts = [&queue.options, &present.options].map(|it| late.holder.options.timeout(it));
+        let ms = timeouts[0].max(timeouts[1]).as_millis();
+        Err(Code::PreconditionFailed.error(format!("delivery acknowledgement {tag} for {queue} timed out, because its timeout is {ms} ms: acknowledge sooner, or raise x-consumer-timeout")))
     }
 
     /// Restarts the locks that are older than `age`.
