@@ -66,7 +66,8 @@ pub(crate) struct BenchProduceArgs {
     /// The number of producers, each with its own connection
     #[arg(long, default_value_t = 1, value_name = "N")]
     producers: u64,
-    /// The number of tasks that share each producer. A task awaits each send before its next one
+    /// The number of tasks that share each producer. A task awaits each send before its next one.
+    /// It excludes --outstanding, --rate and --read-along
     #[arg(long, value_name = "N", conflicts_with_all = ["outstanding", "rate", "read_along"])]
     tasks: Option<u64>,
     /// Send a batch once it has this size
