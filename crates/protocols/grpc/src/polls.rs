@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use quipu_broker::{
     BrokerError,
-    api::{ConsumerToken, MemoryPermit, PollingMember, ReadBatches, Session},
+    api::{ConsumerToken, MemoryPermit, ReadBatches, Session},
 };
 use quipu_model::{Cursor, Offset, PartitionId, batch::BatchHeader};
 use quipu_proto::v1::{PollRequest, PollResponse, StoredRecord};
@@ -79,10 +79,9 @@ impl Polls {
             Some(_) => 0,
             None => max_bytes.min(max_records * MAX_READ_BYTES_PER_RECORD),
         };
-        let epoch = token.member.epoch;
         let (mut token, reads) = session.plain().poll(token, read_bytes).await?;
-        let mut unreturned = match rest.filter(|_| token.member.epoch == epoch) {
-            Some(rest) => rest.unreturned.that_continue(&token.member),
+        let mut unreturned = match rest {
+            Some(rest) => rest.unreturned.that_continue(&reads),
             None => Unreturned(reads.into()),
         };
         let read = log.take_response_memory(unreturned.bytes().min(max_bytes))?;
@@ -131,13 +130,12 @@ impl Unreturned {
         self.0.iter().map(|(_, read)| read.batches.len()).sum()
     }
 
-    /// Keeps the reads that begin at the committed offsets. A late copy of a request finds later
-    /// ones.
-    fn that_continue(mut self, member: &PollingMember) -> Self {
-        self.0.retain(|(partition, read)| {
-            let next = member.owned.get(partition);
-            next.is_some_and(|next| next.is_none_or(|it| it.offset == read.offsets.start))
-        });
+    /// Keeps the reads that begin where the leaders continue now. A deletion moves that place, and
+    /// so does the original of a late request.
+    fn that_continue(mut self, checks: &[(PartitionId, ReadBatches)]) -> Self {
+        let starts: HashMap<_, _> = checks.iter().map(|it| (it.0, it.1.offsets.start)).collect();
+        self.0
+            .retain(|(partition, read)| starts.get(partition) == Some(&read.offsets.start));
         self
     }
 

@@ -93,7 +93,7 @@ impl ConsumerToken {
                 bytes += read.batches.len();
                 reads.push((*partition, read));
             }
-            if bytes >= max_bytes {
+            if bytes >= max_bytes.max(1) {
                 break;
             }
         }
@@ -169,8 +169,8 @@ impl Plain {
     }
 
     /// Commits the offsets in a token, keeps the member in its group, and reads about `max_bytes`.
-    /// With 0, it reads nothing. The server calls [`ConsumerToken::advance`] for the records that
-    /// it delivers, in the order of the result.
+    /// With 0, it only checks where each partition continues. The server calls
+    /// [`ConsumerToken::advance`] for the records that it delivers, in the order of the result.
     ///
     /// # Errors
     /// Returns an error if the consumer has lost its partitions, if the topic was deleted, or if an
@@ -191,11 +191,11 @@ impl Plain {
                 ..*token
             };
             // Other members may wait for the next step of this one.
-            if next.member.epoch != before.epoch || max_bytes == 0 {
+            if next.member.epoch != before.epoch {
                 return Ok((next, Vec::new()));
             }
             let mut reads = until_stop(node, next.sweep(self, max_bytes)).await?;
-            if reads.iter().all(|(_, read)| read.offsets.is_empty()) {
+            if max_bytes > 0 && reads.iter().all(|(_, read)| read.offsets.is_empty()) {
                 reads.extend(until_stop(node, next.wait(self, max_bytes)).await?);
             }
             Ok((next, reads))

@@ -37,7 +37,7 @@ pub struct PartitionRead {
     /// `None` if a node of release 0.6 has sent the read. Its client could not keep a baseline.
     pub baseline: Option<Baseline>,
     pub isolation: Isolation,
-    /// The first batch is returned whatever its size.
+    /// The first batch is returned whatever its size. With 0, the read only checks for losses.
     pub max_bytes: usize,
     /// The maximum time to wait for a record. It is limited to 10 s.
     pub max_wait: Duration,
@@ -156,9 +156,11 @@ impl<'a> Read<'a> {
             session: 0,
             client_id: "quipu.v1.Records".into(),
         };
-        let fetched = fetcher
-            .fetch(fetch, Some(key.topic), baseline, &reader)
-            .await;
+        let id = Some(key.topic);
+        let fetched = match fetch.max_bytes {
+            0 => fetcher.open(&fetch, id, &reader)?.checked(baseline).check(),
+            _ => fetcher.fetch(fetch, id, baseline, &reader).await,
+        };
         let is_exact = matches!(self.request.from, ReadFrom::Offset(_));
         if fetched.is_err() && !is_exact && offset < replica.start_offset() {
             let message = format!("the start of partition {key} has just moved: retry shortly");

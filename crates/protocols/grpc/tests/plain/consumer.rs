@@ -201,6 +201,7 @@ async fn small_polls_read_a_large_batch_once() {
     while received.len() < texts.len() {
         let polled = client.records(&mut consumer, 100).await.unwrap();
         received.extend(values(&polled.records));
+        consumer = polled.consumer;
     }
     received.sort();
     assert_eq!(received, texts);

@@ -76,6 +76,20 @@ impl PartitionReader {
         self
     }
 
+    /// Returns a read without batches, for a caller that has kept those of an earlier read.
+    ///
+    /// # Errors
+    /// Returns the error of a read if the partition has lost records from the offset on.
+    pub fn check(&self) -> Result<Fetched, BrokerError> {
+        let (partition, from) = (self.partition(), self.offset);
+        let read = match from < partition.start_offset() {
+            true => Err(BrokerError::new(Reason::OffsetOutOfRange, "deleted")),
+            false => Ok(self.nothing(LogEnds::of(partition), from, ReadStop::Limit)),
+        };
+        let baseline = self.baseline.unwrap_or(Baseline::ANY);
+        losses::check_read(partition, from, baseline, read)
+    }
+
     pub fn topic(&self) -> &str {
         self.found.topic.topic.name.as_str()
     }
