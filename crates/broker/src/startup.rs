@@ -249,7 +249,7 @@ impl Startup {
         }
         reconciler.reconcile().await;
         let controller_channel: Arc<dyn ControllerChannel> = Arc::new(GrpcControllerChannel {
-            dialer: Arc::clone(&node.peers.dialer),
+            connections: quipu_node::PeerConnections::new(Arc::clone(&node.peers.dialer)),
             node_addresses: Arc::clone(&node.node_addresses),
         });
         let registration = Arc::new(self.registration(Arc::clone(&controller_channel)).await?);

@@ -6,7 +6,7 @@ use quipu_metadata::{
     BrokerError, ControllerChannel, NodeAddress, QuorumLost, Reason, unused_node_id,
 };
 use quipu_model::{NodeId, TopicId};
-use quipu_node::{Dialer, Node, NodeAddresses, PROPAGATION_TIMEOUT};
+use quipu_node::{Node, NodeAddresses, PROPAGATION_TIMEOUT, PeerConnections};
 use quipu_proto::{
     peer::v1::{
         ChangeRequest, ChangeResponse, CheckRevisionRequest, CheckRevisionResponse,
@@ -23,12 +23,11 @@ use tonic::{Request, Response, Status};
 
 use super::{host::NodeHost, revisions::older_copy_error};
 
-/// Sends metadata changes to the gRPC listeners of other nodes. Changes are rare, so each one uses
-/// a new connection.
+/// Sends metadata changes to the gRPC listeners of other nodes.
 #[derive(Debug)]
 pub(crate) struct GrpcControllerChannel {
     pub(crate) node_addresses: Arc<NodeAddresses>,
-    pub(crate) dialer: Arc<dyn Dialer>,
+    pub(crate) connections: PeerConnections,
 }
 
 #[tonic::async_trait]
@@ -56,12 +55,16 @@ impl ControllerChannel for GrpcControllerChannel {
         deadline: Instant,
     ) -> Result<ChangeResponse, BrokerError> {
         // Nothing was sent yet, so the caller may try another node.
-        let channel = self.dialer.dial(address, deadline).await.map_err(|error| {
-            BrokerError::new(
-                Reason::NotLeader,
-                format!("cannot connect to {address}: {error}"),
-            )
-        })?;
+        let channel = self
+            .connections
+            .connect(address, deadline)
+            .await
+            .map_err(|error| {
+                BrokerError::new(
+                    Reason::NotLeader,
+                    format!("cannot connect to {address}: {error}"),
+                )
+            })?;
         let mut client = ControllerClient::new(channel);
         match timeout_at(deadline, client.change(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),

@@ -1,11 +1,12 @@
 //! The connections over which a node forwards operations to leaders.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use quipu_metadata::{BrokerError, NodeAddress, Reason};
-use tokio::time::Instant;
+use quipu_proto::peer::v1::{WaitAppliedRequest, controller_client::ControllerClient};
+use tokio::time::{Instant, timeout};
 use tonic::{Response, Status};
 
 use super::connect::{Dialer, PeerChannel};
@@ -13,6 +14,8 @@ use super::connect::{Dialer, PeerChannel};
 /// The maximum number of calls on one connection. A node accepts 256, and further calls would wait
 /// behind long polls.
 const MAX_CALLS: usize = 200;
+/// A connection that does not answer in this time is replaced.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Connections = tokio::sync::Mutex<Vec<Arc<PeerChannel>>>;
 
@@ -21,21 +24,43 @@ type Connections = tokio::sync::Mutex<Vec<Arc<PeerChannel>>>;
 pub struct PeerConnections {
     pub dialer: Arc<dyn Dialer>,
     open: Mutex<HashMap<String, Arc<Connections>>>,
+    /// The requests of the cluster itself do not wait behind those of clients.
+    for_control: Mutex<HashMap<String, PeerChannel>>,
 }
 
 impl PeerConnections {
     pub fn new(dialer: Arc<dyn Dialer>) -> Self {
-        let open = Mutex::default();
-        Self { dialer, open }
+        Self {
+            dialer,
+            open: Mutex::default(),
+            for_control: Mutex::default(),
+        }
     }
 
-    /// Opens a separate connection, for a rare request.
+    /// Returns a connection over which the node has just answered, or a new one. After an error,
+    /// the caller thus knows that it has sent nothing.
     pub fn connect<'a>(
         &'a self,
         address: &'a str,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<PeerChannel, String>> {
-        self.dialer.dial(address, deadline)
+        Box::pin(async move {
+            let kept = self.for_control.lock().get(address).cloned();
+            if let Some(channel) = kept {
+                let mut client = ControllerClient::new(channel.clone());
+                let probe = client.wait_applied(WaitAppliedRequest::default());
+                let patience = PROBE_TIMEOUT.min(deadline.duration_since(Instant::now()) / 2);
+                if let Ok(Ok(_)) = timeout(patience, probe).await {
+                    return Ok(channel);
+                }
+                self.for_control.lock().remove(address);
+            }
+            let channel = self.dialer.dial(address, deadline).await?;
+            self.for_control
+                .lock()
+                .insert(address.to_owned(), channel.clone());
+            Ok(channel)
+        })
     }
 
     /// Sends an operation to another node.
@@ -72,7 +97,7 @@ impl PeerConnections {
                 return Ok(Arc::clone(channel));
             }
             let refused = |cause: String| BrokerError::new(Reason::NotLeader, silent(node, &cause));
-            let connected = self.connect(&node.address, deadline).await;
+            let connected = self.dialer.dial(&node.address, deadline).await;
             let channel = Arc::new(connected.map_err(refused)?);
             open.push(Arc::clone(&channel));
             Ok(channel)
