@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     Isolation, Offset, RecordBatch,
-    batch::{BatchHeader, Record, RecordIter},
+    batch::{BatchHeader, Record, RecordPieces},
 };
 use quipu_node::{LogEnds, read_visible};
 use quipu_proto::{internal::v1::EntryId, peer::v1::StreamEntry};
@@ -20,6 +20,8 @@ use crate::{
 };
 
 const READ_BYTES: usize = 64 << 10;
+/// A group keeps its cursor, and so this much of a compressed batch.
+const PIECE_BYTES: usize = 1 << 20;
 /// The maximum number of offsets that one step of a reversed read covers.
 const REVERSE_STEP: u64 = 1024;
 
@@ -28,7 +30,7 @@ const REVERSE_STEP: u64 = 1024;
 pub(crate) struct Cursor {
     position: u64,
     /// The rest of the current batch, with its time.
-    records: Option<(RecordIter, u64)>,
+    records: Option<(RecordPieces, u64)>,
     batches: Bytes,
     /// The offset after `batches`.
     read_end: u64,
@@ -78,12 +80,11 @@ impl Cursor {
     fn buffered(&mut self) -> Result<Option<(u64, Record)>, BrokerError> {
         loop {
             if let Some((records, ms)) = &mut self.records {
-                for record in records {
-                    let record = record?;
-                    if record.offset.get() >= self.position {
-                        return Ok(Some((*ms, record)));
-                    }
+                records.skip_to(Offset::new(self.position));
+                if let Some(record) = records.next() {
+                    return Ok(Some((*ms, record?)));
                 }
+                self.records = None;
             }
             if self.batches.is_empty() {
                 return Ok(None);
@@ -93,7 +94,8 @@ impl Cursor {
                 .batches
                 .split_to(header.total_len().min(self.batches.len()));
             if header.next_offset().get() > self.position {
-                self.records = Some((RecordBatch::from_bytes(bytes)?.records()?, time_of(&header)));
+                let records = RecordBatch::from_bytes(bytes)?.into_pieces(PIECE_BYTES);
+                self.records = Some((records, time_of(&header)));
             }
         }
     }

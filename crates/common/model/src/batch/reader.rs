@@ -3,7 +3,8 @@
 use bytes::{Buf, Bytes};
 
 use super::{
-    BatchError, BatchHeader, MAX_UNCOMPRESSED_BYTES, Record, RecordHeader, RecordProblem,
+    BatchError, BatchHeader, MAX_UNCOMPRESSED_BYTES, Record, RecordBatch, RecordHeader,
+    RecordProblem,
     compression::Decompressor,
     record::{RawRecord, take_body},
     timestamps::Timestamps,
@@ -21,6 +22,8 @@ pub struct RecordIter {
     /// The decompressed records that have not been read yet.
     rest: Bytes,
     next: u32,
+    /// The index of the first record that `rest` lacks.
+    end: u32,
     /// The minimum offset delta of the next record.
     expected_delta: u32,
     failed: bool,
@@ -33,9 +36,49 @@ impl RecordIter {
             header,
             rest: records,
             next: 0,
+            end: header.record_count,
             expected_delta: 0,
             failed: false,
         }
+    }
+
+    /// Decompresses the records from an offset on, until they have `max_bytes`. The piece has at
+    /// least one record, if the batch has such a one.
+    pub(super) fn piece_of(
+        batch: &RecordBatch,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<Self, BatchError> {
+        let (header, records) = (*batch.header(), &batch.bytes()[BatchHeader::LEN..]);
+        let source = Decompressor::new(header.compression(), records, MAX_UNCOMPRESSED_BYTES)?;
+        let (mut window, mut kept) = (Window::new(source), Vec::new());
+        let mut piece = Self::new(header, Bytes::new());
+        piece.end = 0;
+        while piece.end < header.record_count && (kept.is_empty() || kept.len() < max_bytes) {
+            let index = piece.end;
+            let (record, last) = (window.next_record(index)?, header.last_offset_delta);
+            piece.end += 1;
+            if kept.is_empty() {
+                let delta = take_body(&mut &*record)
+                    .and_then(RawRecord::parse)
+                    .and_then(|it| {
+                        it.check_offset_delta(piece.expected_delta, last, header.has_offset_gaps())
+                    })
+                    .map_err(|problem| BatchError::BadRecord { index, problem })?;
+                if header.base_offset.plus(delta.into()) < from {
+                    (piece.next, piece.expected_delta) = (piece.end, delta + 1);
+                    continue;
+                }
+            }
+            kept.extend_from_slice(record);
+        }
+        piece.rest = kept.into();
+        Ok(piece)
+    }
+
+    /// Returns whether all records of this piece are read, and the batch has more.
+    pub(super) fn needs_next_piece(&self) -> bool {
+        self.next == self.end && self.end < self.header.record_count
     }
 
     /// Passes over the records before an offset without decoding their headers. Stops at an
@@ -43,7 +86,7 @@ impl RecordIter {
     pub fn skip_to(&mut self, offset: Offset) {
         let (last, has_gaps) = (self.header.last_offset_delta, self.header.has_offset_gaps());
         let mut unread: &[u8] = &self.rest;
-        while self.next < self.header.record_count {
+        while self.next < self.end {
             let mut rest = unread;
             let raw = take_body(&mut rest).and_then(RawRecord::parse);
             match raw.and_then(|it| it.check_offset_delta(self.expected_delta, last, has_gaps)) {
@@ -102,7 +145,7 @@ impl Iterator for RecordIter {
             return None;
         }
         let count = self.header.record_count;
-        let read = if self.next < count {
+        let read = if self.next < self.end {
             let index = self.next;
             self.read()
                 .map_err(|problem| BatchError::BadRecord { index, problem })
@@ -183,23 +226,9 @@ impl<'a> RecordValidator<'a> {
         let mut window = Window::new(source);
         let count = self.count;
         for index in 0..count {
-            let bad = |problem| BatchError::BadRecord { index, problem };
-            window.fill(varint::MAX_LEN_32)?;
-            let mut ahead = window.bytes();
-            let length = varint::take_i32(&mut ahead).map_err(bad)?;
-            let prefix = window.bytes().len() - ahead.len();
-            // A negative length requests no bytes. `take_body` rejects it below.
-            let needed = prefix + usize::try_from(length).unwrap_or(0);
-            if needed > MAX_UNCOMPRESSED_BYTES {
-                let limit = MAX_UNCOMPRESSED_BYTES;
-                return Err(BatchError::TooLarge { limit });
-            }
-            window.fill(needed)?;
-            let mut rest = window.bytes();
-            take_body(&mut rest)
+            take_body(&mut window.next_record(index)?)
                 .and_then(|body| self.body(body, index))
-                .map_err(bad)?;
-            window.consume(needed);
+                .map_err(|problem| BatchError::BadRecord { index, problem })?;
         }
         window.fill(1)?;
         if window.bytes().is_empty() {
@@ -250,8 +279,24 @@ impl<'a> Window<'a> {
         &self.buffer[self.start..self.end]
     }
 
-    fn consume(&mut self, count: usize) {
-        self.start += count;
+    /// Takes the next record with its length, or what the stream has of it.
+    #[inline]
+    fn next_record(&mut self, index: u32) -> Result<&[u8], BatchError> {
+        self.fill(varint::MAX_LEN_32)?;
+        let mut ahead = self.bytes();
+        let length = varint::take_i32(&mut ahead)
+            .map_err(|problem| BatchError::BadRecord { index, problem })?;
+        let prefix = self.bytes().len() - ahead.len();
+        // A negative length requests no bytes. `take_body` rejects it.
+        let needed = prefix + usize::try_from(length).unwrap_or(0);
+        if needed > MAX_UNCOMPRESSED_BYTES {
+            let limit = MAX_UNCOMPRESSED_BYTES;
+            return Err(BatchError::TooLarge { limit });
+        }
+        self.fill(needed)?;
+        let start = self.start;
+        self.start = self.end.min(start + needed);
+        Ok(&self.buffer[start..self.start])
     }
 
     /// Reads until the window contains `count` bytes or the stream ends. The buffer grows only as

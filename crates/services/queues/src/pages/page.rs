@@ -5,7 +5,7 @@ use quipu_coordinator::queue::OffsetRange;
 use quipu_metadata::BrokerError;
 use quipu_model::{
     Isolation, Offset,
-    batch::{Compression, Record, RecordBatch, RecordHeader, RecordIter, split_batches},
+    batch::{Compression, Record, RecordBatch, RecordHeader, RecordPieces, split_batches},
 };
 use quipu_node::{LogEnds, read_visible};
 use quipu_replication::Partition;
@@ -19,7 +19,7 @@ const MAX_READS: usize = 128;
 /// before the requested one, and once to the others.
 const MAX_DECODED_BYTES: usize = 2 << 20;
 
-/// Limits the number of batches that are decompressed at the same time. Each can take 64 MiB.
+/// Limits the threads that decompress, each of which holds the window of a codec and a record.
 static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Returns the approximate memory of a decoded record.
@@ -150,13 +150,13 @@ impl Batches {
             }
             loop {
                 if let Some(records) = &mut records {
-                    RecordIter::skip_to(records, from);
+                    RecordPieces::skip_to(records, from);
                     if let Some(record) = records.next() {
                         return Ok(Some(record?));
                     }
                 }
                 match batches.find(|it| it.header().next_offset() > from) {
-                    Some(batch) => records = Some(batch.records()?),
+                    Some(batch) => records = Some(batch.clone().into_pieces(MAX_DECODED_BYTES)),
                     None => return Ok(None),
                 }
             }
