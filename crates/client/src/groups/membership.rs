@@ -37,7 +37,7 @@ use crate::{
     cluster::groups_client,
     consumer::OutageWarnings,
     dial::Patience,
-    error::{Error, ErrorReason, Outcome},
+    error::{Error, Outcome},
     retry::{INITIAL_BACKOFF, MAX_BACKOFF},
 };
 
@@ -372,7 +372,7 @@ impl MembershipManager {
         if is_membership_lost(&error) {
             return SessionEnd::Fenced;
         }
-        match error.is_retryable() || error.is(ErrorReason::GroupLimit) {
+        match error.is_retryable() {
             true => SessionEnd::Disconnected(error),
             false => SessionEnd::Rejected(error),
         }

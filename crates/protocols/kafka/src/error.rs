@@ -188,12 +188,9 @@ impl From<&GroupError> for ErrorCode {
             GroupError::UnreleasedInstance(_) => Self::UnreleasedInstanceId,
             GroupError::InvalidPattern(_) => Self::InvalidRegularExpression,
             GroupError::UnknownAssignor(_) => Self::UnsupportedAssignor,
-            GroupError::LimitReached { .. } | GroupError::CoordinatorFull { .. } => {
-                Self::GroupMaxSizeReached
-            }
-            // The only retriable error that clients expect in response to both JoinGroup and
-            // SyncGroup.
-            GroupError::OutOfMemory { .. } => Self::CoordinatorNotAvailable,
+            GroupError::LimitReached { .. }
+            | GroupError::CoordinatorFull { .. }
+            | GroupError::OutOfMemory { .. } => Self::GroupMaxSizeReached,
             GroupError::KindMismatch(_) | GroupError::InconsistentProtocol => {
                 Self::InconsistentGroupProtocol
             }
