@@ -55,7 +55,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "the memory budget {{ $labels.budget }} of {{ $labels.instance }} will soon refuse {{ $labels.holder }}: see `quipu cluster status`"
+          summary: "the budget {{ $labels.budget }} of {{ $labels.instance }} will soon slow or refuse {{ $labels.holder }}: see `quipu cluster status`"
       - alert: QuipuClockDiffers
         expr: abs(quipu_clock_difference_seconds) > 10
         for: 1m

@@ -251,7 +251,7 @@ tests:
         eval_time: 3m
         exp_alerts:
           - exp_labels: {severity: page, instance: a, budget: queues, holder: jobs}
-            exp_annotations: {summary: "the memory budget queues of a will soon refuse jobs: see `quipu cluster status`"}
+            exp_annotations: {summary: "the budget queues of a will soon slow or refuse jobs: see `quipu cluster status`"}
       - {alertname: QuipuLagUnknown, eval_time: 3m, exp_alerts: []}
       - alertname: QuipuLagUnknown
         eval_time: 8m

@@ -43,7 +43,7 @@ use quipu_health::checks;
 use quipu_metadata::BrokerError;
 use quipu_model::{NodeId, TimestampMs};
 use quipu_replication::Opaque;
-use quipu_transport::Acceptor;
+use quipu_transport::{Acceptor, ConnectionSlots};
 use uuid::Uuid;
 
 use crate::config::ListenerConfig;
@@ -111,8 +111,8 @@ pub use quipu_node::{
     MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, NodeDescription, NodeLoad,
     OffsetQuery, PartitionDescription, PartitionReader, Payload, PlannedMove, PollLimits, Prepared,
     Produce, RangeBound, RangeQuery, ReadStop, RebalancePlan, StandaloneCoordinator,
-    StandaloneRuntime, Ticket, TransactionalProducer, Work, decode_baseline, encode_baseline,
-    encode_gaps,
+    StandaloneRuntime, Streamed, Ticket, TransactionalProducer, Work, decode_baseline,
+    encode_baseline, encode_gaps,
 };
 pub use quipu_plain::{
     AppendedRecord, ConsumerToken, PartitionRead, PollingMember, ProducerToken, ReadBatches,
@@ -176,6 +176,11 @@ impl BrokerApi {
     /// Returns an error if the server must not serve the connection.
     pub fn admit_connection(&self, address: IpAddr) -> BoxFuture<'_, Result<(), BrokerError>> {
         Box::pin(self.services.fetcher.quotas.connections.admit(address))
+    }
+
+    /// Creates the slots of a port, and lists them among the budgets of the node.
+    pub fn connection_slots(&self, max_connections: usize) -> ConnectionSlots {
+        ConnectionSlots::new(max_connections, &self.services.health.budgets.clients)
     }
 
     /// Returns the authenticator for a new connection.

@@ -350,6 +350,7 @@ fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig)
             host.rejected_nodes.subscribe(),
         )),
         peers: PeerConnections::new(Arc::clone(&environment.dialer)),
+        newcomers: quipu_node::Newcomers::default(),
         connected_nodes: host.connected_nodes.subscribe(),
         controller: OnceLock::new(),
         ready: watch::Sender::new(false),
@@ -376,6 +377,7 @@ fn services(
     let produce_memory =
         MemoryBudget::with_reserve(config.memory_bytes / 2 - member_memory_bytes(config));
     let fetch_memory = MemoryBudget::new(config.memory_bytes / 2);
+    let client_budgets = quipu_transport::ClientBudgets::default();
     let groups = Arc::new(Groups::new(node(), group_limits(config)));
     let transactions = Arc::new(Transactions::new(node(), Arc::clone(&groups), registry));
     let schemas = Arc::new(Schemas::new(node(), Arc::clone(environment.stores.first())));
@@ -385,7 +387,6 @@ fn services(
         transactions: Arc::clone(&transactions),
         produce_memory: produce_memory.clone(),
         intake: Arc::new(Intake::new(Arc::clone(environment.replicator.timing()))),
-        newcomers: quipu_node::Newcomers::default(),
         metrics: Arc::clone(&metrics),
         schemas: SchemaGate::new(
             Arc::clone(&schemas) as _,
@@ -447,7 +448,7 @@ fn services(
         redis_metrics: RedisMetrics::new(&keys, &streams, registry),
         keys,
         streams: Arc::clone(&streams),
-        client_shares: ClientShares::new(&produce_memory, &fetch_memory),
+        client_shares: ClientShares::new(&produce_memory, &fetch_memory, &client_budgets),
         access: config.security.clone().map(|security| {
             let clock = Arc::clone(&environment.clock);
             Arc::new(Access::new(security, metadata(), clock, registry))
@@ -461,6 +462,7 @@ fn services(
             produce_memory,
             fetch_memory,
             budgets: Budgets {
+                clients: client_budgets,
                 groups: Arc::clone(&groups),
                 queues: Arc::clone(&queues),
                 streams: Arc::clone(&streams),

@@ -416,10 +416,12 @@ fn transport_security(
     TransportSecurity::load(settings, Arc::clone(clock) as _, registry).map(Some)
 }
 
-fn grpc_limits(config: &BrokerConfig) -> GrpcLimits {
+fn grpc_limits(parts: &Parts, config: &BrokerConfig) -> GrpcLimits {
     GrpcLimits {
         max_connections: config.max_connections,
         max_arriving_bytes: config.memory_bytes / 8,
+        max_window_bytes: config.memory_bytes / 8,
+        budgets: parts.services.health.budgets.clients.clone(),
     }
 }
 
@@ -434,7 +436,7 @@ fn client_grpc_server(
     GrpcServer::for_clients(
         listener,
         api.acceptor(),
-        grpc_limits(config),
+        grpc_limits(parts, config),
         open_connections,
         stop,
     )
@@ -442,7 +444,7 @@ fn client_grpc_server(
 
 /// Creates the gRPC server with the services for other nodes.
 fn grpc_server(parts: &Parts, listener: TcpListener, config: &BrokerConfig) -> GrpcServer {
-    let limits = grpc_limits(config);
+    let limits = grpc_limits(parts, config);
     let (services, peers) = (&parts.services, parts.peer_services());
     let stop = &services.node.stop;
     let max_link_bytes = peer::max_link_bytes(config.memory_bytes);

@@ -28,10 +28,9 @@ pub use log::{
     AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, DiskPressure,
     EntryInfo, EntryKind, GoneTimes, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
     LogTransferError, LostRange, MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment,
-    PartitionLog, Payload, ProducerBatch, ProducerEntry, RESERVED_PRODUCERS, ReadBatches,
-    ReadError, RepairError, Reservation, RetentionPolicy, RewriteTurn, SalvagePlan, SegmentRepair,
-    TermEnd, Tiers, TimeEnd, TimestampedOffset, Tombstones, UnfinishedAppend, UploadStart,
-    check_copied_batches,
+    PartitionLog, Payload, ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError,
+    Reservation, RetentionPolicy, RewriteTurn, SalvagePlan, SegmentRepair, TermEnd, Tiers, TimeEnd,
+    TimestampedOffset, Tombstones, UnfinishedAppend, UploadStart, check_copied_batches,
 };
 pub use quipu_io as io;
 pub use quipu_remote::batch_places;

@@ -167,6 +167,11 @@ impl Caller {
         &self.principal
     }
 
+    /// Returns the one to whom the client's use of shared resources counts.
+    pub fn holder(&self) -> quipu_model::Holder {
+        quipu_model::Holder::of(self.principal(), self.address())
+    }
+
     pub(crate) fn address(&self) -> IpAddr {
         self.address
     }

@@ -8,7 +8,7 @@ use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use parking_lot::Mutex;
 use quipu_model::acl::Principal;
-use quipu_transport::client_network;
+use quipu_model::client_network;
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep},

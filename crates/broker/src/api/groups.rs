@@ -170,10 +170,14 @@ impl<'a> GroupCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Read, Resource::Group(&group))?;
+            let applicant = self.session.applicant();
             let result = services.groups.request_from_coordinator(
                 group,
-                |groups, group, request_id, now, effects| {
-                    groups.join_classic(now, group, (request_id, join), effects);
+                move |groups, group, request_id, now, effects| match applicant
+                    .admit_group(groups, group)
+                {
+                    Ok(()) => groups.join_classic(now, group, (request_id, join), effects),
+                    Err(error) => effects.reply(request_id, Reply::Refused(error)),
                 },
             );
             match result.await? {
@@ -280,10 +284,12 @@ impl<'a> GroupCalls<'a> {
             self.session
                 .authorize_subscription(heartbeat.topics.iter().flatten())?;
             heartbeat.subscriber = self.session.subscriber()?;
+            let applicant = self.session.applicant();
             let result =
                 services
                     .groups
                     .call_coordinator(group, move |groups, group, now, effects| {
+                        applicant.admit_group(groups, group)?;
                         groups.consumer_heartbeat(now, group, &heartbeat, effects)
                     });
             Ok(result.await??)
@@ -368,13 +374,17 @@ impl<'a> GroupCalls<'a> {
                 self.session
                     .authorize(Operation::Read, Resource::TopicId(key.topic))?;
             }
+            let applicant = self.session.applicant();
             let committing =
                 services
                     .groups
                     .call_coordinator(group, move |groups, group, now, effects| {
                         let commit = Commit { committer, offsets };
                         let is_current = groups.has_offsets(group, &expected);
-                        is_current.then(|| groups.commit(now, group, commit, effects))
+                        is_current.then(|| {
+                            applicant.admit_group(groups, group)?;
+                            groups.commit(now, group, commit, effects)
+                        })
                     });
             Ok(committing.await?.transpose()?)
         })
@@ -419,14 +429,17 @@ impl<'a> GroupCalls<'a> {
                 .register_participant(producer, participant)
                 .await;
             let number = registered.map_err(registration_error)?;
+            let applicant = self.session.applicant();
             let committing =
                 services
                     .groups
                     .call_coordinator(group, move |groups, group, now, effects| {
                         let commit = Commit { committer, offsets };
                         let registration = groups.redeem(ticket, number);
-                        registration
-                            .map(|it| groups.commit_pending(now, group, it, commit, effects))
+                        registration.map(|it| {
+                            applicant.admit_group(groups, group)?;
+                            groups.commit_pending(now, group, it, commit, effects)
+                        })
                     });
             let committed = committing.await?;
             Ok(committed.map_err(|void| void_ticket_error(void, producer))??)

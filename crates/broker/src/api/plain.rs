@@ -49,6 +49,8 @@ impl<'a> PlainCalls<'a> {
             let plain = self.authorize(Operation::Write, token.topic.as_str());
             let plain = plain.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
             let (count, bytes) = (records.len(), records.size());
+            let admitted = self.session.memory().admit_arrived_request(bytes);
+            let _share = admitted.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
             self.session.records().charge_produce(bytes);
             let on_accepted = || self.session.traffic().produced(count as u64, bytes as u64);
             plain.append(token, records, &on_accepted).await

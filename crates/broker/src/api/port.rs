@@ -7,6 +7,7 @@ use std::{fmt::Display, io, net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_auth::Origin;
+use quipu_model::Holder;
 use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, LogLimit, PendingConnection, Stream};
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -17,8 +18,7 @@ use tokio::{
 use super::BrokerApi;
 
 /// The reason for which a port or a front refuses a connection without a slot.
-pub const NO_SLOT: &str =
-    "the connection limit is reached (total or per address): raise --max-connections";
+pub const NO_SLOT: &str = "the connection limit is reached (in total, or for this user or address): raise --max-connections";
 
 /// The server of a client protocol.
 pub trait Front: Send + Sync {
@@ -126,7 +126,7 @@ impl Door {
         let Some(slots) = self.front.slots().filter(|_| !self.api.is_secure()) else {
             return Some(None);
         };
-        let slot = slots.take(peer.ip());
+        let slot = slots.take(Holder::at(peer.ip()));
         if slot.is_none() {
             self.log_refusal(peer, &NO_SLOT);
         }

@@ -11,9 +11,8 @@ use quipu_model::{
     acl::{Operation, ResourceType},
 };
 use quipu_node::{
-    ClientMemory, EpochEnd, Fetch, Fetched, Holder, ListedOffset, MemoryPermit, OffsetQuery,
-    PartitionReader, PollLimits, Prepared, Produce, QuotaClient, Quotas, RangeBound, RangeQuery,
-    Ticket, Work,
+    EpochEnd, Fetch, Fetched, ListedOffset, MemoryPermit, OffsetQuery, PartitionReader, PollLimits,
+    Prepared, Produce, QuotaClient, Quotas, RangeBound, RangeQuery, Ticket, Work,
 };
 
 use super::{
@@ -71,7 +70,7 @@ impl ChargedProduce<'_> {
 
     fn admit(&self, prepared: Prepared) -> Result<Prepared, BrokerError> {
         let (caller, traffic) = (self.session.caller(), self.session.traffic());
-        let prepared = prepared.of_holder(|| Holder::of(caller.principal(), caller.address()))?;
+        let prepared = prepared.of_holder(&caller.holder())?;
         traffic.produced(prepared.records(), prepared.size() as u64);
         Ok(prepared)
     }
@@ -103,13 +102,6 @@ impl Session {
             true => ask(&services.fetcher.quotas, &self.quota_client()),
             false => Duration::ZERO,
         }
-    }
-
-    /// Returns the memory budget that all clients with this IP address share.
-    pub fn memory(&self) -> ClientMemory {
-        self.unrestricted()
-            .client_shares
-            .of(self.caller().address())
     }
 }
 
@@ -153,7 +145,7 @@ impl<'a> RecordCalls<'a> {
             .fetcher
             .quotas
             .max_burst_bytes(&client, Traffic::Fetch);
-        quota.min(services.fetcher.fetch_memory.response_room())
+        quota.min(self.session.memory().response_room())
     }
 
     /// Takes memory for a fetch response. The caller keeps the permit until the response is sent.
@@ -161,13 +153,12 @@ impl<'a> RecordCalls<'a> {
     /// # Errors
     /// Returns an error if the memory is not available now.
     pub fn take_response_memory(self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
-        self.session.unrestricted().fetcher.fetch_memory.take(bytes)
+        self.session.memory().take_for_response(bytes)
     }
 
     /// Takes memory for batches that a client may ask for soon, unless responses may need it.
     pub fn take_spare_memory(self, bytes: usize) -> Option<MemoryPermit> {
-        let budget = &self.session.unrestricted().fetcher.fetch_memory;
-        budget.take_spare(bytes)
+        self.session.memory().take_spare(bytes)
     }
 
     /// Returns batches from an offset on. Waits until there are enough bytes or the maximum wait
@@ -226,6 +217,7 @@ impl<'a> RecordCalls<'a> {
         Ok(FetchStream {
             stream: services.fetcher.fetch_stream(
                 self.session.quota_client(),
+                self.session.memory(),
                 reader.checked(baseline),
                 end,
             )?,

@@ -45,7 +45,7 @@ pub(crate) struct Services {
     pub(crate) observer: Arc<Observer>,
     /// See [`BrokerConfig::default_partitions`](crate::BrokerConfig::default_partitions).
     pub(crate) default_partitions: u32,
-    /// Limits the memory that the clients of one address may use.
+    /// Limits the memory that one user or address may use.
     pub(crate) client_shares: ClientShares,
     /// `None` on an insecure node.
     pub(crate) access: Option<Arc<Access>>,

@@ -1,6 +1,9 @@
 //! The identity of a client, and the authorization of its requests.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use parking_lot::Mutex;
 use quipu_coordinator::group::GroupId;
@@ -9,7 +12,7 @@ use quipu_model::{
     TopicId, TopicName, TransactionalId,
     acl::{Acl, CLUSTER_NAME, Operation, ResourceType},
 };
-use quipu_node::{Reader, TrafficCounters};
+use quipu_node::{Applicant, ClientMemory, Reader, TrafficCounters};
 use quipu_queues::scheduled;
 use quipu_replication::Opaque;
 
@@ -83,6 +86,7 @@ pub struct Session {
     client_id: Mutex<Arc<str>>,
     /// The counters of the client id. `None` until the session transfers records.
     traffic: Mutex<Option<Arc<TrafficCounters>>>,
+    memory: OnceLock<ClientMemory>,
     pub(super) last_key: LastKey,
 }
 
@@ -100,6 +104,7 @@ impl Session {
             id: rand::random(),
             client_id: Mutex::new(client_id.into()),
             traffic: Mutex::default(),
+            memory: OnceLock::new(),
             last_key: LastKey::default(),
         }
     }
@@ -112,6 +117,16 @@ impl Session {
     /// Returns the authenticated client.
     pub fn caller(&self) -> &Arc<Caller> {
         &self.caller
+    }
+
+    /// Returns the memory that all clients of this user share, or of this address without a user.
+    pub fn memory(&self) -> ClientMemory {
+        let look_up = || self.services.client_shares.of(&self.caller.holder());
+        self.memory.get_or_init(look_up).clone()
+    }
+
+    pub(super) fn applicant(&self) -> Applicant {
+        self.services.node.newcomers.applicant(self.caller.holder())
     }
 
     pub(super) fn author(&self) -> Author<'_> {

@@ -55,10 +55,12 @@ impl<'a> ShareGroupCalls<'a> {
                     check_reader(&image, &group, topic.id)?;
                 }
             }
+            let applicant = self.session.applicant();
             let result =
                 services
                     .groups
                     .call_coordinator(group, move |groups, group, now, effects| {
+                        applicant.admit_group(groups, group)?;
                         groups.share_heartbeat(now, group, &heartbeat, effects)
                     });
             Ok(result.await??)
@@ -78,11 +80,14 @@ impl<'a> ShareGroupCalls<'a> {
             let services = self
                 .session
                 .authorize(Operation::Read, Resource::Group(&group))?;
-            let creating = services
-                .groups
-                .call_coordinator(group, |groups, group, now, effects| {
-                    groups.create_share_group(now, group, effects)
-                });
+            let applicant = self.session.applicant();
+            let creating =
+                services
+                    .groups
+                    .call_coordinator(group, move |groups, group, now, effects| {
+                        applicant.admit_group(groups, group)?;
+                        groups.create_share_group(now, group, effects)
+                    });
             Ok(creating.await??)
         })
     }

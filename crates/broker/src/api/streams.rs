@@ -1,12 +1,12 @@
 //! Streams that outlive their request. Each ends when the client loses the right to it.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use quipu_coordinator::group::{Join, MemberNotification};
 use quipu_metadata::BrokerError;
 use quipu_model::{PartitionKey, TopicId};
-use quipu_node::{Fetched, TrafficCounters};
+use quipu_node::TrafficCounters;
 use quipu_queues::{Taken, record_bytes};
 
 use super::session::Session;
@@ -31,15 +31,15 @@ impl FetchStream {
         self.stream.limit_to_one_message();
     }
 
-    /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
-    /// `None` after the last requested offset.
+    /// Returns the next batches as soon as there are some, and the client has memory for them.
+    /// Returns `None` after the last requested offset.
     ///
     /// # Errors
     /// Returns an error if the client may no longer read the topic, or if the partition is no
     /// longer served or no longer contains the offset. The stream then ends.
-    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
+    pub async fn next(&mut self) -> Result<Option<quipu_node::Streamed>, BrokerError> {
         let next = self.grant.guard(self.stream.next()).await??;
-        Ok(next.inspect(|(fetched, _)| self.traffic.fetched(fetched.batches.len())))
+        Ok(next.inspect(|it| self.traffic.fetched(it.fetched.batches.len())))
     }
 }
 
@@ -105,7 +105,7 @@ impl MemberSession {
             self.grant.check()?;
             session.authorize_subscription(join.spec.topics.iter())?;
             join.spec.subscriber = session.subscriber()?;
-            self.member.join(join).await
+            self.member.join(join, session.applicant()).await
         })
     }
 

@@ -39,7 +39,7 @@ impl Session {
         let services = self.authorize(Operation::Write, Resource::TransactionalId(id))?;
         Ok(services
             .transactions
-            .request_transaction(id, request)
+            .request_transaction(id, request, Some(self.applicant()))
             .await?
             .producer)
     }
@@ -213,7 +213,7 @@ impl<'a> TransactionCalls<'a> {
             services.transactions.check_transactions_used(id)?;
             services
                 .transactions
-                .request_transaction(id, Request::Abort)
+                .request_transaction(id, Request::Abort, None)
                 .await?;
             self.session
                 .caller()

@@ -40,6 +40,8 @@ fn check_name(name: &str) -> Result<(), InvalidAcl> {
 pub struct Principal(Arc<str>);
 
 impl Principal {
+    const ANONYMOUS: &str = "User:ANONYMOUS";
+
     /// Returns the principal of a user.
     ///
     /// # Errors
@@ -58,7 +60,12 @@ impl Principal {
 
     /// Returns the principal of clients without credentials.
     pub fn anonymous() -> Self {
-        Self("User:ANONYMOUS".into())
+        Self(Self::ANONYMOUS.into())
+    }
+
+    /// Returns whether this is [`Principal::anonymous`].
+    pub fn is_anonymous(&self) -> bool {
+        &*self.0 == Self::ANONYMOUS
     }
 
     /// Returns the default super user.

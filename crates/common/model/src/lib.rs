@@ -8,10 +8,12 @@
 pub mod acl;
 mod backoff;
 pub mod batch;
+pub mod budget;
 mod cursor;
 mod delivery_time;
 mod gaps;
 pub mod headers;
+mod holder;
 mod ids;
 mod ignored_settings;
 mod numbers;
@@ -35,6 +37,7 @@ pub use batch::RecordBatch;
 pub use cursor::{Baseline, Cursor, InvalidCursor};
 pub use delivery_time::{InvalidDeliveryTime, check_delivery_time, delivery_time};
 pub use gaps::{OffsetGap, OffsetGaps};
+pub use holder::{Holder, client_network};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
 };

@@ -356,7 +356,7 @@ impl Reader {
 
     async fn take_window(&self, bytes: usize) -> MemoryPermit {
         let taking = Arc::clone(&self.window).acquire_many_owned(bytes.min(WINDOW_BYTES) as u32);
-        taking.await.ok().into()
+        taking.await.map(MemoryPermit::from).unwrap_or_default()
     }
 
     /// The window can fill before a queue finds its disk full.

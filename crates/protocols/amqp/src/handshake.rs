@@ -138,13 +138,13 @@ impl Handshake<'_> {
         else {
             return Err(out_of_order());
         };
-        let (address, authenticator) = (origin.address, shared.api.authenticator(origin));
+        let authenticator = shared.api.authenticator(origin);
         let plain = to_plain(&mechanism, response);
         let caller = log_in(shared, &authenticator, &mechanism, &plain)
             .await
             .map_err(|error| refused_login(&mechanism, error))?;
         if slot.is_none() {
-            *slot = Some(shared.slots.take(address).ok_or_else(|| {
+            *slot = Some(shared.slots.take(caller.holder()).ok_or_else(|| {
                 Code::NotAllowed
                     .error("the node has too many connections: retry, or use another node")
             })?);

@@ -33,8 +33,8 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(api: BrokerApi, max_connections: usize) -> Self {
         Self {
+            slots: api.connection_slots(max_connections),
             api,
-            slots: ConnectionSlots::new(max_connections),
             transaction_memory: Arc::new(Semaphore::new(MAX_TRANSACTION_BYTES)),
             turns: Mutex::default(),
         }

@@ -8,7 +8,7 @@ use quipu_transport::{Alpn, ConnectionSlots};
 
 use crate::{connection, link::Shared};
 
-/// Serves AMQP clients until the node stops. One address may use half of the connections.
+/// Serves AMQP clients until the node stops.
 pub fn serve(port: Port, api: BrokerApi, max_connections: usize) -> BoxFuture<'static, ()> {
     let shared = Arc::new(Shared::new(api.clone(), max_connections));
     let draining = Box::pin(api.drain().begun());

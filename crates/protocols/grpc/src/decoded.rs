@@ -6,15 +6,9 @@ use bytes::Bytes;
 use quipu_broker::{BrokerError, api::encode_record};
 use quipu_model::{
     Offset, PartitionId,
-    batch::{Compression, Record, split_batches},
+    batch::{Record, split_batches},
 };
 use quipu_proto::v1::{FetchedRecord, StoredRecord};
-use tokio::sync::Semaphore;
-
-/// Limits the number of batches that are decompressed at the same time. Each may use
-/// [`MAX_UNCOMPRESSED_BYTES`](quipu_model::batch::MAX_UNCOMPRESSED_BYTES) in addition to the memory
-/// budget of requests.
-static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Decoded records for a response.
 #[derive(Debug)]
@@ -35,7 +29,7 @@ impl DecodedRecords {
     ///
     /// # Errors
     /// Returns an error if a batch is corrupt.
-    pub(crate) async fn new(
+    pub(crate) fn new(
         batches: Bytes,
         offsets: Range<Offset>,
         max_bytes: usize,
@@ -47,17 +41,11 @@ impl DecodedRecords {
             bytes: 0,
         };
         for batch in split_batches(batches) {
-            let batch = batch?;
-            let _permit = match batch.header().compression() {
-                Compression::None => None,
-                // The semaphore is never closed.
-                _ => DECOMPRESSION_PERMITS.acquire().await.ok(),
-            };
-            for record in batch.records()? {
+            // Each record keeps its piece in memory, and the last piece can exceed the limit.
+            let mut records = batch?.into_pieces(max_bytes.saturating_sub(decoded.bytes));
+            records.skip_to(offsets.start);
+            for record in records {
                 let record = record?;
-                if record.offset < offsets.start {
-                    continue;
-                }
                 let size = Self::RECORD_OVERHEAD + size(&record);
                 let is_full =
                     decoded.bytes + size > max_bytes || decoded.records.len() >= max_records;

@@ -16,21 +16,35 @@ use prost::{
     Message,
     encoding::{encode_varint, encoded_len_varint},
 };
+use quipu_broker::api::{Fetched, MemoryPermit};
 use quipu_proto::v1::FetchResponse;
 use tonic::{Status, body::Body};
 
 use crate::{handover, produce_body::PREFIX_BYTES};
 
 /// Smaller batches are copied, and share a frame with the following messages that are ready.
-const MIN_UNCOPIED_BYTES: usize = 32 << 10;
+const MIN_UNCOPIED_BYTES: usize = Fetched::MIN_UNCOPIED_BYTES;
 /// The Protobuf key of `FetchResponse::batches`: field 2, with a length.
 const BATCHES_KEY: u8 = (2 << 3) | 2;
 
 /// The stream that the generated service receives instead of the messages.
 pub(crate) type Placeholder = stream::Empty<Result<FetchResponse, Status>>;
 
+/// A message, with the memory that it takes until it is written to the socket.
+pub(crate) struct Outgoing {
+    pub(crate) message: FetchResponse,
+    pub(crate) memory: MemoryPermit,
+}
+
+impl From<FetchResponse> for Outgoing {
+    fn from(message: FetchResponse) -> Self {
+        let memory = MemoryPermit::default();
+        Self { message, memory }
+    }
+}
+
 /// Returns a response that sends `messages` after it has passed through [`install`].
-pub(crate) fn respond(messages: BoxStream<'static, FetchResponse>) -> tonic::Response<Placeholder> {
+pub(crate) fn respond(messages: BoxStream<'static, Outgoing>) -> tonic::Response<Placeholder> {
     let mut response = tonic::Response::new(stream::empty());
     handover::put(response.extensions_mut(), FetchBody::new(messages));
     response
@@ -44,15 +58,35 @@ pub(crate) fn install(mut response: http::Response<Body>) -> http::Response<Body
     response
 }
 
+/// Returns bytes that keep their memory permit. The connection drops them after it has sent them,
+/// which may be long after it has polled the end of the body.
+pub(crate) fn holding(bytes: Bytes, memory: impl Send + 'static) -> Bytes {
+    struct Tracked<M> {
+        bytes: Bytes,
+        _memory: M,
+    }
+
+    impl<M> AsRef<[u8]> for Tracked<M> {
+        fn as_ref(&self) -> &[u8] {
+            &self.bytes
+        }
+    }
+
+    Bytes::from_owner(Tracked {
+        bytes,
+        _memory: memory,
+    })
+}
+
 struct FetchBody {
-    messages: Fuse<BoxStream<'static, FetchResponse>>,
+    messages: Fuse<BoxStream<'static, Outgoing>>,
     /// The batches that complete the last message of the previous frame.
     batches: Option<Bytes>,
     has_ended: bool,
 }
 
 impl FetchBody {
-    fn new(messages: BoxStream<'static, FetchResponse>) -> Self {
+    fn new(messages: BoxStream<'static, Outgoing>) -> Self {
         Self {
             messages: messages.fuse(),
             batches: None,
@@ -65,21 +99,23 @@ impl FetchBody {
         if let Some(batches) = self.batches.take() {
             return Poll::Ready(Some(batches));
         }
-        let mut buffer = BytesMut::new();
+        let (mut buffer, mut of_buffer) = (BytesMut::new(), MemoryPermit::default());
         while self.batches.is_none() && buffer.len() < MIN_UNCOPIED_BYTES {
-            let batches = match self.messages.poll_next_unpin(cx) {
-                Poll::Ready(Some(message)) => encode_up_to_batches(message, &mut buffer),
+            let Outgoing { message, memory } = match self.messages.poll_next_unpin(cx) {
+                Poll::Ready(Some(outgoing)) => outgoing,
                 Poll::Ready(None) if buffer.is_empty() => return Poll::Ready(None),
                 Poll::Pending if buffer.is_empty() => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => break,
             };
+            let batches = encode_up_to_batches(message, &mut buffer);
             if batches.len() < MIN_UNCOPIED_BYTES {
                 buffer.put_slice(&batches);
+                of_buffer.merge(memory);
             } else {
-                self.batches = Some(batches);
+                self.batches = Some(holding(batches, memory));
             }
         }
-        Poll::Ready(Some(buffer.freeze()))
+        Poll::Ready(Some(holding(buffer.freeze(), of_buffer)))
     }
 }
 
@@ -147,7 +183,7 @@ mod tests {
 
     /// Returns the frames that are ready.
     fn frames(messages: BoxStream<'static, FetchResponse>) -> Vec<Frame<Bytes>> {
-        let response = respond(messages);
+        let response = respond(messages.map(Outgoing::from).boxed());
         let mut placeholder = http::Response::new(Body::empty());
         *placeholder.extensions_mut() = response.into_parts().2;
         let mut body = install(placeholder).into_body();

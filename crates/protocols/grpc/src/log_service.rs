@@ -6,8 +6,8 @@ use futures::{StreamExt, stream};
 use quipu_broker::{
     BrokerError,
     api::{
-        Fetch, FetchStream, Fetched, Listener, RangeQuery, Resource, Session, decode_baseline,
-        encode_baseline,
+        Fetch, FetchStream, Fetched, Listener, RangeQuery, Resource, Session, Streamed,
+        decode_baseline, encode_baseline,
     },
 };
 use quipu_model::{Offset, PartitionId, TimestampMs, acl::Operation};
@@ -22,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::{
     convert,
     decoded::DecodedRecords,
-    fetch_body::{self, Placeholder},
+    fetch_body::{self, Outgoing, Placeholder},
     handover, produce,
     produce_stream::ProduceStream,
     session::accept,
@@ -55,7 +55,9 @@ impl Log for LogService {
         let (session, request) = accept(request)?;
         let correlation_id = request.correlation_id;
         let (throttle, prepared) = produce::prepare(&session, request);
-        let appended = prepared?.append().await?;
+        let prepared = prepared?;
+        let _share = session.memory().admit_arrived_request(prepared.size())?;
+        let appended = prepared.append().await?;
         let response = convert::produce_response(correlation_id, throttle, Ok(appended));
         Ok(Response::new(response))
     }
@@ -118,12 +120,9 @@ impl Log for LogService {
     ) -> Result<Response<FetchRecordsResponse>, Status> {
         let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
-        let _read = session
-            .records()
-            .take_response_memory(fetched.batches.len())?;
         let offsets = Offset::new(request.offset)..fetched.next_offset;
         let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
-        let decoded = DecodedRecords::new(fetched.batches, offsets, max_bytes, usize::MAX).await?;
+        let decoded = DecodedRecords::new(fetched.batches, offsets, max_bytes, usize::MAX)?;
         let held = ResponseMemory::from(session.records().take_response_memory(decoded.bytes)?);
         let throttle = session.records().charge_fetch(decoded.bytes);
         let mut response = Response::new(FetchRecordsResponse {
@@ -202,16 +201,20 @@ async fn read(session: &Session, request: &FetchRequest) -> Result<Fetched, Brok
 fn messages(
     stream: FetchStream,
     listener: Listener,
-) -> impl futures::Stream<Item = FetchResponse> + Send + 'static {
+) -> impl futures::Stream<Item = Outgoing> + Send + 'static {
     stream::unfold(Some((stream, listener)), |state| async {
         let (mut stream, listener) = state?;
         match stream.next().await {
-            Ok(Some((fetched, throttle))) => Some((
-                convert::fetch_response(fetched, throttle),
-                Some((stream, listener)),
-            )),
+            Ok(Some(Streamed {
+                fetched,
+                throttle,
+                memory,
+            })) => {
+                let message = convert::fetch_response(fetched, throttle);
+                Some((Outgoing { message, memory }, Some((stream, listener))))
+            }
             Ok(None) => None,
-            Err(error) => Some((error_response(listener.redirect(error)), None)),
+            Err(error) => Some((error_response(listener.redirect(error)).into(), None)),
         }
     })
 }

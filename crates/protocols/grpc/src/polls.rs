@@ -84,10 +84,8 @@ impl Polls {
             Some(rest) => rest.unreturned.that_continue(&reads),
             None => Unreturned(reads.into()),
         };
-        let read = log.take_response_memory(unreturned.bytes().min(max_bytes))?;
-        let returned = unreturned.take(&mut token, max_bytes, max_records).await?;
+        let returned = unreturned.take(&mut token, max_bytes, max_records)?;
         let held = ResponseMemory::from(log.take_response_memory(returned.bytes)?);
-        drop(read);
         let consumer = tokens::encode_consumer(&token);
         self.keep(session, &consumer, unreturned);
         let mut response = Response::new(PollResponse {
@@ -140,7 +138,7 @@ impl Unreturned {
     }
 
     /// Decodes the records of a response, and moves the token past them.
-    async fn take(
+    fn take(
         &mut self,
         token: &mut ConsumerToken,
         max_bytes: usize,
@@ -153,7 +151,7 @@ impl Unreturned {
         {
             let (bytes, records) = (max_bytes - taken.bytes, max_records - taken.records.len());
             let (batches, offsets) = (read.batches.clone(), read.offsets.clone());
-            let decoded = DecodedRecords::new(batches, offsets, bytes, records).await?;
+            let decoded = DecodedRecords::new(batches, offsets, bytes, records)?;
             let next = Cursor::with_baseline(decoded.next, read.baseline);
             token.advance(partition, next);
             taken.bytes += decoded.bytes;

@@ -15,6 +15,7 @@ use quipu_broker::{
 };
 use quipu_model::PartitionKey;
 use quipu_proto::v1::{ProduceRequest, ProduceResponse};
+use quipu_transport::{HolderShare, Lease};
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 
@@ -33,6 +34,11 @@ pub(crate) struct ProduceStream {
     throttle_timer: Option<Pin<Box<Sleep>>>,
     /// A checked request that waits for an overloaded node. No requests are read in the meantime.
     queued: Option<(ResponseHeader, Prepared, BoxFuture<'static, Ticket>)>,
+    /// Runs while the requests of the client's user or address hold their share of the memory. No
+    /// requests are read in the meantime.
+    memory_turn: Option<BoxFuture<'static, Lease>>,
+    /// The size of the last request, which is the estimate for the next one.
+    last_bytes: usize,
     in_flight: InFlight,
     stop: BoxFuture<'static, ()>,
     input: InputState,
@@ -56,11 +62,13 @@ impl ProduceStream {
     pub(crate) fn new(session: Session, requests: ProduceBody) -> Self {
         Self {
             stop: Box::pin(session.stopping()),
+            in_flight: InFlight::new(session.memory().request_share()),
+            memory_turn: None,
+            last_bytes: 0,
             session,
             requests,
             throttle_timer: None,
             queued: None,
-            in_flight: InFlight::default(),
             input: InputState::Open,
         }
     }
@@ -75,6 +83,9 @@ impl ProduceStream {
             if self.in_flight.is_full() || self.is_throttled(cx) {
                 return;
             }
+            let Poll::Ready(_turn) = self.poll_memory(cx) else {
+                return;
+            };
             match self.requests.poll_next_unpin(cx) {
                 Poll::Ready(Some(Ok(request))) => self.begin(request, cx),
                 Poll::Ready(Some(Err(status))) => self.input = InputState::Ended(Some(status)),
@@ -82,6 +93,22 @@ impl ProduceStream {
                 Poll::Pending => return,
             }
         }
+    }
+
+    /// Resolves when there is memory for another request. The lease keeps it from the other streams
+    /// that have waited.
+    fn poll_memory(&mut self, cx: &mut Context<'_>) -> Poll<Option<Lease>> {
+        let (share, bytes) = (&self.in_flight.share, self.last_bytes);
+        if self.memory_turn.is_none() && share.fits(bytes) {
+            return Poll::Ready(None);
+        }
+        let turn = self.memory_turn.get_or_insert_with(|| {
+            let share = share.clone();
+            Box::pin(async move { share.take(bytes).await })
+        });
+        let lease = std::task::ready!(turn.poll_unpin(cx));
+        self.memory_turn = None;
+        Poll::Ready(Some(lease))
     }
 
     /// Starts the queued request if its turn has come, or if the stream has little in flight.
@@ -115,6 +142,7 @@ impl ProduceStream {
     fn begin(&mut self, request: ProduceRequest, cx: &mut Context<'_>) {
         let correlation_id = request.correlation_id;
         let (throttle, prepared) = produce::prepare(&self.session, request);
+        self.last_bytes = prepared.as_ref().map_or(0, Prepared::size);
         if !throttle.is_zero() {
             self.throttle_timer = Some(Box::pin(sleep(throttle)));
         }
@@ -211,8 +239,8 @@ struct PendingResponse {
 }
 
 /// Requests whose appends have started and that are not answered yet.
-#[derive(Default)]
 struct InFlight {
+    share: HolderShare,
     appends: FuturesUnordered<AppendFuture>,
     /// The pending responses of each partition, in the order of the requests.
     partition_queues: HashMap<PartitionKey, VecDeque<PendingResponse>>,
@@ -223,6 +251,18 @@ struct InFlight {
 }
 
 impl InFlight {
+    fn new(share: HolderShare) -> Self {
+        Self {
+            share,
+            appends: FuturesUnordered::new(),
+            partition_queues: HashMap::new(),
+            ready: VecDeque::new(),
+            next_number: 0,
+            count: 0,
+            bytes: 0,
+        }
+    }
+
     fn is_full(&self) -> bool {
         self.count + self.ready.len() >= MAX_IN_FLIGHT_REQUESTS || self.bytes >= MAX_IN_FLIGHT_BYTES
     }
@@ -256,8 +296,9 @@ impl InFlight {
                 header,
                 response: None,
             });
+        let lease = self.share.count(size);
         let mut append: AppendFuture = Box::pin(async move {
-            let _ticket = ticket;
+            let _held = (ticket, lease);
             (position, size, prepared.append().await)
         });
         match append.poll_unpin(cx) {

@@ -79,7 +79,7 @@ async fn open(api: &BrokerApi, head: &mut Parts) -> Result<Session, Status> {
     let caller = authenticator
         .with_header(header.as_ref().map(HeaderValue::as_bytes))
         .await?;
-    connection.authenticated()?;
+    connection.authenticated(&caller.holder())?;
     let client_id = head.headers.get(CLIENT_ID_HEADER).map(|id| id.to_str());
     let client_id = client_id.transpose().map_err(|_| {
         invalid_request_error(format!(

@@ -45,19 +45,6 @@ impl From<MemoryPermit> for ResponseMemory {
     }
 }
 
-/// The bytes of a response, with their memory permit. The connection drops them after it has sent
-/// them, which may be long after it has polled the end of the body.
-struct TrackedBytes {
-    bytes: Bytes,
-    _memory: ResponseMemory,
-}
-
-impl AsRef<[u8]> for TrackedBytes {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// A response body whose bytes hold the memory permit.
 #[derive(Debug)]
 struct TrackedBody {
@@ -74,12 +61,7 @@ impl http_body::Body for TrackedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let track = |bytes| {
-            Bytes::from_owner(TrackedBytes {
-                bytes,
-                _memory: self.memory.clone(),
-            })
-        };
+        let track = |bytes| fetch_body::holding(bytes, self.memory.clone());
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(track))))
     }
 

@@ -4,6 +4,7 @@ use std::{net::SocketAddr, sync::Arc};
 
 use futures::future::BoxFuture;
 use quipu_broker::api::{BrokerApi, Front, Opened, Port};
+use quipu_model::Holder;
 use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, LogLimit, Stream};
 use tokio::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::{
 pub fn serve(port: Port, api: BrokerApi, config: KafkaConfig) -> BoxFuture<'static, ()> {
     let shared = Arc::new(Shared {
         api: api.clone(),
-        slots: ConnectionSlots::new(config.max_connections),
+        slots: api.connection_slots(config.max_connections),
         config: Arc::new(config),
         share_sessions: Arc::default(),
         refusals: LogLimit::new(),
@@ -96,8 +97,8 @@ impl Shared {
         let (api, config) = (&self.api, &self.config);
         // A client with a certificate may stay idle after ApiVersions, before it is clear whether
         // it also uses SASL.
-        if origin.certificate.is_some() {
-            slot = Some(self.take_slot(peer)?);
+        if let Some(certified) = &origin.certificate {
+            slot = Some(self.take_slot(Holder::of(&certified.principal, peer.ip()))?);
             pending.authenticated();
         }
         let mut sasl = Sasl::new(api.authenticator(origin));
@@ -114,15 +115,15 @@ impl Shared {
         } else {
             (sasl.skip()?, FrameReader::new(stream))
         };
-        let slot = slot.map_or_else(|| self.take_slot(peer), Ok)?;
+        let slot = slot.map_or_else(|| self.take_slot(caller.holder()), Ok)?;
         pending.authenticated();
         let (config, share_sessions) = (Arc::clone(config), Arc::clone(&self.share_sessions));
         let client = Client::new(peer, api.clone(), caller, sasl, config, share_sessions);
         Ok((frames, Arc::new(client), slot))
     }
 
-    fn take_slot(&self, peer: SocketAddr) -> Result<ConnectionSlot, ConnectionError> {
-        self.slots.take(peer.ip()).ok_or(ConnectionError::NoSlot)
+    fn take_slot(&self, holder: Holder) -> Result<ConnectionSlot, ConnectionError> {
+        self.slots.take(holder).ok_or(ConnectionError::NoSlot)
     }
 
     fn log_refusal(&self, peer: SocketAddr, error: &ConnectionError) {

@@ -45,8 +45,8 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(api: BrokerApi, max_connections: usize) -> Self {
         Self {
+            slots: api.connection_slots(max_connections),
             api,
-            slots: ConnectionSlots::new(max_connections),
             started: Instant::now(),
             blocked_readers: Arc::default(),
             refusal_log: LogLimit::new(),

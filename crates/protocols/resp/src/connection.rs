@@ -35,7 +35,6 @@ struct Connection {
     pipeline: Pipeline,
     decoder: Decoder,
     slot: Option<ConnectionSlot>,
-    address: std::net::IpAddr,
     /// The memory of a large command or a large transaction, with its size.
     reserved: (MemoryPermit, usize),
     /// Whether `reserved` includes the place of a large request.
@@ -55,7 +54,6 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
         pipeline: Pipeline::new(Socket::new(stream, is_encrypted, left), client),
         decoder: Decoder::default(),
         slot: None,
-        address,
         reserved: Default::default(),
         is_admitted: false,
         deadline: Some(Instant::now() + LOGIN_TIMEOUT),
@@ -178,8 +176,10 @@ impl Connection {
     /// Counts the connection once its client is known.
     fn admit(&mut self) -> Result<(), Error> {
         let Pipeline { socket, client, .. } = &self.pipeline;
-        if self.slot.is_none() && client.user.is_some() {
-            let slot = client.shared.slots.take(self.address);
+        if self.slot.is_none()
+            && let Some(user) = &client.user
+        {
+            let slot = client.shared.slots.take(user.session.caller().holder());
             self.slot = Some(slot.ok_or_else(|| Error::new("max number of clients reached"))?);
             socket.stream.pending().authenticated();
             self.deadline = None;

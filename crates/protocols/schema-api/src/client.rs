@@ -1,7 +1,6 @@
 //! Authenticates and answers the requests of a connection, within the memory budget of the node.
 
 use std::{
-    net::IpAddr,
     pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -41,7 +40,6 @@ pub(crate) struct Shared {
 
 pub(crate) struct Client {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) address: IpAddr,
     pub(crate) authenticator: Authenticator,
     pub(crate) pending: PendingConnection,
     /// On a secure node, the first authenticated request takes the slot.
@@ -133,7 +131,7 @@ impl Client {
             let slot = self
                 .shared
                 .slots
-                .take(self.address)
+                .take(caller.holder())
                 .ok_or_else(|| busy("connections"))?;
             self.slot.get_or_init(|| slot);
             self.pending.authenticated();

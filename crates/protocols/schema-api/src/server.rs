@@ -8,11 +8,10 @@ use quipu_transport::{Alpn, ConnectionSlots, serve_http};
 
 use crate::client::{CLIENT_TIMEOUT, Client, Shared};
 
-/// Serves the clients of the schema registry until the node stops. One address may use half of the
-/// connections.
+/// Serves the clients of the schema registry until the node stops.
 pub fn serve(port: Port, api: BrokerApi, max_connections: usize) -> BoxFuture<'static, ()> {
     let (slots, stopping) = (
-        ConnectionSlots::new(max_connections),
+        api.connection_slots(max_connections),
         Box::pin(api.stopping()),
     );
     port.serve(api.clone(), Arc::new(Shared { api, slots }), stopping)
@@ -34,7 +33,6 @@ impl Front for Shared {
     fn serve(self: Arc<Self>, opened: Opened) -> BoxFuture<'static, ()> {
         let (stream, peer, stopping) = (opened.stream, opened.peer, Box::pin(self.api.stopping()));
         let client = Arc::new(Client {
-            address: opened.origin.address,
             authenticator: self.api.authenticator(opened.origin),
             shared: self,
             pending: opened.pending,

@@ -38,9 +38,9 @@ pub(crate) struct Shared {
 impl Shared {
     pub(crate) fn new(api: BrokerApi, config: SqsConfig, movers: Movers) -> Self {
         Self {
+            slots: api.connection_slots(config.max_connections),
             api,
             movers,
-            slots: ConnectionSlots::new(config.max_connections),
             config,
             for_new_connections: UnverifiedMemory::new(),
             for_authenticated_connections: UnverifiedMemory::new(),
@@ -96,7 +96,7 @@ impl Client {
                     Reason::Unauthenticated => signature::missing(),
                     _ => error.into(),
                 })?;
-        self.admit()?;
+        self.admit(&caller)?;
         let key_id = Signature::parse(&head.headers).map(|it| it.key_id);
         let key_id = key_id.filter(|it| is_identifier(it)).unwrap_or("");
         let session = api.session(caller, key_id);
@@ -136,7 +136,7 @@ impl Client {
                 Reason::Unauthenticated => signature::mismatch(),
                 _ => error.into(),
             })?;
-        self.admit()?;
+        self.admit(&caller)?;
         let session = api.session(caller, signature.key_id);
         let memory = vec![body::reserve_copies(&session, body.capacity()).await?];
         Ok(Authenticated {
@@ -156,10 +156,10 @@ impl Client {
     }
 
     /// Moves the connection from the limits before authentication to those of clients.
-    fn admit(&self) -> Result<()> {
+    fn admit(&self, caller: &quipu_broker::api::Caller) -> Result<()> {
         if self.slot.get().is_none() {
             let full = || Code::RequestThrottled.error("the node has too many connections: retry");
-            let slot = self.shared.slots.take(self.address).ok_or_else(full)?;
+            let slot = self.shared.slots.take(caller.holder()).ok_or_else(full)?;
             self.slot.get_or_init(|| slot);
             self.pending.authenticated();
         }

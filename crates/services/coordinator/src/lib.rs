@@ -6,7 +6,6 @@
 //! interface between the two.
 #![forbid(unsafe_code)]
 
-mod budget;
 mod counts;
 pub mod group;
 pub mod queue;
@@ -16,7 +15,6 @@ mod topics;
 pub mod transaction;
 
 pub use self::{
-    budget::{Budget, BudgetUse, Share},
     rewritten::Rewritten,
     state_machine::{DecodeError, Effects, EffectsOf, Now, RequestId, StateMachine, StoredRecord},
     topics::{GroupLimits, RecoveredEnd, Subscriber, TopicAcls, TopicView, TopicsView},

@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream};
-use quipu_coordinator::BudgetUse;
+use quipu_model::budget::BudgetUse;
 use quipu_proto::v1::{self, DescribeAmqpResponse};
 use quipu_queues::{QueueFigures, QueueName};
 use tokio::time::timeout;

@@ -9,8 +9,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use quipu_coordinator::BudgetUse;
 use quipu_model::TimestampMs;
+use quipu_model::budget::BudgetUse;
 use quipu_proto::peer::v1::{
     VolatileCall, VolatileMessage, VolatileReply, volatile_call::Operation,
 };

@@ -191,6 +191,7 @@ impl BrokerError {
             }
             TransactionError::StillEnding => Reason::ConcurrentTransactions,
             TransactionError::InvalidTimeout => Reason::InvalidTransactionTimeout,
+            TransactionError::TooManyNewIds => Reason::InvalidRequest,
             TransactionError::CoordinatorFull | TransactionError::NeedsProducerId => {
                 Reason::Overloaded
             }
@@ -271,10 +272,9 @@ impl From<GroupError> for BrokerError {
             | GroupError::UnreleasedInstance(_)
             | GroupError::StaleGeneration { .. } => Reason::MemberFenced,
             GroupError::NotOwned(_) => Reason::PartitionNotOwned,
-            GroupError::LimitReached { .. } | GroupError::CoordinatorFull { .. } => {
-                Reason::GroupLimit
-            }
-            GroupError::OutOfMemory { .. } => Reason::Overloaded,
+            GroupError::LimitReached { .. }
+            | GroupError::CoordinatorFull { .. }
+            | GroupError::OutOfMemory { .. } => Reason::GroupLimit,
             GroupError::KindMismatch(_) | GroupError::InconsistentProtocol => {
                 Reason::OtherGroupKind
             }

@@ -13,7 +13,11 @@ use quipu_metadata::{BrokerError, NodeAddress, Reason};
 use quipu_model::{Baseline, Isolation, LeaderEpoch, Offset, OffsetGaps, PartitionId, TopicId};
 use quipu_storage::{AbortedTransaction, ReadBatches};
 
-pub use self::{poll::PollLimits, reader::PartitionReader, stream::FetchStream};
+pub use self::{
+    poll::PollLimits,
+    reader::PartitionReader,
+    stream::{FetchStream, Streamed},
+};
 use crate::{
     isolation::{LogEnds, visible_batches},
     memory::MemoryBudget,
@@ -88,9 +92,21 @@ pub struct Fetched {
     /// The gaps of the partition, if the fetch had a baseline.
     pub gaps: OffsetGaps,
     has_transactions: bool,
+    is_mapped: bool,
 }
 
 impl Fetched {
+    /// A protocol may copy batches below this size into its own buffer.
+    pub const MIN_UNCOPIED_BYTES: usize = 32 << 10;
+
+    /// Returns the memory that the batches take until they are sent. Mapped bytes take none.
+    pub fn memory_bytes(&self) -> usize {
+        match self.batches.len() {
+            Self::MIN_UNCOPIED_BYTES.. if self.is_mapped => 0,
+            bytes => bytes,
+        }
+    }
+
     /// Returns the readable end at the time of the fetch: the high watermark or the last stable
     /// offset, depending on `isolation`.
     pub fn readable_end(&self, isolation: Isolation) -> Offset {
@@ -137,11 +153,13 @@ impl Fetched {
         let stored = ReadBatches {
             bytes: self.batches,
             has_transactions: self.has_transactions,
+            is_mapped: self.is_mapped,
             ..ReadBatches::empty(self.next_offset)
         };
         let visible = visible_batches(stored, self.aborted);
         Self {
             batches: visible.bytes,
+            is_mapped: visible.is_mapped,
             next_offset: visible.next_offset,
             aborted: Vec::new(),
             ..self

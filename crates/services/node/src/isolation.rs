@@ -158,6 +158,7 @@ fn retain_batches(read: ReadBatches, is_wanted: impl Fn(&BatchHeader) -> bool) -
     };
     ReadBatches {
         bytes,
+        is_mapped: read.is_mapped && kept.len() == 1,
         next_offset: rest
             .first()
             .map_or(read.next_offset, |run| run.first_offset),
@@ -209,6 +210,7 @@ mod tests {
             next_offset: Offset::new(batches.len() as u64),
             has_transactions: true,
             has_empty_batches: false,
+            is_mapped: true,
         }
     }
 

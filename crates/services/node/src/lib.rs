@@ -42,7 +42,7 @@ pub use coordinators::{
 };
 pub use drain::Drain;
 pub use fetch::{
-    Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop,
+    Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop, Streamed,
     losses::{decode_baseline, encode_baseline, encode_gaps},
 };
 pub use groups::{GroupPartitionPosition, Groups, MemberSession, Position, StandaloneCoordinator};
@@ -53,7 +53,7 @@ pub use memory::{
     MemoryPermit,
 };
 pub use metrics::Metrics;
-pub use newcomers::{CrowdedPartition, Holder, Newcomers};
+pub use newcomers::{Applicant, CrowdedTable, Newcomers, Table};
 pub use node::{
     ClusterDescription, Coordinated, EpochEnd, Extent, LeaderCall, ListedOffset, Node,
     NodeDescription, NodeLoad, OffsetQuery, PROPAGATION_TIMEOUT, PartitionDescription, PeerReply,

@@ -12,7 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_transport::AddressShares;
+use quipu_transport::Lease;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -71,35 +71,62 @@ pub const MAX_TINY_REQUEST_BYTES: usize = 16 << 10;
 /// Large responses share one half of the memory, and shrink as they fill it. However slow their
 /// clients are, the other half thus remains for readers that need little.
 fn response_room(free: usize, total: usize) -> usize {
-    let least = (total >> 10).max(MAX_TINY_REQUEST_BYTES);
-    (free.saturating_sub(total / 2) / 2).max(least).min(total)
+    (free.saturating_sub(total / 2) / 2).max(least_response(total))
+}
+
+fn least_response(total: usize) -> usize {
+    (total >> 10).max(MAX_TINY_REQUEST_BYTES).min(total)
 }
 
 /// A permit for bytes of one or more budgets.
 #[derive(Debug, Default)]
-pub struct MemoryPermit {
-    /// At most one permit for each budget.
-    permits: Vec<OwnedSemaphorePermit>,
+pub struct MemoryPermit(Vec<Part>);
+
+#[derive(Debug)]
+enum Part {
+    /// A permit has at most one for each budget.
+    Memory(OwnedSemaphorePermit),
+    Share {
+        _lease: Lease,
+    },
 }
 
 impl MemoryPermit {
     /// Adds the bytes of another permit.
     pub fn merge(&mut self, other: Self) {
-        for permit in other.permits {
-            let mut held = self.permits.iter_mut();
-            match held.find(|held| Arc::ptr_eq(held.semaphore(), permit.semaphore())) {
+        if self.0.is_empty() {
+            return *self = other;
+        }
+        for part in other.0 {
+            let Part::Memory(permit) = part else {
+                self.0.push(part);
+                continue;
+            };
+            let same = self.0.iter_mut().find_map(|it| match it {
+                Part::Memory(held) if Arc::ptr_eq(held.semaphore(), permit.semaphore()) => {
+                    Some(held)
+                }
+                _ => None,
+            });
+            match same {
                 Some(held) => held.merge(permit),
-                None => self.permits.push(permit),
+                None => self.0.push(Part::Memory(permit)),
             }
         }
     }
+
+    fn with(mut self, _lease: Lease) -> Self {
+        self.0.push(Part::Share { _lease });
+        self
+    }
 }
 
-impl From<Option<OwnedSemaphorePermit>> for MemoryPermit {
-    fn from(permit: Option<OwnedSemaphorePermit>) -> Self {
-        Self {
-            permits: permit.into_iter().collect(),
-        }
+impl From<OwnedSemaphorePermit> for MemoryPermit {
+    fn from(permit: OwnedSemaphorePermit) -> Self {
+        // Most permits also get a share.
+        let mut parts = Vec::with_capacity(2);
+        parts.push(Part::Memory(permit));
+        Self(parts)
     }
 }
 
@@ -132,11 +159,6 @@ impl MemoryBudget {
         }
     }
 
-    /// Creates the shares of client addresses. Each may use a quarter of the budget.
-    pub(crate) fn address_shares(&self) -> AddressShares {
-        AddressShares::new(self.total / 4)
-    }
-
     /// Returns whether a request may use the reserve.
     fn may_use_reserve(&self, bytes: usize) -> bool {
         bytes <= MAX_TINY_REQUEST_BYTES.min(self.reserve_total)
@@ -158,7 +180,7 @@ impl MemoryBudget {
     }
 
     /// Returns the size to which a response should limit itself now. One batch may exceed it.
-    pub fn response_room(&self) -> usize {
+    fn response_room(&self) -> usize {
         response_room(self.semaphore.available_permits(), self.total)
     }
 
@@ -192,7 +214,7 @@ impl MemoryBudget {
             reserve.and_then(take)
         })?;
         self.shortage.end();
-        Some(Some(permit).into())
+        Some(permit.into())
     }
 
     /// Waits until the bytes are available and takes them.
@@ -214,7 +236,7 @@ impl MemoryBudget {
         // The semaphore is never closed.
         let permit = waiting.await.map_err(|_| BrokerError::shutting_down())?;
         self.shortage.end();
-        Ok(Some(permit).into())
+        Ok(permit.into())
     }
 
     fn exceeds_budget_error(&self, bytes: usize) -> BrokerError {
@@ -229,7 +251,7 @@ impl MemoryBudget {
 
     /// Takes bytes for optional work. It never uses more than half of the budget, so that the other
     /// half remains for requests that cannot wait.
-    pub fn take_spare(&self, bytes: usize) -> Option<MemoryPermit> {
+    fn take_spare(&self, bytes: usize) -> Option<MemoryPermit> {
         if self.used().saturating_add(bytes) > self.total / 2 {
             return None;
         }

@@ -7,7 +7,7 @@ use futures::{FutureExt, future::BoxFuture};
 use quipu_coordinator::transaction::TransactionVersion;
 use quipu_metadata::{BrokerError, Reason, internal_topic_error};
 use quipu_model::{
-    Offset, PartitionId, PartitionKey, RecordBatch, SchemaUses, TimestampMs, TimestampType,
+    Holder, Offset, PartitionId, PartitionKey, RecordBatch, SchemaUses, TimestampMs, TimestampType,
     TopicConfig, TopicName, TransactionalId, batch::Timestamps,
 };
 use quipu_replication::{Acks, Partition};
@@ -17,7 +17,6 @@ use crate::{
     intake::Intake,
     memory::{MemoryBudget, MemoryPermit},
     metrics::Metrics,
-    newcomers::{Holder, Newcomers},
     node::{Node, RequestPartition},
     owners::{Ending, Owners, StoredBatch, closed_error},
     schema_gate::SchemaGate,
@@ -106,7 +105,6 @@ pub struct Appender {
     /// Limits the memory of unanswered produce requests.
     pub produce_memory: MemoryBudget,
     pub intake: Arc<Intake>,
-    pub newcomers: Newcomers,
     pub metrics: Arc<Metrics>,
     pub schemas: SchemaGate,
     pub owners: Owners,
@@ -358,9 +356,9 @@ impl Prepared {
     /// Counts a new producer to its holder.
     ///
     /// # Errors
-    /// Returns the error of [`Newcomers::admit`].
-    pub fn of_holder(self, holder: impl FnOnce() -> Holder) -> Result<Self, BrokerError> {
-        let newcomers = &self.appender.newcomers;
+    /// Returns the error of [`crate::Newcomers::admit`].
+    pub fn of_holder(self, holder: &Holder) -> Result<Self, BrokerError> {
+        let newcomers = &self.appender.node.newcomers;
         let admitted = newcomers.admit(&self.found, self.batch.header(), holder);
         admitted.inspect_err(|it| self.appender.metrics.append_failed(it.reason))?;
         Ok(self)

@@ -84,8 +84,8 @@ pub(crate) async fn append_here(
         check_remembered(plain, key, header.producer_id, issued_at)?;
     }
     let found = appender.node.find_by_id(key)?;
-    let holder = || quipu_node::Holder::RecordsClients;
-    appender.newcomers.admit(&found, &header, holder)?;
+    let holder = &quipu_model::Holder::RecordsClients;
+    appender.node.newcomers.admit(&found, &header, holder)?;
     let appended = match header.base_sequence == LOOK_UP {
         true => {
             let message = format!("partition {key} does not have the batch");

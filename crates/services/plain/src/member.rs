@@ -16,7 +16,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
-    Baseline, Cursor, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
+    Baseline, Cursor, Holder, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
 };
 use quipu_node::{LeaderCall, PeerChannel, PeerReply, decode_baseline, encode_baseline};
 use quipu_proto::peer::v1::{self as wire, records_call::Operation};
@@ -88,8 +88,13 @@ impl LeaderCall for SyncMember<'_> {
         };
         // A deposed coordinator would refuse a member that its successor knows.
         let step = self.1.clone();
-        let calling = coordinator
-            .call_confirmed(move |groups, now, effects| step.apply(groups, now, effects));
+        let applicant = self.0.node.newcomers.applicant(Holder::RecordsClients);
+        let calling = coordinator.call_confirmed(move |groups, now, effects| {
+            if !step.leaves {
+                applicant.admit_group(groups, &step.member.group)?;
+            }
+            step.apply(groups, now, effects)
+        });
         calling.await?
     }
 

@@ -153,7 +153,7 @@ impl QueueReceiver {
         // Locks must not expire while the response waits for memory.
         drop(
             self.memory
-                .reserve_for_response(MAX_TAKE_BYTES.min(self.queues.fetcher.fetch_memory.total()))
+                .reserve_for_response(MAX_TAKE_BYTES.min(self.memory.response_room()))
                 .await?,
         );
         // The partition stays a candidate during the request, because the future may be dropped.

@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 use futures::future::{BoxFuture, FutureExt, join_all};
-use quipu_coordinator::{BudgetUse, queue::Outcomes};
+use quipu_coordinator::queue::Outcomes;
 use quipu_metadata::BrokerError;
 use quipu_metadata::stream_names::{escape, group_resource};
+use quipu_model::budget::BudgetUse;
 use quipu_model::{Offset, TimestampMs, TopicId};
 use quipu_node::{Rest, retention_ratio};
 use tokio::time::{Instant, timeout_at};

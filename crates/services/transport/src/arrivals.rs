@@ -6,7 +6,6 @@
 //! declared length from a separate budget.
 
 use std::{
-    net::IpAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -17,7 +16,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::Request;
 use http_body::Frame;
-use quipu_model::TopicConfig;
+use quipu_model::{Holder, TopicConfig};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::{error::Elapsed, timeout},
@@ -25,7 +24,11 @@ use tokio::{
 use tonic::{Status, body::Body, server::NamedService};
 use tower::Service;
 
-use crate::{address_shares::AddressShares, connections::ConnectionPermit, status::overloaded};
+use crate::{
+    connections::ConnectionPermit,
+    shares::{Lease, Shares},
+    status::overloaded,
+};
 
 /// The maximum size of a message: the largest batch and the fields around it. The gRPC library
 /// rejects a longer message as soon as it knows the length.
@@ -35,35 +38,34 @@ pub const MAX_MESSAGE_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usi
 /// which would deadlock without a timeout.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The memory of a message: its part of the address's share, and of the budget.
-type MemoryPermit = [Option<OwnedSemaphorePermit>; 2];
+/// The memory of a message.
+struct MemoryPermit {
+    _share: Lease,
+    _memory: Option<OwnedSemaphorePermit>,
+}
 
-/// The memory for incomplete messages. One address may use a quarter of it.
+/// The memory for incomplete messages.
 #[derive(Debug)]
 pub(crate) struct ArrivalLimits {
     budget: Arc<Semaphore>,
-    max_bytes: usize,
-    shares: AddressShares,
+    shares: Shares,
 }
 
 impl ArrivalLimits {
-    pub(crate) fn new(max_bytes: usize) -> Self {
-        let max_bytes = max_bytes.min(Semaphore::MAX_PERMITS);
-        Self {
-            budget: Arc::new(Semaphore::new(max_bytes)),
-            max_bytes,
-            shares: AddressShares::new(max_bytes / 4),
-        }
+    pub(crate) fn new(shares: Shares) -> Self {
+        let budget = Arc::new(Semaphore::new(shares.total()));
+        Self { budget, shares }
     }
 
     /// Waits for memory for a message of a client. A message that exceeds the budget needs all of
     /// it.
-    async fn reserve(self: Arc<Self>, client: IpAddr, bytes: usize) -> MemoryPermit {
-        let share = self.shares.of(client).take(bytes).await;
+    async fn reserve(self: Arc<Self>, holder: Holder, bytes: usize) -> MemoryPermit {
+        let bytes = bytes.min(self.shares.total());
+        let _share = self.shares.of(holder).take(bytes).await;
         // The length of a gRPC message has 32 bits, and the semaphore is never closed.
-        let bytes = bytes.min(self.max_bytes) as u32;
-        let memory = Arc::clone(&self.budget).acquire_many_owned(bytes).await;
-        [share, memory.ok()]
+        let taking = Arc::clone(&self.budget).acquire_many_owned(bytes as u32);
+        let _memory = taking.await.ok();
+        MemoryPermit { _share, _memory }
     }
 }
 
@@ -89,11 +91,12 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for LimitedArrivals<S> {
 
     fn call(&mut self, request: Request<Body>) -> S::Future {
         let connection = request.extensions().get::<Arc<ConnectionPermit>>();
-        let Some(client) = connection.map(|connection| connection.origin().address) else {
+        let Some(client) = connection.cloned() else {
             return self.service.call(request);
         };
         let limits = Arc::clone(&self.limits);
-        let limited = request.map(|body| Body::new(ArrivingBody::new(body, limits, client)));
+        let limited =
+            request.map(|body| Body::new(ArrivingBody::new(body, limits, move || client.holder())));
         self.service.call(limited)
     }
 }
@@ -102,10 +105,11 @@ type Reservation = BoxFuture<'static, Result<MemoryPermit, Elapsed>>;
 
 /// A request body that delivers a part of an incomplete message only when there is memory for the
 /// whole message.
-struct ArrivingBody {
+struct ArrivingBody<H> {
     body: Body,
     limits: Arc<ArrivalLimits>,
-    client: IpAddr,
+    /// The call is authenticated only after the body has been created.
+    holder: H,
     message: Message,
     /// The memory of the current message.
     held: Option<MemoryPermit>,
@@ -113,12 +117,12 @@ struct ArrivingBody {
     waiting: Option<(Frame<Bytes>, Reservation)>,
 }
 
-impl ArrivingBody {
-    fn new(body: Body, limits: Arc<ArrivalLimits>, client: IpAddr) -> Self {
+impl<H> ArrivingBody<H> {
+    fn new(body: Body, limits: Arc<ArrivalLimits>, holder: H) -> Self {
         Self {
             body,
             limits,
-            client,
+            holder,
             message: Message::default(),
             held: None,
             waiting: None,
@@ -126,7 +130,7 @@ impl ArrivingBody {
     }
 }
 
-impl http_body::Body for ArrivingBody {
+impl<H: Fn() -> Holder + Unpin> http_body::Body for ArrivingBody<H> {
     type Data = Bytes;
     type Error = Status;
 
@@ -153,7 +157,7 @@ impl http_body::Body for ArrivingBody {
             if missing == 0 || length > MAX_MESSAGE_BYTES || this.held.is_some() {
                 return Poll::Ready(Some(Ok(frame)));
             }
-            let reserving = Arc::clone(&this.limits).reserve(this.client, length);
+            let reserving = Arc::clone(&this.limits).reserve((this.holder)(), length);
             this.waiting = Some((frame, Box::pin(timeout(MEMORY_TIMEOUT, reserving))));
         }
         if let Some((_, reserving)) = &mut this.waiting {
@@ -229,7 +233,8 @@ mod tests {
         let (sender, parts) = mpsc::unbounded();
         let frames = parts.map(|part| Ok::<_, Status>(Frame::data(part)));
         let body = Body::new(StreamBody::new(frames));
-        let limited = ArrivingBody::new(body, Arc::clone(limits), client.into());
+        let limited =
+            ArrivingBody::new(body, Arc::clone(limits), move || Holder::at(client.into()));
         (sender, Body::new(limited))
     }
 
@@ -243,7 +248,7 @@ mod tests {
     async fn incomplete_messages_of_one_address_wait_for_its_memory() {
         const FIRST: [u8; 4] = [10, 0, 0, 1];
         // An address may use 100 bytes.
-        let limits = Arc::new(ArrivalLimits::new(400));
+        let limits = Arc::new(ArrivalLimits::new(Shares::new(200)));
         let start = Bytes::from_static(&[0, 0, 0, 0, 80, 1, 1]);
         let (stalled, mut stalled_body) = body(&limits, FIRST);
         stalled.unbounded_send(start.clone()).unwrap();

@@ -14,7 +14,6 @@ mod shared_writes;
 
 use std::{
     collections::VecDeque,
-    convert::Infallible,
     io,
     pin::Pin,
     sync::Arc,
@@ -28,11 +27,11 @@ use futures::{
 };
 use prometheus_client::metrics::gauge::Gauge;
 use quipu_auth::Origin;
+use quipu_model::Holder;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Instant, Sleep},
 };
-use tonic::transport::server::Connected;
 
 pub use self::permit::ConnectionPermit;
 use self::{
@@ -40,7 +39,7 @@ use self::{
     permit::{ConnectionLimits, PermitState},
     shared_writes::SharedWrites,
 };
-use crate::{listener::Listener, stream::Stream};
+use crate::{client_budgets::ClientBudgets, listener::Listener, stream::Stream};
 
 /// How long a connection beyond the limit stays open. The client then retries with a new
 /// connection, which may be accepted.
@@ -77,6 +76,10 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
+    pub(crate) fn permit(&self) -> Arc<ConnectionPermit> {
+        Arc::clone(&self.permit)
+    }
+
     /// Returns whether the broker must close the connection.
     fn has_expired(&mut self, cx: &mut Context<'_>) -> bool {
         if self.permit.is_peer() {
@@ -130,16 +133,21 @@ struct Admission {
 pub(crate) fn accept(
     listener: Listener,
     max_clients: usize,
+    budgets: &ClientBudgets,
     open_connections: Gauge,
-) -> impl futures::Stream<Item = Result<Connection, Infallible>> {
+) -> impl futures::Stream<Item = Connection> + use<> {
     let admission = Admission {
         listener,
-        limits: Arc::new(ConnectionLimits::new(max_clients, open_connections)),
+        limits: Arc::new(ConnectionLimits::new(
+            max_clients,
+            budgets,
+            open_connections,
+        )),
         rejected: VecDeque::new(),
     };
     stream::unfold(admission, |mut admission| async {
         let (stream, origin) = admission.listener.accept().await;
-        Some((Ok(admission.admit(stream, origin)), admission))
+        Some((admission.admit(stream, origin), admission))
     })
 }
 
@@ -148,7 +156,7 @@ impl Admission {
         let pending = stream.pending().clone();
         let (state, expiry) = if pending.is_pending() {
             (PermitState::Pending, None)
-        } else if let Some(client) = self.limits.admit_client(&origin) {
+        } else if let Some(client) = self.limits.admit_client(Holder::at(origin.address)) {
             (client, None)
         } else {
             let (expiry, handle) = abortable(tokio::time::sleep(REJECTED_CONNECTION_TIMEOUT));
@@ -178,14 +186,6 @@ impl Admission {
             oldest.abort();
         }
         self.rejected.push_back(connection);
-    }
-}
-
-impl Connected for Connection {
-    type ConnectInfo = Arc<ConnectionPermit>;
-
-    fn connect_info(&self) -> Arc<ConnectionPermit> {
-        Arc::clone(&self.permit)
     }
 }
 
@@ -277,7 +277,7 @@ mod tests {
 
     struct TestListener {
         address: SocketAddr,
-        accepted: Pin<Box<dyn futures::Stream<Item = Result<Connection, Infallible>>>>,
+        accepted: Pin<Box<dyn futures::Stream<Item = Connection>>>,
         open_connections: Gauge,
     }
 
@@ -288,7 +288,12 @@ mod tests {
             let open_connections = Gauge::default();
             Self {
                 address: listener.local_addr().unwrap(),
-                accepted: Box::pin(accept(listener, max_clients, open_connections.clone())),
+                accepted: Box::pin(accept(
+                    listener,
+                    max_clients,
+                    &ClientBudgets::default(),
+                    open_connections.clone(),
+                )),
                 open_connections,
             }
         }
@@ -296,7 +301,7 @@ mod tests {
         /// Opens a connection and returns both ends.
         async fn connect(&mut self) -> (Connection, TcpStream) {
             let far = TcpStream::connect(self.address).await.unwrap();
-            (self.accepted.next().await.unwrap().unwrap(), far)
+            (self.accepted.next().await.unwrap(), far)
         }
     }
 

@@ -1,11 +1,11 @@
 //! The gRPC port, which clients and other nodes share.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc};
 
-use futures::future::BoxFuture;
+use futures::{StreamExt, future::BoxFuture};
 use http::{Request, Response};
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 use tonic::{body::Body, server::NamedService, service::Routes};
 use tower::Service;
@@ -13,24 +13,17 @@ use tower::Service;
 use crate::{
     acceptor::Acceptor,
     arrivals::{ArrivalLimits, LimitedArrivals},
+    client_budgets::{ClientBudget, ClientBudgets},
     connections,
     guard::{Audience, Guarded},
+    http2,
     listener::Listener,
     peer::PeerService,
+    shares::Shares,
 };
 
 /// The maximum size of a request without records, in bytes.
 pub const MAX_ADMIN_MESSAGE_BYTES: usize = 1 << 20;
-/// This frame size doubles the throughput of a stream compared with the default of 16 KiB.
-const MAX_FRAME_BYTES: u32 = 1 << 20;
-const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
-const MAX_STREAMS_PER_CONNECTION: u32 = 256;
-const MAX_HEADER_LIST_BYTES: u32 = 16 << 10;
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
-/// A ping waits behind the records in a consumer's window of 8 MiB, which take 67 s at 1 Mbit/s. A
-/// vanished client is noticed after two minutes, as on the other ports.
-const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A service that a [`GrpcServer`] can route requests to.
 pub trait GrpcService:
@@ -52,12 +45,15 @@ where
 }
 
 /// The limits of the gRPC port.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct GrpcLimits {
     /// The maximum number of client connections. Connections of other nodes do not count.
     pub max_connections: usize,
     /// The maximum total size of incomplete messages, in bytes.
     pub max_arriving_bytes: usize,
+    /// The maximum total size by which the windows of clients grow, in bytes.
+    pub max_window_bytes: usize,
+    pub budgets: ClientBudgets,
 }
 
 /// A bound gRPC port and its services.
@@ -65,7 +61,7 @@ pub struct GrpcLimits {
 pub struct GrpcServer {
     listener: TcpListener,
     acceptor: Acceptor,
-    max_connections: usize,
+    limits: GrpcLimits,
     open_connections: Gauge,
     arrivals: Arc<ArrivalLimits>,
     routes: Routes,
@@ -95,12 +91,15 @@ impl GrpcServer {
         open_connections: Gauge,
         stop: CancellationToken,
     ) -> Self {
+        let arrivals = limits
+            .budgets
+            .add(ClientBudget::Arrivals, limits.max_arriving_bytes);
         Self {
             listener,
             acceptor,
-            max_connections: limits.max_connections,
+            limits,
             open_connections,
-            arrivals: Arc::new(ArrivalLimits::new(limits.max_arriving_bytes)),
+            arrivals: Arc::new(ArrivalLimits::new(arrivals)),
             routes: Routes::default(),
             stop,
         }
@@ -135,21 +134,31 @@ impl GrpcServer {
     pub fn serve(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let listener = Listener::grpc(self.listener, self.acceptor);
+            let GrpcLimits {
+                max_connections,
+                max_window_bytes,
+                budgets,
+                ..
+            } = self.limits;
             let incoming =
-                connections::accept(listener, self.max_connections, self.open_connections);
-            let serving = tonic::transport::Server::builder()
-                .max_frame_size(MAX_FRAME_BYTES)
-                .initial_stream_window_size(STREAM_WINDOW_BYTES)
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .max_concurrent_streams(MAX_STREAMS_PER_CONNECTION)
-                .http2_max_header_list_size(MAX_HEADER_LIST_BYTES)
-                .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-                .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-                .add_routes(self.routes)
-                .serve_with_incoming_shutdown(incoming, self.stop.cancelled_owned());
-            if let Err(error) = serving.await {
-                tracing::error!(%error, "the gRPC server failed");
+                connections::accept(listener, max_connections, &budgets, self.open_connections);
+            let (mut incoming, routes) = (Box::pin(incoming), self.routes.prepare());
+            // This budget is not listed: it is normally in use, and nobody waits for it.
+            let (windows, mut open) = (Shares::new(max_window_bytes), JoinSet::new());
+            loop {
+                tokio::select! {
+                    () = self.stop.cancelled() => break,
+                    Some(connection) = incoming.next() => {
+                        let (routes, stop) = (routes.clone(), self.stop.child_token());
+                        open.spawn(http2::serve(connection, routes, windows.clone(), stop));
+                    }
+                    Some(ended) = open.join_next() => if let Ok(Err(error)) = ended {
+                        tracing::debug!(%error, "a gRPC connection has failed");
+                    },
+                }
             }
+            drop(incoming);
+            while open.join_next().await.is_some() {}
         })
     }
 }

@@ -9,9 +9,9 @@
 #![forbid(unsafe_code)]
 
 mod acceptor;
-mod address_shares;
 mod arrivals;
 mod audit;
+mod client_budgets;
 mod clock;
 mod company;
 mod connection_slots;
@@ -21,6 +21,7 @@ mod cutoff;
 mod grpc_server;
 mod guard;
 mod http1;
+mod http2;
 mod listener;
 mod log_limit;
 mod name_lookups;
@@ -28,6 +29,7 @@ pub mod peer;
 mod pending;
 mod protocol;
 mod security;
+mod shares;
 mod socket;
 mod status;
 mod stream;
@@ -36,8 +38,8 @@ mod tests;
 pub mod tls;
 
 pub use acceptor::Acceptor;
-pub use address_shares::{AddressShare, AddressShares, client_network};
 pub use arrivals::MAX_MESSAGE_BYTES;
+pub use client_budgets::{ClientBudget, ClientBudgets};
 pub use clock::{ClockProblem, ClusterClock};
 pub use company::wait_for_company;
 pub use connection_slots::{ConnectionSlot, ConnectionSlots};
@@ -50,6 +52,7 @@ pub use log_limit::LogLimit;
 pub use pending::PendingConnection;
 pub use protocol::ListenerProtocol;
 pub use security::{ListenerCertificate, SecuritySettings, TransportSecurity};
+pub use shares::{HolderShare, Lease, Shares};
 pub use status::{error_status, status_error, unauthenticated};
 pub use stream::Stream;
 pub use tls::Alpn;

@@ -21,12 +21,13 @@ use prometheus_client::{
     metrics::{counter::Counter, gauge::Gauge},
     registry::Registry,
 };
+use quipu_model::client_network;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
 
-use crate::{address_shares::client_network, cutoff::Cutoff};
+use crate::cutoff::Cutoff;
 
 const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time in which a working client sends its first byte.

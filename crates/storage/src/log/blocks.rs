@@ -38,6 +38,13 @@ pub(super) struct Window {
     bytes: Bytes,
     /// The requested part of `bytes`.
     wanted: Range<usize>,
+    pub(super) is_mapped: bool,
+}
+
+/// Bytes of a segment's file or tail.
+struct Stored {
+    bytes: Bytes,
+    is_mapped: bool,
 }
 
 impl Window {
@@ -75,8 +82,10 @@ impl Segment {
         let blocks = self.blocks_around(position.get()..position.get() + len);
         let from = (position.get() - blocks.positions.start) as usize;
         let copies = self.copies_reads.load(Ordering::Relaxed);
+        let Stored { bytes, is_mapped } = self.read_range(blocks.positions.clone(), copies)?;
         Ok(Window {
-            bytes: self.read_range(blocks.positions.clone(), copies)?,
+            bytes,
+            is_mapped,
             wanted: from..from + len as usize,
             blocks,
         })
@@ -98,7 +107,7 @@ impl Segment {
     /// copied instead of mapped. Blocks.
     pub(super) fn read_unmapped(&self, position: u64, len: usize) -> Result<Bytes, SegmentError> {
         let blocks = self.blocks_around(position..self.len().min(position + len as u64));
-        let bytes = self.read_range(blocks.positions.clone(), true)?;
+        let bytes = self.read_range(blocks.positions.clone(), true)?.bytes;
         blocks.check(&bytes)?;
         Ok(bytes.slice((position - blocks.positions.start) as usize..))
     }
@@ -152,25 +161,33 @@ impl Segment {
     }
 
     /// All reads of a segment end here, so each path treats a bad sector in the same way.
-    fn read_range(&self, range: Range<u64>, copies: bool) -> Result<Bytes, SegmentError> {
+    fn read_range(&self, range: Range<u64>, copies: bool) -> Result<Stored, SegmentError> {
         let position = Position::new(range.start);
         self.read_stored(range, copies)
             .map_err(|error| SegmentError::of_read(position, error))
     }
 
-    fn read_stored(&self, range: Range<u64>, copies: bool) -> io::Result<Bytes> {
+    fn read_stored(&self, range: Range<u64>, copies: bool) -> io::Result<Stored> {
         let (position, len) = (
             Position::new(range.start),
             (range.end - range.start) as usize,
         );
+        let copied = |bytes| Stored {
+            bytes,
+            is_mapped: false,
+        };
         if let Some(completed) = self.tail.complete(&*self.file, range)? {
-            return Ok(completed);
+            return Ok(copied(completed));
         }
         if !copies {
-            return self.file.read_loaded(position, len);
+            let bytes = self.file.read_loaded(position, len)?;
+            return Ok(Stored {
+                bytes,
+                is_mapped: true,
+            });
         }
         let mut copy = vec![0; len];
         self.file.read_into(position, &mut copy)?;
-        Ok(copy.into())
+        Ok(copied(copy.into()))
     }
 }

@@ -103,7 +103,7 @@ pub use self::{
     error::{AppendError, ReadError, RepairError},
     eviction::DiskPressure,
     manifest::{InvalidManifest, Manifest, ManifestSegment},
-    producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS, RESERVED_PRODUCERS},
+    producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS},
     recollection::{GoneTimes, Tombstones},
     remote::Tiers,
     repair::DamagedLog,

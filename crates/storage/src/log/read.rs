@@ -19,6 +19,7 @@ use super::{
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
 const READ_AHEAD_BYTES: usize = 64 << 10;
+const SEARCHED_PIECE_BYTES: usize = 4 << 20;
 const MAX_COUNTED_SEGMENTS: usize = 16;
 
 impl PartitionLog {
@@ -398,13 +399,15 @@ pub(super) fn read_batches_with(
             select_batches(window.unchecked(), position, from, max_bytes, up_to)?;
         if !place.is_empty() && place.end <= window.unchecked().len() {
             read.bytes = window.checked(place.end)?.slice(place);
+            read.is_mapped = window.is_mapped;
             return Ok(read);
         }
         window.checked(place.start + BatchHeader::LEN)?;
         position = position.plus(place.start as u64);
         if !place.is_empty() {
             // The first batch is larger than the window.
-            read.bytes = open(segment, position, place.len())?.checked(place.len())?;
+            let whole = open(segment, position, place.len())?;
+            (read.bytes, read.is_mapped) = (whole.checked(place.len())?, whole.is_mapped);
             return Ok(read);
         }
         if place.start == 0 {
@@ -461,7 +464,7 @@ pub(super) fn find_timestamp(
             continue;
         }
         let batch = read_batch(segment, &header, position)?;
-        for record in batch.records().map_err(|error| corrupt(position, &error))? {
+        for record in batch.into_pieces(SEARCHED_PIECE_BYTES) {
             let record = record.map_err(|error| corrupt(position, &error))?;
             if record.timestamp >= timestamp && record.offset >= start {
                 return Ok(Some(TimestampedOffset {

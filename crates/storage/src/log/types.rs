@@ -148,6 +148,8 @@ pub struct ReadBatches {
     pub has_transactions: bool,
     /// Whether one of the batches has no records.
     pub has_empty_batches: bool,
+    /// Whether the bytes are pages of a file, which the kernel can reclaim.
+    pub is_mapped: bool,
 }
 
 impl ReadBatches {
@@ -158,6 +160,7 @@ impl ReadBatches {
             next_offset,
             has_transactions: false,
             has_empty_batches: false,
+            is_mapped: false,
         }
     }
 

@@ -57,7 +57,7 @@ impl Channel {
         open.push((
             self.link.calls().route(message.detached()).await?,
             mandatory,
-            Some(kept).into(),
+            kept.into(),
         ));
         Ok(())
     }

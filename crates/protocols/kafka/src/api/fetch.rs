@@ -70,7 +70,6 @@ pub(crate) async fn fetch(
         max_bytes: usize::try_from(request.max_bytes)
             .unwrap_or(0)
             .min(MAX_RESPONSE_BYTES)
-            .min(client.memory.response_room())
             .min(client.session.records().max_fetch_bytes()),
         max_wait: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
     };
@@ -104,6 +103,7 @@ pub(crate) async fn fetch(
         fetched.iter_mut().for_each(PartitionResult::omit_leader);
     }
     let bytes = fetched.iter().map(PartitionResult::len).sum();
+    let memory_bytes = fetched.iter().map(PartitionResult::memory_bytes).sum();
     let response = FetchResponse {
         throttle_time_ms: client.throttle(client.session.records().charge_fetch(bytes)),
         session_id,
@@ -116,7 +116,7 @@ pub(crate) async fn fetch(
         ),
         ..FetchResponse::default()
     };
-    Outcome::with_memory(response, &client.memory, bytes).await
+    Outcome::with_memory(response, &client.memory, memory_bytes).await
 }
 
 /// Finds the topics of the requested partitions. Consecutive partitions with the same topic id need
@@ -268,6 +268,13 @@ impl PartitionResult {
     fn len(&self) -> usize {
         match self {
             Self::Batches(fetched) => fetched.batches.len(),
+            Self::Failed(..) => 0,
+        }
+    }
+
+    fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Batches(fetched) => fetched.memory_bytes(),
             Self::Failed(..) => 0,
         }
     }

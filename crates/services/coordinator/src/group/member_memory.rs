@@ -2,8 +2,9 @@
 
 use std::collections::HashMap;
 
+use quipu_model::budget::{Budget, BudgetUse, Share};
+
 use super::names::{GroupError, GroupId};
-use crate::{Budget, BudgetUse, Share};
 
 /// A group may have this multiple of the memory that it leaves free.
 const MAX_SHARE: usize = 15;

@@ -9,7 +9,9 @@
 //!
 //! The log can give a window back, so windows get only a part of what the other state leaves.
 
-use crate::{Budget, BudgetUse, Share, group::GroupId};
+use quipu_model::budget::{Budget, BudgetUse, Share};
+
+use crate::group::GroupId;
 
 /// The bytes of each kind that a group may use in a partition, even if nothing is free.
 const MAX_RESERVED_BYTES: usize = 32 << 10;

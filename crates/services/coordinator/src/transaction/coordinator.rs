@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use quipu_model::budget::Places;
 use quipu_model::{PartitionKey, TransactionalId, batch::Marker};
 
 use super::{
@@ -136,6 +137,15 @@ impl TransactionCoordinator {
     pub fn describe(&self, id: &TransactionalId) -> Option<(TransactionView, Vec<PartitionKey>)> {
         let entry = self.entries.get(id)?;
         Some((entry.view(id), entry.participants.iter().copied().collect()))
+    }
+
+    /// Returns the places for ids, unless this one has its place. An id that a new one can replace
+    /// takes none.
+    pub fn places_for_new(&self, id: &TransactionalId, now: Now) -> Option<Places> {
+        (!self.entries.contains_key(id)).then(|| Places {
+            used: self.entries.len() - self.unused(MIN_ID_RETENTION, now).count(),
+            total: self.limits.ids,
+        })
     }
 
     /// Returns all ids in ascending order.

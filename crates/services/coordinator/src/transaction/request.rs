@@ -92,6 +92,10 @@ pub enum TransactionError {
         "has a coordinator at its limit of ids or open transactions: retry later, and reuse transactional ids after a restart"
     )]
     CoordinatorFull,
+    #[error(
+        "is new, and its coordinator keeps its last places for applications that open fewer ids: reuse transactional ids after a restart"
+    )]
+    TooManyNewIds,
     #[error("needs a new producer id: repeat the request")]
     NeedsProducerId,
 }

@@ -282,6 +282,7 @@ impl PartitionReader {
             baseline: self.baseline,
             gaps: OffsetGaps::default(),
             has_transactions: read.has_transactions,
+            is_mapped: read.is_mapped,
         }
     }
 }

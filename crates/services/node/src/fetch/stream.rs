@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     isolation::{LogEnds, batch_places},
-    memory::MemoryPermit,
+    memory::{ClientMemory, MemoryPermit},
     node::ReadRole,
     quotas::QuotaClient,
 };
@@ -36,6 +36,7 @@ impl Fetcher {
     pub fn fetch_stream(
         self: &Arc<Self>,
         client: QuotaClient,
+        memory: ClientMemory,
         reader: PartitionReader,
         end: Option<Offset>,
     ) -> Result<FetchStream, BrokerError> {
@@ -53,7 +54,7 @@ impl Fetcher {
             reader,
             end,
             messages_left: usize::MAX,
-            memory: None,
+            memory,
             ahead: None,
             rest: None,
         };
@@ -62,9 +63,17 @@ impl Fetcher {
     }
 }
 
-/// The stream of a consumer that follows a partition. It holds the memory of the last returned
-/// message. While the consumer catches up, and if the memory budget allows it, it also holds the
-/// memory of the next messages.
+/// A message of a stream.
+#[derive(Debug)]
+pub struct Streamed {
+    pub fetched: Fetched,
+    pub throttle: Duration,
+    /// Keep it until the batches are written to the socket.
+    pub memory: MemoryPermit,
+}
+
+/// The stream of a consumer that follows a partition. While the consumer catches up, and if the
+/// memory budget allows it, the stream holds the memory of its next messages.
 #[derive(Debug)]
 pub struct FetchStream {
     fetcher: Arc<Fetcher>,
@@ -83,9 +92,7 @@ pub struct FetchStream {
     interruption: FuturesUnordered<BoxFuture<'static, bool>>,
     end: Option<Offset>,
     messages_left: usize,
-    /// The memory of the last message. It is released when the next message is requested, because
-    /// the last one has then been written to the socket.
-    memory: Option<MemoryPermit>,
+    memory: ClientMemory,
     ahead: Option<ReadAhead>,
     /// The batches that were read ahead and did not fit into the last message.
     rest: Option<(Fetched, MemoryPermit)>,
@@ -111,25 +118,31 @@ impl FetchStream {
         self.messages_left = 1;
     }
 
-    /// Returns the next batches as soon as there are some, with the client's throttle time. Returns
-    /// `None` after the last requested offset.
+    /// Returns the next batches as soon as there are some, and the client has memory for them.
+    /// Returns `None` after the last requested offset.
     ///
     /// # Errors
     /// Returns an error if the partition is no longer served or no longer contains the offset. The
     /// stream then ends.
-    pub async fn next(&mut self) -> Result<Option<(Fetched, Duration)>, BrokerError> {
-        self.memory = None;
+    pub async fn next(&mut self) -> Result<Option<Streamed>, BrokerError> {
         if self.messages_left == 0 || self.end.is_some_and(|end| self.reader.offset >= end) {
             return Ok(None);
         }
         self.messages_left -= 1;
         self.wait_for_quota().await;
         let ends = self.wait_for_batches().await?;
+        let turn = self
+            .reader
+            .found
+            .running
+            .stopped
+            .run_until_cancelled(self.memory.response_turn());
+        let turn = turn.await.ok_or_else(|| self.reader.stopped_error())?;
         // After the wait, a follower is most likely to have all that the client has received.
         self.check_role()?;
         let started = Instant::now();
         let mut fetched = self.read(ends).await?;
-        self.memory = Some(self.fetcher.fetch_memory.take(fetched.batches.len())?);
+        let memory = turn.reserve(fetched.memory_bytes()).await?;
         self.reader.offset = fetched.next_offset;
         self.read_ahead(ends);
         if let Some(end) = self.end.filter(|end| fetched.next_offset > *end) {
@@ -141,7 +154,11 @@ impl FetchStream {
             .fetcher
             .quotas
             .charge(&self.client, Traffic::Fetch, bytes);
-        Ok(Some((fetched, throttle)))
+        Ok(Some(Streamed {
+            fetched,
+            throttle,
+            memory,
+        }))
     }
 
     /// Ends the stream if a replica in the client's rack can take it over, or if this follower no
@@ -194,7 +211,7 @@ impl FetchStream {
         let quotas = &self.fetcher.quotas;
         self.reader
             .max_bytes
-            .min(self.fetcher.fetch_memory.response_room())
+            .min(self.memory.response_room())
             .min(quotas.max_burst_bytes(&self.client, Traffic::Fetch))
     }
 
@@ -214,7 +231,7 @@ impl FetchStream {
         let message_bytes = self.max_read_bytes();
         let messages = READ_AHEAD_BYTES / message_bytes.max(1);
         let max_bytes = message_bytes * messages.clamp(1, MAX_MESSAGES_AHEAD);
-        let Some(memory) = self.fetcher.fetch_memory.take_spare(max_bytes) else {
+        let Some(memory) = self.memory.take_spare(max_bytes) else {
             return;
         };
         let (mut reader, role) = (self.reader.clone(), self.role);

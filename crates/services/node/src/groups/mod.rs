@@ -20,13 +20,14 @@ use futures::future::join_all;
 use parking_lot::RwLock;
 use quipu_auth::{Policy, PrincipalRules};
 use quipu_coordinator::{
-    BudgetUse, Subscriber, TopicAcls, TopicView, TopicsView,
+    Subscriber, TopicAcls, TopicView, TopicsView,
     group::{CommittedPosition, GroupCoordinator, GroupId, GroupSummary, Limits, MemberId},
 };
 use quipu_metadata::{BrokerError, Metadata, MetadataImage, Reason};
 use quipu_model::{
     NodeId, Offset, PartitionId, PartitionKey, TimestampMs,
     acl::{Operation, ResourceType},
+    budget::BudgetUse,
 };
 use quipu_replication::Watchable;
 use tokio::time::{Instant, timeout};

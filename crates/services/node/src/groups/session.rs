@@ -18,7 +18,10 @@ use quipu_metadata::BrokerError;
 use quipu_model::PartitionKey;
 use tokio::sync::watch;
 
-use crate::coordinators::{CoordinatorHandle, NotificationHandler};
+use crate::{
+    coordinators::{CoordinatorHandle, NotificationHandler},
+    newcomers::Applicant,
+};
 
 /// The id of a session, and its latest notification.
 type OpenSession = (u64, watch::Sender<Option<MemberNotification>>);
@@ -94,12 +97,14 @@ impl MemberSession {
     ///
     /// # Errors
     /// Returns an error if the coordinator rejects the request or has stopped.
-    pub async fn join(&self, join: Join) -> Result<(), BrokerError> {
+    pub async fn join(&self, join: Join, applicant: Applicant) -> Result<(), BrokerError> {
         if join.member != self.member.1 {
             return Err(GroupError::Invalid("a session has only one member".to_owned()).into());
         }
-        let result =
-            self.call(|groups, group, _, now, effects| groups.join(now, group, join, effects));
+        let result = self.call(move |groups, group, _, now, effects| {
+            applicant.admit_group(groups, group)?;
+            groups.join(now, group, join, effects)
+        });
         Ok(result.await??)
     }
 

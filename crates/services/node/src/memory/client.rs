@@ -1,14 +1,18 @@
-//! The part of the memory budgets that the clients of one address may use.
+//! The part of the memory budgets that one user, or one address without a user, may use.
 
-use std::net::IpAddr;
+use std::sync::Arc;
 
-use quipu_metadata::BrokerError;
-use quipu_transport::{AddressShare, AddressShares};
+use quipu_metadata::{BrokerError, Reason};
+use quipu_model::Holder;
+use quipu_transport::{ClientBudget, ClientBudgets, HolderShare, Lease, Shares};
 
-use super::{MAX_SMALL_REQUEST_BYTES, MemoryBudget, MemoryPermit, response_room};
+use super::{
+    MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryBudget, MemoryPermit, least_response,
+    response_room,
+};
 
 /// The memory budgets of a node that its clients use.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct Budgets {
     requests: MemoryBudget,
     /// Limits the declared lengths of large requests that have not arrived completely. Their sum
@@ -18,67 +22,103 @@ struct Budgets {
     responses: MemoryBudget,
 }
 
-/// The shares of each address in the memory budgets of a node.
+/// The shares of each holder in the memory budgets of a node.
 #[derive(Debug)]
 pub struct ClientShares {
-    budgets: Budgets,
-    requests: AddressShares,
+    budgets: Arc<Budgets>,
+    requests: Shares,
     /// Limits the declared lengths of large requests. This share is separate from `requests`,
-    /// because a client can declare a length without sending the bytes.
-    large_requests: AddressShares,
-    responses: AddressShares,
+    /// because a client can declare a length without sending the bytes. It has half the size, so
+    /// that both together leave room for the others.
+    large_requests: Shares,
+    responses: Shares,
 }
 
 impl ClientShares {
-    pub fn new(requests: &MemoryBudget, responses: &MemoryBudget) -> Self {
+    pub fn new(requests: &MemoryBudget, responses: &MemoryBudget, listed: &ClientBudgets) -> Self {
         let max_large = requests.total().saturating_sub(MAX_SMALL_REQUEST_BYTES);
         Self {
-            requests: requests.address_shares(),
-            large_requests: requests.address_shares(),
-            responses: responses.address_shares(),
-            budgets: Budgets {
+            requests: listed.add(ClientBudget::Requests, requests.total()),
+            large_requests: listed.add(ClientBudget::Requests, requests.total() / 2),
+            responses: listed.add(ClientBudget::Responses, responses.total()),
+            budgets: Arc::new(Budgets {
                 requests: requests.clone(),
                 large_requests: MemoryBudget::new(max_large),
                 responses: responses.clone(),
-            },
+            }),
         }
     }
 
     /// Returns the memory for the requests and responses of a client.
-    pub fn of(&self, client: IpAddr) -> ClientMemory {
-        ClientMemory {
-            budgets: self.budgets.clone(),
-            requests: self.requests.of(client),
-            large_requests: self.large_requests.of(client),
-            responses: self.responses.of(client),
-        }
+    pub fn of(&self, holder: &Holder) -> ClientMemory {
+        ClientMemory(Arc::new(Own {
+            budgets: Arc::clone(&self.budgets),
+            requests: self.requests.of(holder.clone()),
+            large_requests: self.large_requests.of(holder.clone()),
+            responses: self.responses.of(holder.clone()),
+        }))
     }
 }
 
 /// The memory for the requests and responses of a client. Each request first takes a part of the
-/// share of the client's address, and then memory of the node.
+/// share of the client's holder, and then memory of the node. So only a large holder waits, and
+/// the others do not queue behind its requests.
 #[derive(Clone, Debug)]
-pub struct ClientMemory {
-    budgets: Budgets,
-    requests: AddressShare,
-    large_requests: AddressShare,
-    responses: AddressShare,
+pub struct ClientMemory(Arc<Own>);
+
+#[derive(Debug)]
+struct Own {
+    budgets: Arc<Budgets>,
+    requests: HolderShare,
+    large_requests: HolderShare,
+    responses: HolderShare,
+}
+
+/// The right to read the records of a response.
+#[derive(Debug)]
+pub(crate) struct ResponseTurn {
+    lease: Lease,
+    budgets: Arc<Budgets>,
+}
+
+impl ResponseTurn {
+    /// Waits for the memory that the records have turned out to need.
+    pub(crate) async fn reserve(mut self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+        if bytes == 0 {
+            return Ok(MemoryPermit::default());
+        }
+        self.lease.set(bytes);
+        Ok(self.budgets.responses.wait(bytes).await?.with(self.lease))
+    }
 }
 
 impl ClientMemory {
     /// Returns the size of the largest request that can get its memory.
     pub fn max_request_bytes(&self) -> usize {
-        self.budgets.large_requests.total()
+        self.0.budgets.large_requests.total()
     }
 
-    /// Waits until the client's address may send a request of this size. The permit holds a part of
-    /// the address's share, but no memory. The caller keeps it until the request is answered.
+    /// Waits until the client may send a request of this size. The permit holds a part of its
+    /// share, but no memory. The caller keeps it until the request is answered.
     pub async fn admit_request(&self, bytes: usize) -> MemoryPermit {
         let share = match bytes <= MAX_SMALL_REQUEST_BYTES {
-            true => &self.requests,
-            false => &self.large_requests,
+            true => &self.0.requests,
+            false => &self.0.large_requests,
         };
-        share.take(bytes).await.into()
+        MemoryPermit::default().with(share.take(bytes).await)
+    }
+
+    /// Like [`Self::admit_request`], for a request that has arrived already and cannot wait.
+    ///
+    /// # Errors
+    /// Returns a retryable error if the client's holder has no room.
+    pub fn admit_arrived_request(&self, bytes: usize) -> Result<Lease, BrokerError> {
+        take_now(&self.0.requests, bytes, "requests")
+    }
+
+    /// Returns the share for a stream, which reads its next request only while that has room.
+    pub fn request_share(&self) -> HolderShare {
+        self.0.requests.clone()
     }
 
     /// Waits until a request of more than [`MAX_SMALL_REQUEST_BYTES`] may arrive. The permit holds
@@ -88,7 +128,7 @@ impl ClientMemory {
     /// # Errors
     /// Returns an error if the request exceeds the total budget for large requests.
     pub async fn admit_large_request(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
-        self.budgets.large_requests.wait(bytes).await
+        self.0.budgets.large_requests.wait(bytes).await
     }
 
     /// Waits for memory for an admitted request.
@@ -96,13 +136,24 @@ impl ClientMemory {
     /// # Errors
     /// Returns an error if the request exceeds the total memory for requests.
     pub async fn reserve_for_request(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
-        self.budgets.requests.wait(bytes).await
+        self.0.budgets.requests.wait(bytes).await
     }
 
-    /// Like [`MemoryBudget::response_room`], also within the share of the client's address.
+    /// Returns the size to which a response should limit itself now. One batch may exceed it.
     pub fn response_room(&self) -> usize {
-        let in_share = response_room(self.responses.free(), self.responses.total());
-        in_share.min(self.budgets.responses.response_room())
+        // A holder can have half of the budget.
+        let in_share = response_room(self.0.responses.room(), self.0.responses.total() / 2);
+        in_share.min(self.0.budgets.responses.response_room())
+    }
+
+    /// Waits until the client has room for a small response. A reader that waits here has no
+    /// records in memory.
+    pub(crate) async fn response_turn(&self) -> ResponseTurn {
+        let least = least_response(self.0.responses.total() / 2);
+        ResponseTurn {
+            lease: self.0.responses.take(least).await,
+            budgets: Arc::clone(&self.0.budgets),
+        }
     }
 
     /// Waits for memory for a fetch response. The caller keeps the permit until the response is
@@ -111,8 +162,63 @@ impl ClientMemory {
     /// # Errors
     /// Returns an error if the response exceeds the total memory for fetch responses.
     pub async fn reserve_for_response(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
-        let mut permit = MemoryPermit::from(self.responses.take(bytes).await);
-        permit.merge(self.budgets.responses.wait(bytes).await?);
-        Ok(permit)
+        if bytes == 0 {
+            return Ok(MemoryPermit::default());
+        }
+        let lease = self.0.responses.take(bytes).await;
+        Ok(self.0.budgets.responses.wait(bytes).await?.with(lease))
+    }
+
+    /// Like [`Self::reserve_for_response`], without waiting.
+    ///
+    /// # Errors
+    /// Returns an error if the memory is not available now.
+    pub fn take_for_response(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+        let memory = self.0.budgets.responses.take(bytes)?;
+        Ok(memory.with(take_now(&self.0.responses, bytes, "responses")?))
+    }
+
+    /// Takes memory for batches that the client may ask for soon, unless responses may need it.
+    pub fn take_spare(&self, bytes: usize) -> Option<MemoryPermit> {
+        let share = &self.0.responses;
+        let is_spare = share.room().saturating_sub(bytes) >= share.total() / 4;
+        let lease = is_spare.then(|| share.count(bytes))?;
+        Some(self.0.budgets.responses.take_spare(bytes)?.with(lease))
+    }
+}
+
+/// Never refuses a tiny amount, so that the small calls of a large holder go on.
+fn take_now(share: &HolderShare, bytes: usize, what: &str) -> Result<Lease, BrokerError> {
+    if bytes <= MAX_TINY_REQUEST_BYTES || share.fits(bytes) {
+        return Ok(share.count(bytes));
+    }
+    let message = format!(
+        "the {what} in flight of this user or address hold its share of {} bytes: retry shortly, use fewer calls at a time, or give the broker more --memory",
+        share.total()
+    );
+    Err(BrokerError::new(Reason::Overloaded, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn stalled_responses_of_any_size_stop_only_their_own_holder() {
+        let (budget, listed) = (MemoryBudget::new(64 << 20), ClientBudgets::default());
+        let shares = ClientShares::new(&MemoryBudget::new(0), &budget, &listed);
+        let [greedy, quiet] = [1, 2].map(|host| Holder::at([10, 0, 0, host].into()));
+        let (stalling, reading) = (shares.of(&greedy), shares.of(&quiet));
+        let stall = || stalling.reserve_for_response(1 << 20).now_or_never();
+        let stalled = Vec::from_iter(std::iter::from_fn(stall));
+        assert_eq!(stalled.len(), 32);
+        assert!(stalling.response_turn().now_or_never().is_none());
+        let refused = stalling.take_for_response(1 << 20).unwrap_err();
+        assert_eq!(refused.reason, Reason::Overloaded);
+        let usage = &listed.fullest()[&ClientBudget::Responses];
+        assert_eq!(usage.largest, Some((greedy, 32 << 20)));
+        reading.take_for_response(8 << 20).unwrap();
     }
 }

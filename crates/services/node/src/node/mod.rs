@@ -56,6 +56,7 @@ pub struct Node {
     pub leaders: Arc<LeaderTable>,
     pub node_addresses: Arc<NodeAddresses>,
     pub peers: PeerConnections,
+    pub newcomers: crate::Newcomers,
     /// The nodes to which a connection is established.
     pub connected_nodes: watch::Receiver<HashSet<NodeId>>,
     /// Empty until the node has loaded the cluster metadata.

@@ -5,7 +5,7 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use quipu_metadata::{BrokerError, Metadata, Reason};
-use quipu_transport::client_network;
+use quipu_model::client_network;
 use tokio::time::{Instant, sleep};
 
 use super::{BURST_WINDOW, TokenBucket};

@@ -13,7 +13,10 @@ use quipu_storage::ProducerEntry;
 use tokio::time::{Instant, sleep};
 
 use super::{TransactionalProducer, Transactions, service::Register};
-use crate::node::Coordinated;
+use crate::{
+    newcomers::{Applicant, Table},
+    node::Coordinated,
+};
 
 /// The time limit of one attempt to append a marker.
 pub(super) const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,7 +24,8 @@ pub(super) const MARKER_TIMEOUT: Duration = Duration::from_secs(5);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Transactions {
-    /// Passes a request to the coordinator of an id, which must be this node.
+    /// Passes a request to the coordinator of an id, which must be this node. A new id counts to
+    /// the applicant.
     ///
     /// # Errors
     /// Returns an error if the request is rejected or its outcome is unknown. If another node is
@@ -30,6 +34,7 @@ impl Transactions {
         &self,
         id: &TransactionalId,
         mut request: Request,
+        applicant: Option<Applicant>,
     ) -> Result<Accepted, BrokerError> {
         let key = self
             .node
@@ -42,7 +47,7 @@ impl Transactions {
             *spare_id = Some(self.node.controller()?.next_producer_id().await?);
         }
         let mut reply = self
-            .ask_coordinator(key.partition, id, request.clone())
+            .ask_coordinator(key.partition, id, request.clone(), applicant.clone())
             .await
             .map_err(redirect)?;
         if reply == Err(TransactionError::NeedsProducerId)
@@ -50,7 +55,7 @@ impl Transactions {
         {
             *spare_id = Some(self.node.controller()?.next_producer_id().await?);
             reply = self
-                .ask_coordinator(key.partition, id, request)
+                .ask_coordinator(key.partition, id, request, applicant)
                 .await
                 .map_err(redirect)?;
         }
@@ -62,10 +67,24 @@ impl Transactions {
         partition: PartitionId,
         id: &TransactionalId,
         request: Request,
+        applicant: Option<Applicant>,
     ) -> Result<Reply, BrokerError> {
         let (handle, id) = (self.coordinator(partition)?, id.clone());
         handle.while_active(|| ())?;
         let asking = handle.request(move |coordinator, request_id, now, effects| {
+            // Without a producer id, the request is repeated. A full coordinator has another error.
+            if let (
+                Request::Init {
+                    spare_id: Some(_), ..
+                },
+                Some(applicant),
+            ) = (&request, applicant)
+                && let Some(places) = coordinator.places_for_new(&id, now)
+                && places.free() > 0
+                && !applicant.gets_place(Table::TransactionalIds, places)
+            {
+                return effects.reply(request_id, Err(TransactionError::TooManyNewIds));
+            }
             coordinator.request(&id, request, request_id, now, effects);
         });
         let reply = tokio::select! {
@@ -135,7 +154,10 @@ impl Transactions {
                 partitions: vec![partition],
             },
         };
-        Ok(self.request_transaction(&sender.id, request).await?.number)
+        Ok(self
+            .request_transaction(&sender.id, request, None)
+            .await?
+            .number)
     }
 
     /// Returns an id that this node coordinates, with the partitions of its transaction.

@@ -1,8 +1,8 @@
 //! The memory that the ledgers of a node share.
 
-use quipu_coordinator::{Budget, BudgetUse, Share};
 use quipu_metadata::BrokerError;
 use quipu_model::TopicId;
+use quipu_model::budget::{Budget, BudgetUse, Share};
 
 use super::full;
 

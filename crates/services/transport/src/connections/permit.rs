@@ -1,7 +1,7 @@
 //! What a gRPC connection may do, and the limit that it counts against.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicBool, AtomicUsize, Ordering},
 };
 
@@ -10,16 +10,17 @@ use http::Extensions;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use quipu_auth::Origin;
+use quipu_model::Holder;
 use tonic::Status;
 
 use crate::{
+    client_budgets::ClientBudgets,
     connection_slots::{ConnectionSlot, ConnectionSlots},
     pending::PendingConnection,
     status::overloaded,
 };
 
-/// The maximum number of connections from other nodes. Each node needs three, and one for each
-/// metadata change that it forwards.
+/// The maximum number of connections from other nodes. Each node needs only a few.
 const MAX_PEER_CONNECTIONS: usize = 512;
 
 /// The connection limits.
@@ -34,17 +35,21 @@ pub(super) struct ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    pub(super) fn new(max_clients: usize, open_connections: Gauge) -> Self {
+    pub(super) fn new(
+        max_clients: usize,
+        budgets: &ClientBudgets,
+        open_connections: Gauge,
+    ) -> Self {
         Self {
             max_clients,
-            clients: ConnectionSlots::new(max_clients),
-            peers: ConnectionSlots::new(MAX_PEER_CONNECTIONS),
+            clients: ConnectionSlots::new(max_clients, budgets),
+            peers: ConnectionSlots::new(MAX_PEER_CONNECTIONS, &ClientBudgets::default()),
             open_connections,
         }
     }
 
-    pub(super) fn admit_client(&self, origin: &Origin) -> Option<PermitState> {
-        let slot = self.clients.take(origin.address)?;
+    pub(super) fn admit_client(&self, holder: Holder) -> Option<PermitState> {
+        let slot = self.clients.take(holder)?;
         self.open_connections.inc();
         Some(PermitState::Client { _slot: slot })
     }
@@ -52,7 +57,7 @@ impl ConnectionLimits {
     fn no_slot_error(&self) -> Status {
         let max_clients = self.max_clients;
         overloaded(format!(
-            "the broker serves {max_clients} connections, at most half of them from one address, and none is free: retry shortly, or let clients share connections"
+            "the broker serves {max_clients} connections, at most half of them for one user or address, and none is free for this client: retry shortly, or let clients share connections"
         ))
     }
 }
@@ -74,6 +79,8 @@ pub(super) enum PermitState {
 pub struct ConnectionPermit {
     limits: Arc<ConnectionLimits>,
     origin: Origin,
+    /// That of the first authenticated call.
+    holder: OnceLock<Holder>,
     pending: PendingConnection,
     calls: Arc<()>,
     is_peer: AtomicBool,
@@ -92,6 +99,7 @@ impl ConnectionPermit {
         Self {
             limits,
             origin,
+            holder: OnceLock::new(),
             pending,
             calls: Arc::default(),
             is_peer: AtomicBool::new(false),
@@ -104,6 +112,11 @@ impl ConnectionPermit {
     /// Returns the address and the certificate of the client.
     pub fn origin(&self) -> &Origin {
         &self.origin
+    }
+
+    pub(crate) fn holder(&self) -> Holder {
+        let known = self.holder.get().cloned();
+        known.unwrap_or_else(|| Holder::at(self.origin.address))
     }
 
     /// Counts a stream of records to the client. From the second one on, they share their writes.
@@ -125,10 +138,11 @@ impl ConnectionPermit {
     ///
     /// # Errors
     /// Returns a retryable error if the client limit is reached.
-    pub fn authenticated(&self) -> Result<(), Status> {
+    pub fn authenticated(&self, holder: &Holder) -> Result<(), Status> {
+        self.holder.get_or_init(|| holder.clone());
         let mut state = self.state.lock();
         if let PermitState::Pending = *state {
-            let admitted = self.limits.admit_client(&self.origin);
+            let admitted = self.limits.admit_client(holder.clone());
             *state = admitted.ok_or_else(|| self.limits.no_slot_error())?;
             self.pending.authenticated();
         }
@@ -148,7 +162,7 @@ impl ConnectionPermit {
         }
     }
 
-    pub(super) fn is_peer(&self) -> bool {
+    pub(crate) fn is_peer(&self) -> bool {
         self.is_peer.load(Ordering::Acquire)
     }
 
@@ -162,7 +176,10 @@ impl ConnectionPermit {
         if let PermitState::Peer { .. } = *state {
             return Ok(());
         }
-        match (self.limits.peers.take(self.origin.address), &*state) {
+        match (
+            self.limits.peers.take(Holder::at(self.origin.address)),
+            &*state,
+        ) {
             (Some(slot), before) => {
                 self.is_peer.store(true, Ordering::Release);
                 self.leave(before);

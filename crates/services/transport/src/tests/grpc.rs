@@ -19,7 +19,7 @@ use tonic::{
     Code, Status,
     body::Body,
     server::NamedService,
-    transport::{Channel, Endpoint, server::Connected},
+    transport::{Channel, Endpoint},
 };
 use tower::{Service, ServiceExt};
 
@@ -70,7 +70,7 @@ async fn login(request: Request<Body>) -> Result<(), Status> {
         .extensions()
         .get::<Arc<ConnectionPermit>>()
         .unwrap()
-        .authenticated()?;
+        .authenticated(&quipu_model::Holder::RecordsClients)?;
     request.into_body().collect().await.map(drop)
 }
 
@@ -80,6 +80,8 @@ fn serve(acceptor: Acceptor) -> SocketAddr {
     let limits = GrpcLimits {
         max_connections: 1,
         max_arriving_bytes: 64 << 20,
+        max_window_bytes: 64 << 20,
+        budgets: Default::default(),
     };
     let links = peer::service(TestHost::new(2), stop.clone(), 16 << 20);
     let server = GrpcServer::new(listener, acceptor, limits, links, Gauge::default(), stop);
@@ -111,6 +113,38 @@ async fn call(channel: &Channel, path: &str, bytes: u32) -> Code {
         .await
         .unwrap();
     Status::from_header_map(response.headers()).unwrap().code()
+}
+
+#[tokio::test]
+async fn a_client_can_send_only_a_small_window_that_nothing_reads() {
+    let socket = tokio::net::TcpStream::connect(serve(Acceptor::new(None))).await;
+    let (mut client, mut connection) = h2::client::handshake(socket.unwrap()).await.unwrap();
+    let mut pings = connection.ping_pong().unwrap();
+    tokio::spawn(connection);
+    let mut open = || {
+        let request = Request::post("http://node/Clients/SlowLogin").body(());
+        client.send_request(request.unwrap(), false).unwrap()
+    };
+    let mut calls = [open(), open(), open()];
+    for (_, stream) in &mut calls {
+        stream.reserve_capacity(1 << 20);
+    }
+    // The first windows of the server arrive before its second answer.
+    for _ in 0..2 {
+        soon(pings.ping(h2::Ping::opaque())).await.unwrap();
+    }
+    let offered = calls.iter().map(|it| it.1.capacity());
+    assert_eq!(offered.clone().max(), Some(64 << 10));
+    assert_eq!(offered.sum::<usize>(), 128 << 10);
+}
+
+#[tokio::test]
+async fn requests_of_many_windows_arrive_while_the_window_changes() {
+    let channel = endpoint(serve(Acceptor::new(None))).connect().await;
+    let channel = channel.unwrap();
+    let upload = |bytes| call(&channel, "/Clients/Login", bytes);
+    let codes = futures::future::join_all([20 << 20, 100, 3 << 20].map(upload)).await;
+    assert_eq!(codes, [Code::Ok; 3]);
 }
 
 #[tokio::test]
@@ -217,10 +251,15 @@ async fn unauthenticated_connection_is_read_only_up_to_its_budget() {
     let ca = Ca::new();
     let (tcp, address) = listen();
     let listener = Listener::grpc(tcp, Node::new(&ca).acceptor());
-    let mut accepted = pin!(connections::accept(listener, 1, Gauge::default()));
+    let mut accepted = pin!(connections::accept(
+        listener,
+        1,
+        &Default::default(),
+        Gauge::default()
+    ));
     let (near, far) = tokio::join!(accepted.next(), ca.client(None).connect(address));
-    let (mut near, mut far) = (near.unwrap().unwrap(), far.unwrap());
-    let call = near.connect_info().unauthenticated_call();
+    let (mut near, mut far) = (near.unwrap(), far.unwrap());
+    let call = near.permit().unauthenticated_call();
     let frame = [&[0, 0x40, 0][..], &[0; 6 + 0x4000]].concat();
     far.write_all(&[&[0; 24][..], &frame, &frame, &[0x10, 0, 0]].concat())
         .await

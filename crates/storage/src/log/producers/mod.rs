@@ -39,7 +39,7 @@ const MAX_TABLE_BYTES: usize = 12 << 20;
 pub const MAX_PRODUCERS: usize = 200_000;
 
 /// The last places of a table, which no single application should get.
-pub const RESERVED_PRODUCERS: usize = MAX_PRODUCERS / 10;
+pub(super) const RESERVED_PRODUCERS: usize = MAX_PRODUCERS / 10;
 
 /// The default expiry of a table that is nearly full. It is Kafka's default.
 const CROWDED_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;

@@ -1,6 +1,8 @@
 //! The limits of the groups in one partition. Offsets do not expire by default, so abandoned groups
 //! can reach them.
 
+use quipu_model::budget::Places;
+
 use super::GroupCoordinator;
 use crate::{
     Now,
@@ -37,6 +39,13 @@ impl GroupCoordinator {
     pub fn fill_ratio(&self) -> f64 {
         let by_number = self.groups.len() as f64 / self.limits.groups as f64;
         by_number.max(self.bytes as f64 / self.limits.bytes as f64)
+    }
+
+    /// Returns the places for groups, unless this one has its place.
+    pub fn places_for_new(&self, group: &GroupId) -> Option<Places> {
+        let total = self.limits.groups;
+        let used = (self.fill_ratio() * total as f64).round() as usize;
+        (!self.groups.contains_key(group)).then_some(Places { used, total })
     }
 
     /// Runs a request that can add a member, and logs it if a limit refuses it.

@@ -1,4 +1,4 @@
-//! A part of a node's memory that many holders share.
+//! A resource of a node that many holders share, such as a part of its memory.
 //!
 //! A holder may grow up to a multiple of what is still free. The largest holder therefore stops
 //! first, and leaves room for the others without knowing them.
@@ -46,6 +46,23 @@ pub struct Budget<K> {
 /// Returns the bytes that a holder can add until it has `multiple` times the free ones.
 fn room(held: usize, free: usize, multiple: usize) -> usize {
     free.saturating_mul(multiple).saturating_sub(held) / (multiple + 1)
+}
+
+/// The places of a stored table, whose holders a new leader does not know.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Places {
+    pub used: usize,
+    pub total: usize,
+}
+
+impl Places {
+    pub fn free(self) -> usize {
+        self.total.saturating_sub(self.used)
+    }
+
+    pub fn ratio(self) -> f64 {
+        self.used as f64 / self.total.max(1) as f64
+    }
 }
 
 /// The use of a budget at one moment.
@@ -119,7 +136,7 @@ impl<K: Clone + Ord> Budget<K> {
     }
 
     /// Like [`Share::room`], for a holder with these bytes.
-    pub(crate) fn room(&self, held: usize, multiple: usize) -> usize {
+    pub fn room(&self, held: usize, multiple: usize) -> usize {
         room(held, self.total.free(), multiple)
     }
 
@@ -137,7 +154,7 @@ impl<K: Clone + Ord> Budget<K> {
     }
 }
 
-/// The bytes of one holder in one state machine. Dropping it releases them. The default belongs to
+/// A part of the bytes of one holder. Dropping it releases them. The default belongs to
 /// no budget, and has no room.
 #[derive(Debug, Default)]
 pub struct Share {
@@ -148,6 +165,22 @@ pub struct Share {
 impl Share {
     pub fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// Returns the bytes of all shares of the holder.
+    pub fn held(&self) -> usize {
+        self.holder.bytes.load(Relaxed)
+    }
+
+    /// Returns an empty share of the same holder.
+    #[must_use]
+    pub fn another(&self) -> Self {
+        let holder = Arc::clone(&self.holder);
+        Self { holder, bytes: 0 }
+    }
+
+    pub fn has_same_holder(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.holder, &other.holder)
     }
 
     /// Never fails, because a new leader must load its state even if that exceeds the limit.
