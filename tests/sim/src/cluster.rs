@@ -119,6 +119,8 @@ pub(crate) struct Cluster {
     runs_brokers: bool,
     pub(crate) bucket: FaultyBucket,
     pub(crate) uses_bucket: bool,
+    /// The memory of each broker, if it has a greedy client.
+    pub(crate) greedy_memory: Option<usize>,
     /// The notes of a forced recovery, for the brokers that start.
     pub(crate) notes: Arc<Mutex<Option<quipu_broker::assembly::DirectoryNotes>>>,
     /// Whether faults may set clocks wrong.
@@ -247,6 +249,8 @@ impl Cluster {
             network: Network::new(Rng::stream(seed, 1)),
             bucket: FaultyBucket::new(Rng::stream(seed, 5), invariants.clone()),
             uses_bucket: config.bucket,
+            greedy_memory: crate::brokers::greedy::draw_memory(seed)
+                .filter(|_| !config.bucket && mutant.is_none()),
             invariants,
             trace,
             mutant,

@@ -19,6 +19,7 @@
 //! | `recovered` | After a forced recovery, a partition has each record that a survivor had |
 //! | `rewound` | No group or queue skips the records that follow lost ones, or counts the gap |
 //! | `unique` | No record after a forced recovery has the offset or the epoch of an earlier one |
+//! | `greedy` | A client that hoards memory gets at most half of it, and the others go on |
 //! | `fenced` | A lost node that returns serves no client |
 //!
 //! [`bucket`] lists the checks that a bucket adds. [`fronts`] has other clients instead of these.
@@ -27,6 +28,7 @@ pub(crate) mod bucket;
 pub(crate) mod calls;
 mod client;
 pub(crate) mod fronts;
+pub(crate) mod greedy;
 mod healing;
 mod mutants;
 pub(crate) mod node;

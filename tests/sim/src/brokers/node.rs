@@ -18,7 +18,7 @@ use quipu_transport::peer::{self, Host};
 use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
-use super::{bucket::Access, calls::SimDialer, sockets};
+use super::{bucket::Access, calls::SimDialer, greedy, sockets};
 use crate::{
     cluster::Cluster,
     mutants::Mutant,
@@ -102,10 +102,15 @@ impl Broker {
         if cluster.uses_bucket && cluster.sizes != Sizes::WIDE {
             config.memory_bytes = BUCKET_MEMORY_BYTES;
         }
+        config.memory_bytes = cluster.greedy_memory.unwrap_or(config.memory_bytes);
         let (parts, startup) = Parts::new(&config, &environment, &mut Registry::default())?;
         cluster.network.serve_all(node, parts.host());
         let host = parts.host();
         links.start(Arc::clone(&host));
+        if let Some(bytes) = cluster.greedy_memory {
+            let hoarding = greedy::hoard(parts.api(), bytes, cluster.invariants.clone());
+            tokio::spawn(parts.stop_token().run_until_cancelled_owned(hoarding));
+        }
         Ok(Self::run(parts, host, startup, cluster.trace.clone()))
     }
 
