@@ -9,11 +9,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use quipu_coordinator::group::{GroupCoordinator, GroupError, GroupId};
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Holder, PartitionKey, batch::BatchHeader, budget::Places};
+use quipu_model::{Holder, PartitionKey, TopicName, batch::BatchHeader, budget::Places};
+use quipu_replication::Partition;
 use quipu_storage::MAX_PRODUCERS;
 use tokio::time::Instant;
-
-use crate::node::RequestPartition;
 
 /// From this share of used places on, holders are counted, so that the status can name the largest.
 const COUNTED_RATIO: f64 = 0.8;
@@ -99,11 +98,11 @@ impl Newcomers {
     /// the refusal outlasts the retries of a client, which would report only their timeout.
     pub fn admit(
         &self,
-        found: &RequestPartition,
+        topic: &TopicName,
+        partition: &Partition,
         batch: &BatchHeader,
         holder: &Holder,
     ) -> Result<(), BrokerError> {
-        let partition = &found.running.partition;
         let is_first = batch.producer_id.is_some() && batch.base_sequence.get() == 0;
         if !is_first || !partition.is_leader() {
             return Ok(());
@@ -120,9 +119,8 @@ impl Newcomers {
             return Ok(());
         }
         let message = format!(
-            "partition {} of {} has {used} of at most {total} producers, and refuses further new ones of {holder} in this hour: reuse producers, or lower the cluster's producer.id.expiration.ms",
+            "partition {} of {topic} has {used} of at most {total} producers, and refuses further new ones of {holder} in this hour: reuse producers, or lower the cluster's producer.id.expiration.ms",
             partition.key().partition,
-            found.topic.topic.name,
         );
         Err(BrokerError::new(Reason::InvalidRequest, message))
     }

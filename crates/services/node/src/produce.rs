@@ -359,7 +359,8 @@ impl Prepared {
     /// Returns the error of [`crate::Newcomers::admit`].
     pub fn of_holder(self, holder: &Holder) -> Result<Self, BrokerError> {
         let newcomers = &self.appender.node.newcomers;
-        let admitted = newcomers.admit(&self.found, self.batch.header(), holder);
+        let (topic, partition) = (&self.found.topic.topic.name, &self.found.running.partition);
+        let admitted = newcomers.admit(topic, partition, self.batch.header(), holder);
         admitted.inspect_err(|it| self.appender.metrics.append_failed(it.reason))?;
         Ok(self)
     }

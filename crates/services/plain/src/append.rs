@@ -85,7 +85,8 @@ pub(crate) async fn append_here(
     }
     let found = appender.node.find_by_id(key)?;
     let holder = &quipu_model::Holder::RecordsClients;
-    appender.node.newcomers.admit(&found, &header, holder)?;
+    let (topic, newcomers) = (&found.topic.topic.name, &appender.node.newcomers);
+    newcomers.admit(topic, &found.running.partition, &header, holder)?;
     let appended = match header.base_sequence == LOOK_UP {
         true => {
             let message = format!("partition {key} does not have the batch");
