@@ -92,7 +92,10 @@ impl HolderShare {
 
     /// Returns whether the holder could take an amount now, unless it is waiting for another one.
     pub fn fits(&self, amount: usize) -> bool {
-        self.empty.held() == 0 || amount <= self.room()
+        let (held, budget) = (self.empty.held(), &self.all.0.budget);
+        let free = budget.max_bytes().saturating_sub(budget.used_bytes());
+        // Of an odd number of connections, the holder gets the larger half.
+        held == 0 || amount <= self.room() || (amount == 1 && held < free)
     }
 
     /// Counts an amount that is in use already.
