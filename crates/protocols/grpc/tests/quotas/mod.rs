@@ -188,8 +188,8 @@ async fn fetch_unread(node: &Node) -> Streaming<v1::FetchResponse> {
 
 #[tokio::test]
 async fn unread_responses_hold_fetch_memory() {
-    // Fetch responses may use half of the memory, which is enough for two responses.
-    let node = Node::start_with(|config| config.memory_bytes = 3_200_000).await;
+    // The responses of one address may use a quarter of the memory, which is enough for two.
+    let node = Node::start_with(|config| config.memory_bytes = 6_400_000).await;
     node.create("orders", 1).await;
     let large = batch(&[&"x".repeat(700_000)]);
     let mut log = node.log().await;
