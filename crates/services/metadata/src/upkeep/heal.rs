@@ -79,15 +79,32 @@ fn overdue_node(
     }
     if silence < delay {
         let left = Duration::from_secs((delay - silence).as_secs() + 1);
-        plan.notes.push(format!(
-            "healing: node {id} is silent, and its replicas are rebuilt in {left:?}"
-        ));
+        let outlook = outlook(layout, id, left);
+        plan.notes
+            .push(format!("healing: node {id} is silent, and {outlook}"));
         return None;
     }
     if !known.filling {
         plan.set_filling(id, true);
     }
     Some(id)
+}
+
+/// Says what will happen to the replicas of a silent node after the delay.
+fn outlook(layout: &Layout<'_>, node: NodeId, left: Duration) -> String {
+    let limit = layout.image.cluster_config.disk_limit_percent;
+    let partitions = &layout.nodes[&node].partitions;
+    let has_place = |it: &&usize| layout.best_target(**it, Some(node), limit).is_some();
+    match (
+        partitions.iter().filter(has_place).count(),
+        partitions.len(),
+    ) {
+        (movable, all) if movable == all => format!("its replicas are rebuilt in {left:?}"),
+        (0, _) => "no other node can take its replicas: start it, or add a node".to_owned(),
+        (movable, all) => format!(
+            "{movable} of its {all} replicas are rebuilt in {left:?}; no other node can take the rest: start it, or add a node"
+        ),
+    }
 }
 
 enum Healing {

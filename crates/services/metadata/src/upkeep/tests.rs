@@ -242,6 +242,17 @@ fn minutes(count: u64) -> Duration {
 }
 
 #[test]
+fn a_rebuild_is_announced_only_if_a_node_can_take_the_replicas() {
+    for (racks, is_announced) in [(&["a"; 3][..], false), (&["a"; 4], true)] {
+        let mut world = World::new(racks, vec![GIB; 6]);
+        world.silent = vec![(2, minutes(1))];
+        let notes = world.settle();
+        assert_eq!(notes.contains("are rebuilt in"), is_announced, "{notes}");
+        assert_eq!(notes.contains("add a node"), !is_announced, "{notes}");
+    }
+}
+
+#[test]
 fn replicas_are_rebuilt_after_the_delay_and_within_their_rack() {
     let mut world = World::new(&["a", "b", "c", "a", "b", "c"], vec![GIB; 60]);
     world.silent = vec![(2, minutes(14))];
