@@ -11,6 +11,7 @@ use quipu_model::Holder;
 use quipu_transport::{Alpn, ConnectionSlot, ConnectionSlots, LogLimit, PendingConnection, Stream};
 use tokio::{
     net::{TcpListener, TcpStream},
+    sync::{OwnedSemaphorePermit, Semaphore},
     task::JoinSet,
     time::Instant,
 };
@@ -20,6 +21,10 @@ use super::BrokerApi;
 /// The reason for which a port or a front refuses a connection without a slot.
 pub const NO_SLOT: &str = "the connection limit is reached (in total, or for this user or address): raise --max-connections";
 
+/// So many connections without a slot reach their front, which tells their clients the reason. The
+/// port closes further ones without a word.
+const MAX_EXPLAINED_REFUSALS: usize = 32;
+
 /// The server of a client protocol.
 pub trait Front: Send + Sync {
     /// Names a connection in the log, such as "an AMQP connection".
@@ -28,7 +33,8 @@ pub trait Front: Send + Sync {
     fn alpn(&self) -> Alpn;
 
     /// The slots of which an insecure node takes one before it reads anything. A front without
-    /// them takes its slot itself, as each front does on a secure node.
+    /// them takes its slot itself, as each front does on a secure node or for a connection that has
+    /// found none.
     fn slots(&self) -> Option<&ConnectionSlots>;
 
     /// While this is false, the port closes new connections, so that clients try another node.
@@ -84,6 +90,7 @@ impl Port {
             api,
             front,
             refusals: LogLimit::new(),
+            explanations: Arc::new(Semaphore::new(MAX_EXPLAINED_REFUSALS)),
         });
         Box::pin(async move {
             let mut connections = JoinSet::new();
@@ -94,9 +101,9 @@ impl Port {
                     // Removes a connection that has ended.
                     Some(_) = connections.join_next() => continue,
                 };
-                if let Some(slot) = door.admit(peer) {
+                if let Some(entry) = door.admit(peer) {
                     let pending = door.api.acceptor.admit(peer.ip()).await;
-                    connections.spawn(Arc::clone(&door).serve(stream, peer, pending, slot));
+                    connections.spawn(Arc::clone(&door).serve(stream, peer, pending, entry));
                 }
             }
             drop(self);
@@ -113,24 +120,34 @@ struct Door {
     front: Arc<dyn Front>,
     /// Anyone who reaches the port can cause refusals.
     refusals: LogLimit,
+    explanations: Arc<Semaphore>,
+}
+
+/// What a connection has to pass the door.
+#[derive(Default)]
+struct Entry {
+    slot: Option<ConnectionSlot>,
+    explanation: Option<OwnedSemaphorePermit>,
 }
 
 impl Door {
-    /// Returns `None` for a refused connection, and else its slot if it already needs one.
-    fn admit(&self, peer: SocketAddr) -> Option<Option<ConnectionSlot>> {
+    /// Returns `None` for a connection that is closed at once.
+    fn admit(&self, peer: SocketAddr) -> Option<Entry> {
         if !self.front.is_open() {
             let name = self.front.connection_name();
             tracing::debug!(%peer, "{name} came before the node was ready");
             return None;
         }
         let Some(slots) = self.front.slots().filter(|_| !self.api.is_secure()) else {
-            return Some(None);
+            return Some(Entry::default());
         };
         let slot = slots.take(Holder::at(peer.ip()));
+        let mut explanation = None;
         if slot.is_none() {
             self.log_refusal(peer, &NO_SLOT);
+            explanation = Some(Arc::clone(&self.explanations).try_acquire_owned().ok()?);
         }
-        slot.map(Some)
+        Some(Entry { slot, explanation })
     }
 
     async fn serve(
@@ -138,7 +155,7 @@ impl Door {
         tcp: TcpStream,
         peer: SocketAddr,
         pending: PendingConnection,
-        slot: Option<ConnectionSlot>,
+        Entry { slot, explanation }: Entry,
     ) {
         // The box keeps the state of the handshake out of the memory of idle connections.
         if let Some((stream, origin)) = Box::pin(self.open(tcp, peer, &pending)).await {
@@ -152,6 +169,7 @@ impl Door {
             let serving = Arc::clone(&self.front).serve(opened);
             serving.await;
         }
+        drop(explanation);
     }
 
     async fn open(

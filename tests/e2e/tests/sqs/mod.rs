@@ -246,9 +246,14 @@ async fn an_address_gets_half_of_the_connections() {
     };
     with_node(config, async |node| {
         let first = TcpStream::connect(node.0).await.unwrap();
-        assert_eq!(node.post("", "Action=ListQueues").await, "");
+        let is_refused = async || {
+            node.post("", "Action=ListQueues")
+                .await
+                .contains("too many connections")
+        };
+        assert!(is_refused().await);
         drop(first);
-        let served = async { while node.post("", "Action=ListQueues").await.is_empty() {} };
+        let served = async { while is_refused().await {} };
         timeout(TIMEOUT, served).await.unwrap();
     })
     .await;
