@@ -55,6 +55,9 @@ pub struct StoreConfig {
     /// partition has more new keys, several passes compact it. The passes of smaller partitions
     /// beside it take up to a third more.
     pub compaction_memory_bytes: usize,
+    /// The memory for the newest entries of all key indexes, in bytes. The partitions that have an
+    /// index share it equally, and each takes at most 2 MiB.
+    pub key_table_bytes: u64,
     /// The time after the deletion of a record within which its bytes leave all files.
     pub erase_within: Duration,
 }
@@ -68,6 +71,7 @@ impl StoreConfig {
         self.checkpoint_bytes *= scale;
         self.wal_max_bytes *= scale;
         self.tail_bytes = (self.tail_bytes * scale).min(bytes / 16);
+        self.key_table_bytes = (self.key_table_bytes * scale).min(bytes / 32);
         self.cached_bytes = self.cached_bytes.min(bytes / 4);
         self.max_cached_bytes = bytes / 2;
     }
@@ -102,6 +106,7 @@ impl Default for StoreConfig {
             scrub_bytes_per_second: 8 << 20,
             compaction_bytes_per_second: 32 << 20,
             compaction_memory_bytes: 56_000_000,
+            key_table_bytes: 64 << 20,
             erase_within: Duration::from_secs(60 * 60),
         }
     }

@@ -25,11 +25,12 @@ pub use config::StoreConfig;
 pub use error::{OpenError, PartitionDamage, ReserveError, StorageFailure};
 pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
-    AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, DiskPressure,
-    EntryInfo, EntryKind, GoneTimes, InvalidCopy, InvalidManifest, LogEntry, LogState, LogTransfer,
-    LogTransferError, LostRange, MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment,
-    PartitionLog, Payload, ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError,
-    Reservation, RetentionPolicy, RewriteTurn, SalvagePlan, SegmentRepair, TermEnd, Tiers, TimeEnd,
+    AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, Direction,
+    DiskPressure, EntryInfo, EntryKind, EvictedBlock, GoneTimes, InvalidCopy, InvalidManifest,
+    KeyBatches, KeyQuery, KeySearch, LogEntry, LogState, LogTransfer, LogTransferError, LostRange,
+    MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment, PartitionLog, Payload,
+    ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
+    RetentionPolicy, RewriteTurn, SalvagePlan, SegmentRepair, TermEnd, Tiers, TimeEnd,
     TimestampedOffset, Tombstones, UnfinishedAppend, UploadStart, check_copied_batches,
 };
 pub use quipu_io as io;

@@ -58,6 +58,9 @@ const fn optional_setting(name: &'static str, values: SettingValues) -> IgnoredS
 /// The setting that lets Redis clients list, trim and delete a topic.
 pub const REDIS_STREAM: &str = "redis.stream.enable";
 
+/// The setting that gives a topic an index of its keys.
+pub const KEY_INDEX: &str = "quipu.key.index.enable";
+
 const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.gzip.level", "-1", SettingValues::Int(-1)),
     setting("compression.lz4.level", "9", SettingValues::Int(1)),
@@ -89,6 +92,7 @@ const SETTINGS: &[IgnoredSetting] = &[
     optional_setting("message.downconversion.enable", SettingValues::Boolean),
     optional_setting("message.format.version", SettingValues::Text),
     setting("preallocate", "true", SettingValues::Boolean),
+    optional_setting(KEY_INDEX, SettingValues::Boolean),
     optional_setting(TopicNotes::PURPOSE, SettingValues::Text),
     optional_setting(TopicNotes::TEAM, SettingValues::Text),
     optional_setting(REDIS_STREAM, SettingValues::Boolean),
@@ -141,7 +145,7 @@ impl IgnoredSetting {
     /// Returns whether the setting is stored as given only so that every release can read it.
     pub fn has_effect(&self) -> bool {
         RemoteConfig::NAMES.contains(&self.name)
-            || self.name == REDIS_STREAM
+            || [KEY_INDEX, REDIS_STREAM].contains(&self.name)
             || SchemaRules::knows(self.name)
             || TopicNotes::knows(self.name)
     }

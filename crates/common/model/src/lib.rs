@@ -41,7 +41,7 @@ pub use holder::{Holder, client_network};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
 };
-pub use ignored_settings::{IgnoredSetting, REDIS_STREAM, SettingValues};
+pub use ignored_settings::{IgnoredSetting, KEY_INDEX, REDIS_STREAM, SettingValues};
 pub use numbers::{
     LeaderEpoch, LogId, Offset, Position, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term,
     TimestampMs, TransactionNumber, Vote,

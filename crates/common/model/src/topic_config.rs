@@ -62,6 +62,8 @@ pub struct TopicConfig {
     pub remote: RemoteConfig,
     /// The parts of a record that need a known schema.
     pub schemas: SchemaRules,
+    /// Whether each replica keeps an index of the keys. See [`crate::KEY_INDEX`].
+    pub has_key_index: bool,
     /// The cluster's `producer.id.expiration.ms`: how long a partition remembers an idle producer.
     pub producer_expiry_ms: u64,
 }
@@ -92,6 +94,7 @@ impl Default for TopicConfig {
             compression: None,
             remote: RemoteConfig::default(),
             schemas: SchemaRules::default(),
+            has_key_index: false,
             producer_expiry_ms: 7 * 24 * 60 * 60 * 1000,
         }
     }

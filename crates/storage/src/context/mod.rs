@@ -1,6 +1,7 @@
 //! The state that all partitions of a store share.
 
 mod deletions;
+mod indexing;
 mod metrics;
 mod removed;
 mod workers;
@@ -29,9 +30,10 @@ use crate::{
 
 pub(crate) use self::{
     deletions::{DeletedHead, Deletions},
+    indexing::Indexing,
     metrics::StoreMetrics,
     removed::RemovedDir,
-    workers::{CompactorHandle, Task},
+    workers::{StoppableWorker, Task},
 };
 
 /// The unit in which written data is released from the page cache.
@@ -44,6 +46,7 @@ pub(crate) struct Context {
     /// The partitions whose passes fail: since when, by the monotonic clock, and the last cause.
     pub(crate) failing_compactions: Mutex<BTreeMap<PartitionKey, (Duration, String)>>,
     pub(crate) deletions: Mutex<Deletions>,
+    pub(crate) indexing: Indexing,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) wal: Wal,
@@ -54,7 +57,7 @@ pub(crate) struct Context {
     pub(crate) metrics: StoreMetrics,
     /// The task queue and the worker of the housekeeper. Empty until the recovery is complete.
     pub(crate) tasks: OnceLock<(mpsc::Sender<Task>, Arc<dyn WorkerHandle>)>,
-    pub(crate) compactor: OnceLock<CompactorHandle>,
+    pub(crate) compactor: OnceLock<StoppableWorker>,
     /// Whether a checkpoint was requested and has not started yet.
     pub(crate) checkpoint_requested: AtomicBool,
     /// The same for [`Task::CheckpointIfDue`].
@@ -166,10 +169,11 @@ impl Context {
         }
     }
 
-    /// Stops the compactor, and the housekeeper after it has finished its queue.
+    /// Stops the compactor and the indexer, and the housekeeper after it has finished its queue.
     pub(crate) fn stop_workers(&self) {
-        if let Some(compactor) = self.compactor.get() {
-            compactor.stop();
+        let workers = [&self.compactor, &self.indexing.worker];
+        for worker in workers.into_iter().filter_map(OnceLock::get) {
+            worker.stop();
         }
         self.enqueue(Task::Stop);
         if let Some((_, housekeeper)) = self.tasks.get() {

@@ -26,14 +26,14 @@ pub(crate) enum Task {
     Stop,
 }
 
-/// The handle of the running worker, which can stop it.
+/// The handle of a running worker, which can stop it.
 #[derive(Debug)]
-pub(crate) struct CompactorHandle {
+pub(crate) struct StoppableWorker {
     pub(crate) worker: Arc<dyn WorkerHandle>,
     pub(crate) is_stopped: Arc<AtomicBool>,
 }
 
-impl CompactorHandle {
+impl StoppableWorker {
     pub(crate) fn wake(&self) {
         self.worker.wake();
     }

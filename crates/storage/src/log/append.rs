@@ -359,6 +359,9 @@ impl PartitionLog {
         with_references: bool,
         now: TimestampMs,
     ) -> WalRecord {
+        if inner.core.config.has_key_index {
+            self.index_appended(&mut inner.core, batch);
+        }
         let batch = inner
             .core
             .stamp_or_borrow(id, batch, self.context.config.segment_write_bytes);

@@ -112,6 +112,16 @@ impl Segment {
         Ok(bytes.slice((position - blocks.positions.start) as usize..))
     }
 
+    /// Copies up to `len` bytes from a position. The caller must check them. Blocks.
+    pub(super) fn read_unchecked(
+        &self,
+        position: Position,
+        len: usize,
+    ) -> Result<Bytes, SegmentError> {
+        let end = self.len().min(position.get() + len as u64);
+        Ok(self.read_range(position.get().min(end)..end, true)?.bytes)
+    }
+
     /// Adds the next bytes to the checksums. The tail or the file must have them already, because a
     /// reader needs all bytes that the last checksum covers.
     pub(super) fn extend_crcs(&self, parts: &[&[u8]]) {

@@ -19,6 +19,7 @@ pub(super) use super::closed_segments::ClosedSegment;
 use super::{
     active::{ActiveSegment, FS_BLOCK_BYTES},
     closed_segments::ClosedSegments,
+    key_index::KeyIndex,
     manifest::Manifest,
     marker_index::MAX_INDEXED_MARKERS,
     producers::ProducerTable,
@@ -91,6 +92,9 @@ pub(super) struct LogCore {
     /// each key remains.
     pub(super) compacted_to: Offset,
     pub(super) recollection: Recollection,
+    /// `None` if the topic has no key index, and until the indexer has checked its files against
+    /// the segments.
+    pub(super) keys: Option<Box<KeyIndex>>,
     /// The number of times that another replica's log has replaced this one.
     pub(super) install_count: u64,
     /// The highest generation that was used in a file name since the node started.
@@ -149,6 +153,7 @@ impl LogCore {
             base_producer_snapshot: Bytes::new(),
             compacted_to: Offset::ZERO,
             recollection: Recollection::default(),
+            keys: None,
             install_count: 0,
             newest_generation: 0,
             is_replaying: false,
@@ -416,6 +421,7 @@ impl LogCore {
                 producers: None,
             }));
             self.end_offset = end;
+            self.truncate_keys(end);
             self.recollection.spans.keep(Offset::ZERO..end);
             self.recollection.closed_at = None;
         }
@@ -442,6 +448,7 @@ impl LogCore {
             removed.extend(self.segments().cloned());
             self.closed.clear();
             self.active = None;
+            self.keys = None;
             self.raft = Arc::default();
             self.producers = ProducerTable::default();
             self.base_producer_snapshot = Bytes::new();
@@ -491,6 +498,7 @@ impl LogCore {
         });
         *self.closed = closed.collect();
         self.active = None;
+        self.keys = None;
         self.install_count += 1;
         self.adopt_remote(&manifest.remote);
         self.recollection.adopt(manifest.recollection());

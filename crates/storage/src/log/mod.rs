@@ -20,6 +20,8 @@ mod error;
 mod eviction;
 mod index;
 mod install;
+mod key_index;
+mod keys;
 mod manifest;
 mod mapped_producers;
 mod marker_index;
@@ -88,6 +90,7 @@ use self::{
     checkpoint::SealedHook,
     core::{CoreError, LogCore},
     damage::DamageLatch,
+    keys::KeyFiles,
     reference::RemovedEntries,
     segment::SegmentError,
     summarize::SummaryFile,
@@ -102,6 +105,7 @@ pub use self::{
     epochs::TermEnd,
     error::{AppendError, ReadError, RepairError},
     eviction::DiskPressure,
+    key_index::query::{Direction, EvictedBlock, KeyBatches, KeyQuery, KeySearch},
     manifest::{InvalidManifest, Manifest, ManifestSegment},
     producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS},
     recollection::{GoneTimes, Tombstones},
@@ -149,6 +153,9 @@ pub struct PartitionLog {
     /// The first offset of the oldest transaction whose marker is not known to be committed, or
     /// `u64::MAX`. It is written under the lock and read without it.
     first_unstable: AtomicU64,
+    /// The last high watermark that was reported. The key index stores only records below it.
+    committed: AtomicU64,
+    key_files: Mutex<KeyFiles>,
     on_sealed: OnceLock<SealedHook>,
     /// Held by each step of a compaction, which uses the directory without the lock `inner`.
     compacting: Mutex<()>,
@@ -194,6 +201,9 @@ struct Inner {
     removed: bool,
     /// Files of removed segments that the last checkpoint still refers to.
     obsolete: Vec<PathBuf>,
+    /// Whether the directory had files of a key index when the log was opened. The first settings
+    /// decide whether they stay.
+    has_key_files: bool,
     /// Segments that could not be opened. The log is damaged, and they have to be repaired.
     unopened_segments: Vec<SegmentState>,
     /// Set if recovery could not apply all records of the write-ahead log.
@@ -262,7 +272,13 @@ impl PartitionLog {
             true => compacted.insert(self.key),
             false => compacted.remove(&self.key),
         };
+        let has_key_files = std::mem::take(&mut inner.has_key_files);
         let core = &mut inner.core;
+        core.keys.take_if(|_| !config.has_key_index);
+        let is_unloaded = config.has_key_index && core.keys.is_none();
+        if has_key_files || is_unloaded || config.has_key_index != core.config.has_key_index {
+            self.context.indexing.add(self.key);
+        }
         if let Some(active) = core.active.as_mut().filter(|_| core.reserved_bytes == 0) {
             active.confirm_limit(config.segment_bytes);
         }

@@ -32,6 +32,7 @@ use super::{
         first_known_index,
     },
     damage::{DAMAGE_MARKER_FILE, DamageLatch, read_damage_marker},
+    key_index::run::is_run_file,
     raft_metadata::RaftMetadata,
     reference::{BatchReference, RemovedEntries},
     replay_reference::ReferencedSegments,
@@ -495,6 +496,8 @@ impl RecoveringLog {
             key,
             context,
             damage: DamageLatch::new(damage),
+            committed: 0.into(),
+            key_files: Mutex::default(),
             on_sealed: OnceLock::new(),
             compacting: Mutex::default(),
             compaction_held_until: 0.into(),
@@ -522,10 +525,11 @@ impl RecoveringLog {
             Some(_) => SummaryFile::Stale,
             None => self.check()?,
         };
-        let obsolete = match self.damage {
+        let mut obsolete = match self.damage {
             Some(_) => Vec::new(),
             None => orphaned_files(&self.core)?,
         };
+        let has_key_files = obsolete.extract_if(.., |it| is_run_file(it)).count() > 0;
         let end = self.core.last;
         self.applied.0 = self
             .applied
@@ -550,6 +554,7 @@ impl RecoveringLog {
             stop_reason: None,
             removed: false,
             obsolete,
+            has_key_files,
             unopened_segments,
             unreplayed,
         };

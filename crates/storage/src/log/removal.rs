@@ -12,10 +12,12 @@ use crate::{
 
 impl PartitionLog {
     /// Removes the partition from this node. Later writes fail, and no checkpoint includes it.
-    /// `done` is called once the removal is durable. Waits for a running step of a compaction and
-    /// for a file that grows, so that neither writes to the directory of a later replica.
+    /// `done` is called once the removal is durable. Waits for a running step of a compaction or
+    /// of the indexer, and for a file that grows, so that none writes to the directory of a later
+    /// replica.
     pub(crate) fn remove(&self, done: Completion) -> Result<(), StorageFailure> {
         let _between_steps = self.compacting.lock();
+        let _key_files = self.key_files.lock();
         let _files = self.files.lock();
         let mut inner = self.inner.lock();
         let record = self.record(
@@ -37,6 +39,7 @@ impl PartitionLog {
 
     /// Called when the store closes. Writes through remaining handles fail from now on.
     pub(crate) fn stop(&self) {
+        let _key_files = self.key_files.lock();
         let _files = self.files.lock();
         self.inner
             .lock()

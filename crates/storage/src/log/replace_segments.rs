@@ -47,11 +47,16 @@ impl PartitionLog {
         if !same {
             return Err(CompactionError::Changed);
         }
+        let base = segment.base;
         let switched = ClosedSegment {
             segment,
             producers: None,
         };
         closed.splice(range, [switched]);
+        if inner.core.keys.is_some() {
+            inner.core.mark_keys_stale(base);
+            self.context.indexing.request(self.key);
+        }
         if let Some(removed) = removed {
             inner.core.recollection.note_tombstones(removed);
         }

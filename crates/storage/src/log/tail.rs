@@ -49,6 +49,13 @@ impl Entry {
     }
 }
 
+/// A batch with its position in the segment.
+#[derive(Debug)]
+pub(super) struct PlacedBatch {
+    pub(super) batch: RecordBatch,
+    pub(super) position: Position,
+}
+
 /// Consecutive bytes that the file lacks.
 #[derive(Debug)]
 pub(super) struct Piece {
@@ -201,6 +208,20 @@ impl SegmentTail {
         let batch = entries[at].batch.clone();
         drop(tail);
         Some(batch.into_batch())
+    }
+
+    /// Returns the batch that has an offset.
+    pub(super) fn batch_with(&self, offset: Offset) -> Option<PlacedBatch> {
+        let tail = self.0.lock();
+        let entries = &tail.as_ref()?.entries;
+        let after = entries.partition_point(|it| it.batch.header().base_offset <= offset);
+        let entry = &entries[after.checked_sub(1)?];
+        let (batch, position) = (entry.batch.clone(), Position::new(entry.position));
+        drop(tail);
+        (offset < batch.header().next_offset()).then(|| PlacedBatch {
+            batch: batch.into_batch(),
+            position,
+        })
     }
 
     /// See [`PartitionLog::read`](super::PartitionLog::read). Returns `None` if the tail starts

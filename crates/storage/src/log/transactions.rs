@@ -47,6 +47,8 @@ impl PartitionLog {
     /// Reports that the records below `high_watermark` are committed. Retention and compaction
     /// stop at the last stable offset that follows from it.
     pub fn set_committed(&self, high_watermark: Offset) {
+        self.committed
+            .store(high_watermark.get(), Ordering::Release);
         if high_watermark.get() > self.first_unstable.load(Ordering::Acquire) {
             let mut inner = self.inner.lock();
             inner.core.producers.set_committed(high_watermark);

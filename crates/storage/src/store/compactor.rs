@@ -18,7 +18,7 @@ use quipu_model::PartitionKey;
 use super::Partitions;
 use crate::{
     PartitionLog,
-    context::{CompactorHandle, Context},
+    context::{Context, StoppableWorker},
     io::{Schedule, Worker},
     log::{CompactionError, CompactionPass, CompactionPlan},
 };
@@ -67,7 +67,7 @@ pub(super) fn start(context: &Arc<Context>, partitions: &Partitions) -> io::Resu
             .start_worker(&*context.workers, "quipu-compactor", Box::new(compactor))?;
     let _ = context
         .compactor
-        .set(CompactorHandle { worker, is_stopped });
+        .set(StoppableWorker { worker, is_stopped });
     Ok(())
 }
 

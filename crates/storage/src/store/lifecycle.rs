@@ -120,6 +120,7 @@ impl Store {
             let _ = sender.send(result);
         };
         log.remove(Box::new(done))?;
+        self.context.indexing.remove(key);
         self.context.wait_flushed(&flushed)?;
         self.context.note_deletion(self.context.config.erase_within);
         // A later write of its tails would not find the files.

@@ -10,6 +10,7 @@ mod eraser;
 mod file_jobs;
 mod format;
 mod housekeeper;
+mod indexer;
 mod lifecycle;
 mod notes;
 mod open;

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     PartitionLog,
     config::StoreConfig,
-    context::{Context, RemovedDir, StoreMetrics},
+    context::{Context, Indexing, RemovedDir, StoreMetrics},
     error::{OpenError, PartitionDamage},
     io::{Clock, Disk, OpenMode, Threads, Workers, overlapped},
     layout::partition_dir,
@@ -202,6 +202,7 @@ impl UnrecoveredStore {
             wal,
             workers: self.workers,
             compaction_rate: self.config.compaction_bytes_per_second.into(),
+            indexing: Indexing::new(self.config.key_table_bytes),
             config: self.config,
             metrics: self.metrics.1,
             tasks: OnceLock::new(),
@@ -243,6 +244,7 @@ impl UnrecoveredStore {
         let (partitions, stored) = (Arc::new(RwLock::new(logs)), Arc::default());
         let file_jobs = housekeeper::start(&context, &partitions, &stored)
             .and_then(|()| compactor::start(&context, &partitions))
+            .and_then(|()| super::indexer::start(&context, &partitions))
             .and_then(|()| super::file_jobs::FileJobs::start(&context))
             .map_err(|error| io_error("starting", "a thread", error))?;
         let store = Store {

@@ -12,6 +12,7 @@ mod failing_disk;
 mod full_disk;
 mod history;
 mod inspect;
+mod keys;
 mod lazy_writer;
 mod log_model;
 mod log_transfer;
