@@ -3,6 +3,7 @@
 mod confirmed_end;
 mod expiry;
 pub(crate) mod in_sync;
+mod keys;
 pub(crate) mod quorum;
 mod read;
 mod read_committed;
@@ -503,6 +504,9 @@ impl Partition {
 
     /// Changes the topic's configuration. Settings for segments apply from the next segment on.
     pub fn set_config(&self, config: TopicConfig) {
+        // A replica that has slept since its start has not reported this yet.
+        let high_watermark = self.inner.replica.high_watermark();
+        self.log().set_committed(high_watermark);
         self.log().set_config(config);
     }
 

@@ -13,7 +13,7 @@ use quipu_remote::{
     AbortedTransaction, Block, BucketError, BucketErrorKind, Footer, Object, RemoteLog,
     batch_places,
 };
-use quipu_storage::{ReadBatches, ReadError};
+use quipu_storage::{EvictedBlock, ReadBatches, ReadError};
 
 use super::run::{RUN_BLOCKS, Run};
 use crate::{
@@ -75,6 +75,24 @@ impl Partition {
                 .map_err(|error| ReadError::Bucket { key, error })
         })
     }
+
+    /// Returns the whole block that has an evicted offset, and downloads nothing ahead.
+    pub(crate) async fn evicted_block(&self, offset: Offset) -> Result<EvictedBlock, ReadError> {
+        let (key, list) = (self.key(), self.log().remote());
+        if offset < list.start() {
+            let (start, end) = (list.start(), self.end_offset());
+            return Err(ReadError::OutOfRange {
+                key,
+                offset,
+                start,
+                end,
+            });
+        }
+        let reading = async { ObjectReader::new(self, &list)?.block_with(offset).await };
+        reading
+            .await
+            .map_err(|error| ReadError::Bucket { key, error })
+    }
 }
 
 impl<'a> ObjectReader<'a> {
@@ -93,10 +111,7 @@ impl<'a> ObjectReader<'a> {
         up_to: Offset,
     ) -> Result<(ReadBatches, Vec<AbortedTransaction>), BucketError> {
         let objects = self.list.objects_from(from);
-        let object = objects.first().ok_or_else(|| {
-            let message = "this replica has not applied the newest list of objects";
-            BucketError::new(BucketErrorKind::Unavailable, message)
-        })?;
+        let object = objects.first().ok_or_else(outdated_list)?;
         let footer = self.footer(object).await?;
         let number = footer.block_of(from);
         let block = &footer.blocks[number];
@@ -120,6 +135,18 @@ impl<'a> ObjectReader<'a> {
         }
         let aborted = block.aborted_in(&read.bytes);
         Ok((read, aborted))
+    }
+
+    async fn block_with(&self, offset: Offset) -> Result<EvictedBlock, BucketError> {
+        let objects = self.list.objects_from(offset);
+        let object = objects.first().ok_or_else(outdated_list)?;
+        let footer = self.footer(object).await?;
+        let number = footer.block_of(offset);
+        let (earlier, block) = (footer.blocks[..number].last(), &footer.blocks[number]);
+        Ok(EvictedBlock {
+            offsets: earlier.map_or(object.base.min(offset), |it| it.next)..block.next,
+            bytes: self.block(object, number, block).await?,
+        })
     }
 
     /// Starts the downloads from block `first` of the first object on. Their number doubles with
@@ -314,6 +341,11 @@ impl<'a> ObjectReader<'a> {
         };
         download.map_ok(item).boxed()
     }
+}
+
+fn outdated_list() -> BucketError {
+    let message = "this replica has not applied the newest list of objects";
+    BucketError::new(BucketErrorKind::Unavailable, message)
 }
 
 /// Selects batches of a block by the rules of a read from the disk.

@@ -1,5 +1,6 @@
 //! Uploads, eviction and sweeps.
 
+mod keys;
 mod lists;
 mod unfinished;
 
