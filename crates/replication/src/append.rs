@@ -1,5 +1,6 @@
 //! Appends to a partition. The append lock puts them in order.
 
+pub(crate) mod keys;
 mod mirrored;
 mod transactions;
 pub(crate) mod turns;
@@ -30,6 +31,7 @@ use crate::{
     partition::{Partition, quorum::QUORUM_CHECK_INTERVAL},
     producers::{
         batch_sequence::BatchSequence,
+        key_writes::Written,
         sequencer::{SequenceCheck, SequenceError, Sequencer},
     },
     protocol::pending_append::{PendingAppend, ProposalFailure, ProposalResult},
@@ -53,13 +55,22 @@ pub(crate) enum ProposeOutcome {
     InLog { base: Offset, term: Term },
 }
 
-/// What the batch of a state machine requires of the log.
-#[derive(Clone, Copy, Debug)]
+/// What a batch requires of the log.
+#[derive(Debug)]
 pub(crate) struct Precondition {
     /// This replica has led since this epoch.
     epoch: LeaderEpoch,
+    requirement: Requirement,
+}
+
+#[derive(Debug)]
+enum Requirement {
+    /// The batch of a state machine needs only the epoch.
+    Epoch,
     /// The log ends at this offset.
-    base: Option<Offset>,
+    Base(Offset),
+    /// No batch with the key of a conditional append was proposed since its search.
+    Unwritten(Written),
 }
 
 impl Partition {
@@ -91,7 +102,8 @@ impl Partition {
         batch: RecordBatch,
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
-        let precondition = Some(Precondition { epoch, base: None });
+        let requirement = Requirement::Epoch;
+        let precondition = Some(Precondition { epoch, requirement });
         self.append_with_timeout(precondition, batch, Acks::All, timeout)
             .await
     }
@@ -104,8 +116,8 @@ impl Partition {
         batch: RecordBatch,
         timeout: Duration,
     ) -> Result<Appended, AppendError> {
-        let base = Some(base);
-        let precondition = Some(Precondition { epoch, base });
+        let requirement = Requirement::Base(base);
+        let precondition = Some(Precondition { epoch, requirement });
         self.append_with_timeout(precondition, batch, Acks::All, timeout)
             .await
     }
@@ -216,7 +228,8 @@ impl Partition {
         deadline: Instant,
     ) -> Result<ProposeOutcome, AppendError> {
         let batch_sequence = BatchSequence::of(&batch, registered)?;
-        let epoch = precondition.map(|it| it.epoch);
+        let epoch = precondition.as_ref().map(|it| it.epoch);
+        let requirement = precondition.map(|it| it.requirement);
         let failures = &self.inner().failed_confirmations;
         let failures_before = failures.load(Ordering::Relaxed);
         let mut appends = self.inner().append_lock.lock().await;
@@ -252,6 +265,9 @@ impl Partition {
                 }
             }
         }
+        if matches!(&requirement, Some(Requirement::Unwritten(it)) if it.is_set()) {
+            return Err(AppendError::KeyWritten(self.key()));
+        }
         if self.awaits_eviction() {
             self.inner().rounds.send_held(&mut appends).await;
             Box::pin(self.wait_for_eviction(deadline)).await;
@@ -271,8 +287,10 @@ impl Partition {
             }
         };
         let (batch, append_time) = self.with_ordered_time(batch);
-        let base = precondition.and_then(|it| it.base);
-        let pending_append = base.map_or_else(PendingAppend::new, PendingAppend::at);
+        let pending_append = match requirement {
+            Some(Requirement::Base(base)) => PendingAppend::at(base),
+            _ => PendingAppend::new(),
+        };
         if let Some(batch_sequence) = batch_sequence {
             self.begin(batch_sequence, &pending_append)?;
         }
@@ -292,7 +310,8 @@ impl Partition {
             reservation,
         };
         // Coordinators and the controller combine their own changes, and have short timeouts.
-        self.submit(&mut appends, checked, epoch.is_none()).await;
+        let may_wait = matches!(requirement, None | Some(Requirement::Unwritten(_)));
+        self.submit(&mut appends, checked, may_wait).await;
         Ok(proposed)
     }
 

@@ -120,6 +120,9 @@ pub enum AppendError {
         "{0} has {MAX_PRODUCERS} idempotent producers, and refuses new ones until some expire: reuse producers, or lower the cluster's producer.id.expiration.ms"
     )]
     TooManyProducers(PartitionKey),
+    /// A batch that can have the key of a conditional append was proposed before it.
+    #[error("another batch for the key is in flight to {0}: check the condition again")]
+    KeyWritten(PartitionKey),
     /// The batch has a producer id, but no epoch or no sequence.
     #[error("the batch has a producer id, but no epoch or sequence")]
     BadProducerFields,
@@ -162,6 +165,7 @@ impl AppendError {
             | Self::OutOfOrder { .. }
             | Self::DuplicateTooOld { .. }
             | Self::BadProducerFields
+            | Self::KeyWritten(_)
             | Self::NotInTransaction { .. }
             | Self::Reserve(_)
             | Self::Refused { .. }
@@ -191,6 +195,7 @@ impl AppendError {
             | Self::OutOfOrder { .. }
             | Self::DuplicateTooOld { .. }
             | Self::BadProducerFields
+            | Self::KeyWritten(_)
             | Self::NotInTransaction { .. }
             | Self::Refused { .. }
             | Self::Reserve(ReserveError::Damaged(_)) => false,

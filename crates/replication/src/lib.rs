@@ -32,6 +32,7 @@ mod supervisor;
 #[cfg(test)]
 mod tests;
 
+pub use append::keys::KeyWatch;
 pub use blocking::blocking;
 pub use error::{Acks, AppendError, Appended};
 pub use node::copies::CopyLimit;

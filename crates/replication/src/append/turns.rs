@@ -71,6 +71,8 @@ impl Partition {
         checked: CheckedBatch,
         may_wait: bool,
     ) {
+        let key_writes = &self.inner().replica.key_writes;
+        key_writes.begin(&checked.batch, &checked.pending_append);
         let may_wait = may_wait && checked.raft_handle.leads_others();
         let rounds = &self.inner().rounds;
         let counted = may_wait.then(|| rounds.in_flight.add());

@@ -18,7 +18,7 @@ use tokio::{
 use crate::{
     blocking::blocking,
     log::skips::Skips,
-    producers::sequencer::Sequencer,
+    producers::{key_writes::KeyWrites, sequencer::Sequencer},
     protocol::{
         members::ForcedVoters,
         pending_append::{PendingAppend, ProposalFailure},
@@ -67,6 +67,7 @@ pub(crate) struct Replica {
     /// Notified of each checkpoint that seals segments.
     pub(crate) sealed: watch::Sender<()>,
     pub(crate) sequencer: Mutex<Sequencer<Arc<PendingAppend>>>,
+    pub(crate) key_writes: KeyWrites,
     pub(crate) applied: Mutex<AppliedState>,
     pub(crate) snapshots: Mutex<Snapshots>,
     /// The offset below which records may be deleted, according to the applied trim entries. The
@@ -164,6 +165,7 @@ impl Replica {
             log_transfer: Arc::default(),
             sealed,
             sequencer: Mutex::new(Sequencer::new()),
+            key_writes: KeyWrites::default(),
             applied: Mutex::new(applied),
             snapshots: Mutex::default(),
             requested_trim: watch::Sender::new(Offset::ZERO),
@@ -397,6 +399,7 @@ impl Replica {
         let Some(outcome) = pending_append.settle(failure) else {
             return;
         };
+        self.key_writes.end(pending_append);
         if let Some((producer, number)) = pending_append.sequencer_entry() {
             match outcome {
                 Ok(base) => self.sequencer.lock().complete(producer, number, base),

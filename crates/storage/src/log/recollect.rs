@@ -59,6 +59,16 @@ impl PartitionLog {
         }
     }
 
+    /// Returns an offset that no compaction has looked past, including a pass that still runs.
+    pub fn compaction_horizon(&self) -> Offset {
+        let core = &self.inner.lock().core;
+        match (core.config.cleanup.compact, &core.active) {
+            (true, Some(active)) => active.segment.base,
+            (true, None) => core.end_offset,
+            (false, _) => core.compacted_to,
+        }
+    }
+
     pub fn gone_times(&self) -> GoneTimes {
         let core = &self.inner.lock().core;
         let start = core.log_start();

@@ -7,6 +7,7 @@ mod copy_corruption;
 mod elections;
 mod failover;
 mod faults;
+mod keys;
 mod long_copies;
 mod members;
 mod old_copy;
