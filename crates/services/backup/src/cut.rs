@@ -206,6 +206,7 @@ impl Cut {
             topic_id: topic.id.as_bytes().to_vec().into(),
             settings: HashMap::clone(&topic.settings),
             replica_choice: topic.replica_choice.into(),
+            earlier_partition_counts: topic.earlier_partition_counts.clone(),
             replication_factor: topic
                 .assignments
                 .first()

@@ -407,6 +407,7 @@ impl Plan {
             settings: topic.settings.clone(),
             replication_factor: topic.replication_factor,
             replica_choice: topic.replica_choice,
+            earlier_partition_counts: topic.earlier_partition_counts.clone(),
             role: None,
             restore: Some(TopicRestore {
                 point: self.point.path(),

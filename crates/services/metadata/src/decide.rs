@@ -267,6 +267,7 @@ fn placed_topic(
         as_given: settings.as_given,
         is_automatic: new.is_automatic,
         replica_choice: image.storable_choice(choice),
+        earlier_partition_counts: Vec::new(),
     })
 }
 

@@ -49,6 +49,8 @@ pub struct Topic {
     pub id: TopicId,
     /// The assignment of each partition, by partition number.
     pub assignments: Arc<[Assignment]>,
+    /// The numbers of partitions before each addition. A key can have been elsewhere then.
+    pub earlier_partition_counts: Vec<u32>,
     /// The settings of this topic, as the client gave them.
     pub settings: Arc<HashMap<String, String>>,
     /// The effective configuration, including defaults.
@@ -74,6 +76,7 @@ impl Topic {
             name: TopicName::new(MetadataImage::TOPIC).unwrap_or_else(|error| panic!("{error}")),
             id: MetadataImage::TOPIC_ID,
             assignments: Arc::new([Assignment::new(Box::from(voters))]),
+            earlier_partition_counts: Vec::new(),
             settings: Arc::default(),
             config,
             restore: None,
@@ -409,8 +412,10 @@ impl MetadataImage {
             }
             assignment
         });
+        let count = [old.assignments.len() as u32];
         let topic = Topic {
             assignments: old.assignments.iter().cloned().chain(new).collect(),
+            earlier_partition_counts: [&old.earlier_partition_counts[..], &count].concat(),
             is_automatic: false,
             ..Topic::clone(old)
         };
@@ -482,6 +487,7 @@ impl MetadataImage {
             restore: None,
             is_automatic: created.is_automatic,
             replica_choice,
+            earlier_partition_counts: created.earlier_partition_counts,
             owner: None,
             assignments: created.partitions.iter().map(Assignment::from).collect(),
         };

@@ -497,6 +497,9 @@ pub struct TopicCreated {
     /// From feature level 13.
     #[prost(enumeration = "ReplicaChoice", tag = "7")]
     pub replica_choice: i32,
+    /// In a snapshot or a restore: the numbers of partitions that the topic has had before.
+    #[prost(uint32, repeated, tag = "8")]
+    pub earlier_partition_counts: ::prost::alloc::vec::Vec<u32>,
 }
 /// The owner of a topic has chosen its number of replicas. From feature level 13.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1042,6 +1045,9 @@ pub struct TopicPoint {
     pub gaps: ::std::collections::HashMap<u32, OffsetGaps>,
     #[prost(enumeration = "ReplicaChoice", tag = "20")]
     pub replica_choice: i32,
+    /// As in TopicCreated.
+    #[prost(uint32, repeated, tag = "21")]
+    pub earlier_partition_counts: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct EpochStarts {

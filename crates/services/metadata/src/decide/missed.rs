@@ -180,6 +180,7 @@ fn of_topic(image: &MetadataImage, saved: &TopicPoint) -> Decided {
         as_given,
         is_automatic: false,
         replica_choice: image.storable_choice(saved.replica_choice()),
+        earlier_partition_counts: saved.earlier_partition_counts.clone(),
     });
     Ok(deleted.into_iter().chain([created]).collect())
 }

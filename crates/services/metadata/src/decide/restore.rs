@@ -73,6 +73,7 @@ pub(super) fn restore_topics(
             as_given,
             is_automatic: false,
             replica_choice,
+            earlier_partition_counts: topic.earlier_partition_counts,
         }));
         records.push(Record::TopicRestoreChanged(TopicRestoreChanged {
             topic_id,

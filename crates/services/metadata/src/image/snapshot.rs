@@ -178,6 +178,7 @@ fn topic_record(topic: &Topic) -> Record {
         as_given: HashMap::clone(&topic.settings),
         is_automatic: topic.is_automatic,
         replica_choice: topic.replica_choice.into(),
+        earlier_partition_counts: topic.earlier_partition_counts.clone(),
     })
 }
 

@@ -35,6 +35,7 @@ fn created(name: &str, id: u8, settings: &[(&str, &str)]) -> MetadataRecord {
         as_given: owned(&[("compression.type", "lz4")]),
         is_automatic: false,
         replica_choice: 0,
+        earlier_partition_counts: Vec::new(),
     }))
 }
 
@@ -241,4 +242,23 @@ fn joined_node_holds_metadata_and_assigned_partitions() {
         assert_eq!(image.is_assigned_elsewhere(key, NodeId::new(1)), first);
         assert_eq!(image.is_assigned_elsewhere(key, NodeId::new(4)), joined);
     }
+}
+
+#[test]
+fn a_snapshot_keeps_the_earlier_numbers_of_partitions() {
+    let mut grown = image();
+    grown.apply(created("orders", 1, &[])).unwrap();
+    let added = quipu_proto::internal::v1::PartitionsAdded {
+        topic_id: vec![1; 16].into(),
+        partitions: vec![PartitionAssignment {
+            replicas: vec![1],
+            ..PartitionAssignment::default()
+        }],
+    };
+    for added in [added.clone(), added] {
+        grown.apply(record(Record::PartitionsAdded(added))).unwrap();
+    }
+    let loaded = image().with_snapshot(grown.to_snapshot()).unwrap();
+    let topic = loaded.topic(&name("orders")).unwrap();
+    assert_eq!(topic.earlier_partition_counts, [3, 4]);
 }

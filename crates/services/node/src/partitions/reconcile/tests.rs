@@ -42,6 +42,7 @@ fn image() -> MetadataImage {
         as_given: HashMap::new(),
         is_automatic: false,
         replica_choice: 0,
+        earlier_partition_counts: Vec::new(),
     };
     let record = Some(Record::TopicCreated(created));
     image.apply(MetadataRecord { record }).unwrap();
