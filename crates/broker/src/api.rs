@@ -115,8 +115,9 @@ pub use quipu_node::{
     encode_baseline, encode_gaps,
 };
 pub use quipu_plain::{
-    AppendedRecord, ConsumerToken, PartitionRead, PollingMember, ProducerToken, ReadBatches,
-    ReadFrom,
+    AppendedRecord, Condition as KeyCondition, ConsumerOptions, ConsumerToken, KeyAnswer,
+    KeyAppend, KeyAppended, KeyRange, KeyRead, KeyRecords, PartitionRead, PollingMember, Positions,
+    ProducerToken, ReadBatches, ReadFrom, Start, StartChoice, TopicKey,
 };
 pub use quipu_proto::v1::{AlterClusterConfigRequest, ConnectionQuota, RequestQuota};
 pub use quipu_queues::{

@@ -8,7 +8,9 @@ use quipu_metadata::{BrokerError, Topic};
 use quipu_model::{PartitionId, TopicId, acl::Operation, batch::Record};
 use quipu_node::Records;
 use quipu_plain::{
-    AppendedRecord, Client, ConsumerToken, PartitionRead, Plain, ProducerToken, ReadBatches, Reads,
+    AppendedRecord, Client, ConsumerOptions, ConsumerToken, KeyAnswer, KeyAppend, KeyAppended,
+    KeyRead, KeyRecords, PartitionRead, Plain, Positions, ProducerToken, ReadBatches, Reads,
+    TopicKey,
 };
 
 use super::session::{Resource, Session};
@@ -73,16 +75,68 @@ impl<'a> PlainCalls<'a> {
         })
     }
 
+    /// Authorizes [`Plain::read_key`], also after its wait. The server charges the result to the
+    /// client's quota.
+    pub fn read_key(
+        self,
+        key: TopicKey<'a>,
+        request: KeyRead,
+    ) -> BoxFuture<'a, Result<KeyAnswer<KeyRecords>, BrokerError>> {
+        Box::pin(async move {
+            let topic = key.topic;
+            let plain = self.authorize(Operation::Read, topic)?;
+            let read = plain.read_key(key, request).await?;
+            self.session
+                .check(Operation::Read, Resource::Topic(topic))?;
+            Ok(read)
+        })
+    }
+
+    /// Checks the rights for [`Self::append_to_key`]. A conflict tells of other records, so it also
+    /// needs the right to read.
+    ///
+    /// # Errors
+    /// Returns an error if a right is missing.
+    pub fn check_append_to_key(self, topic: &str) -> Result<(), BrokerError> {
+        self.session
+            .check(Operation::Write, Resource::Topic(topic))?;
+        self.session.check(Operation::Read, Resource::Topic(topic))
+    }
+
+    /// Authorizes [`Plain::append_to_key`], and charges the records to the client's quota.
+    pub fn append_to_key(
+        self,
+        key: TopicKey<'a>,
+        append: KeyAppend,
+    ) -> BoxFuture<'a, Result<KeyAnswer<KeyAppended>, BrokerError>> {
+        Box::pin(async move {
+            let is_first = append.is_first_attempt;
+            let refused = |error| KeyAppend::outcome_of(is_first, error);
+            self.check_append_to_key(key.topic).map_err(refused)?;
+            let plain = self
+                .authorize(Operation::Write, key.topic)
+                .map_err(refused)?;
+            let count = append.records.len();
+            let bytes = append.records.size() + count * key.key.len();
+            let admitted = self.session.memory().admit_arrived_request(bytes);
+            let _share = admitted.map_err(refused)?;
+            self.session.records().charge_produce(bytes);
+            let appended = plain.append_to_key(key, append).await?;
+            self.session.traffic().produced(count as u64, bytes as u64);
+            Ok(appended)
+        })
+    }
+
     /// Authorizes [`Plain::open_consumer`].
     pub fn open_consumer(
         self,
         group: GroupId,
         topic: &'a str,
-        skips_deleted: bool,
+        options: ConsumerOptions,
     ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
         Box::pin(async move {
             let plain = self.authorize_member(&group, topic)?;
-            plain.open_consumer(group, topic, skips_deleted).await
+            plain.open_consumer(group, topic, options).await
         })
     }
 
@@ -91,12 +145,15 @@ impl<'a> PlainCalls<'a> {
     pub fn poll(
         self,
         token: ConsumerToken,
+        positions: Positions,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<(ConsumerToken, Reads), BrokerError>> {
         Box::pin(async move {
             let (group, topic) = (&token.member.group, token.member.topic.as_str());
             let plain = self.authorize_member(group, topic)?;
-            let polled = plain.poll(&token, self.client(), max_bytes).await?;
+            let polled = plain
+                .poll(&token, &positions, self.client(), max_bytes)
+                .await?;
             self.authorize_member(group, topic)?;
             Ok(polled)
         })

@@ -16,6 +16,8 @@ pub const EXPIRES_AT: &str = "quipu-expires-at-ms";
 pub const PRIORITY: &str = "quipu-priority";
 /// The id by which a queue recognizes duplicates.
 pub const MESSAGE_ID: &str = "quipu-message-id";
+/// The id of a conditional append, in its last record. A repetition is recognized by it.
+pub const APPEND_ID: &str = "quipu-append-id";
 
 /// The `MessageId` of a message that was sent through SQS, which it keeps in a dead-letter queue.
 /// A broker has set the timestamp of such a record, and the headers that follow this one.

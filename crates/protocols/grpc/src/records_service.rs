@@ -4,23 +4,27 @@ use std::{sync::Arc, time::Duration};
 
 use quipu_broker::{
     BrokerError, Reason,
-    api::{Fetch, GroupId, PartitionRead, ReadFrom, Resource, Traffic, decode_record},
+    api::{
+        Fetch, GroupId, KeyAppend, KeyCondition, KeyRange, KeyRead, PartitionRead, ReadFrom,
+        Resource, TopicKey, Traffic, decode_record,
+    },
 };
 use quipu_model::{
     Baseline, Cursor, Offset, PartitionId, TimestampMs, acl::Operation, batch::Record,
 };
 use quipu_proto::v1::{
-    AppendRequest, AppendResponse, AppendedRecord, CloseConsumerRequest, CloseConsumerResponse,
-    OpenConsumerRequest, OpenConsumerResponse, OpenProducerRequest, OpenProducerResponse,
-    PlainRecord, PollRequest, PollResponse, ReadRequest, ReadResponse, read_request::Start,
-    records_server::Records,
+    AppendRequest, AppendResponse, AppendToKeyRequest, AppendToKeyResponse, AppendedRecord,
+    CloseConsumerRequest, CloseConsumerResponse, OpenConsumerRequest, OpenConsumerResponse,
+    OpenProducerRequest, OpenProducerResponse, PlainRecord, PollRequest, PollResponse,
+    ReadKeyRequest, ReadKeyResponse, ReadRequest, ReadResponse, append_to_key_request::Condition,
+    read_request::Start, records_server::Records,
 };
 use tonic::{Request, Response, Status};
 
 use crate::{
     convert::{self, invalid_request_error},
     decoded::{DecodedRecords, stored_records},
-    polls::Polls,
+    polls::{self, Polls},
     produce,
     session::accept,
     throttle::ResponseMemory,
@@ -112,15 +116,78 @@ impl Records for RecordsService {
         Ok(response)
     }
 
+    async fn read_key(
+        &self,
+        request: Request<ReadKeyRequest>,
+    ) -> Result<Response<ReadKeyResponse>, Status> {
+        let (session, request) = accept(request)?;
+        session.check(Operation::Read, Resource::Topic(&request.topic))?;
+        let records = session.records();
+        let read = KeyRead {
+            range: key_range(&request)?,
+            max_bytes: convert::max_bytes(request.max_bytes).min(records.max_fetch_bytes()),
+        };
+        let key = TopicKey {
+            topic: &request.topic,
+            topic_id: convert::topic_id(&request.topic_id)?,
+            key: request.key,
+        };
+        let answer = session.plain().read_key(key, read).await?;
+        let read = answer.result;
+        let held = ResponseMemory::from(records.take_response_memory(read.bytes)?);
+        let mut response = Response::new(ReadKeyResponse {
+            records: read.records,
+            next_offset: read.next_offset.get(),
+            has_more: read.has_more,
+            topic_id: answer.partition.topic.to_string(),
+            forwarded: answer.is_forwarded,
+            throttle_time_ms: convert::throttle_ms(records.charge_fetch(read.bytes)),
+        });
+        response.extensions_mut().insert(held);
+        Ok(response)
+    }
+
+    async fn append_to_key(
+        &self,
+        request: Request<AppendToKeyRequest>,
+    ) -> Result<Response<AppendToKeyResponse>, Status> {
+        let (session, request) = accept(request)?;
+        let allowed = session.plain().check_append_to_key(&request.topic);
+        allowed.map_err(|error| KeyAppend::outcome_of(request.first_attempt, error))?;
+        let append = KeyAppend {
+            condition: key_condition(request.condition)?,
+            records: records_to_append(request.records, session.now())?,
+            id: request.append_id,
+            is_first_attempt: request.first_attempt,
+        };
+        let key = TopicKey {
+            topic: &request.topic,
+            topic_id: convert::topic_id(&request.topic_id)?,
+            key: request.key,
+        };
+        let answer = session.plain().append_to_key(key, append).await?;
+        let throttle = session.records().throttle_time(Traffic::Produce);
+        Ok(Response::new(AppendToKeyResponse {
+            partition: answer.partition.partition.get(),
+            offset: answer.result.offset.get(),
+            next_offset: answer.result.next_offset.get(),
+            duplicate: answer.result.is_duplicate,
+            topic_id: answer.partition.topic.to_string(),
+            forwarded: answer.is_forwarded,
+            throttle_time_ms: convert::throttle_ms(throttle),
+        }))
+    }
+
     async fn open_consumer(
         &self,
         request: Request<OpenConsumerRequest>,
     ) -> Result<Response<OpenConsumerResponse>, Status> {
         let (session, request) = accept(request)?;
         let group = GroupId::new(&request.group).map_err(BrokerError::from)?;
+        let options = polls::consumer_options(&request)?;
         let opening = session
             .plain()
-            .open_consumer(group, &request.topic, request.skip_deleted);
+            .open_consumer(group, &request.topic, options);
         let consumer = tokens::encode_consumer(&opening.await?);
         Ok(Response::new(OpenConsumerResponse { consumer }))
     }
@@ -158,6 +225,28 @@ fn records_to_append(
         })
     };
     records.into_iter().map(convert).collect()
+}
+
+fn key_range(request: &ReadKeyRequest) -> Result<KeyRange, BrokerError> {
+    let from = Offset::new(request.from_offset);
+    match (request.last, request.skip_deleted) {
+        (true, _) if from > Offset::ZERO => Err(invalid_request_error(
+            "the request has both last and from_offset: set one of them",
+        )),
+        (true, _) => Ok(KeyRange::Last),
+        (false, true) => Ok(KeyRange::Retained(from)),
+        (false, false) => Ok(KeyRange::From(from)),
+    }
+}
+
+fn key_condition(condition: Option<Condition>) -> Result<KeyCondition, BrokerError> {
+    match condition {
+        Some(Condition::UnchangedSince(it)) => Ok(KeyCondition::UnchangedSince(Offset::new(it))),
+        Some(Condition::NoRecord(true)) => Ok(KeyCondition::NoRecord),
+        Some(Condition::NoRecord(false)) | None => Err(invalid_request_error(
+            "the request has no condition: set unchanged_since or no_record, or call Append",
+        )),
+    }
 }
 
 /// The start of a `Read`.

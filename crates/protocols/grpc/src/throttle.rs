@@ -25,7 +25,8 @@ fn traffic(path: &str) -> Option<Traffic> {
     match path {
         "/quipu.v1.Log/Produce" | "/quipu.v1.Log/ProduceStream" => Some(Traffic::Produce),
         "/quipu.v1.Log/Fetch" | "/quipu.v1.Log/FetchRecords" => Some(Traffic::Fetch),
-        "/quipu.v1.Records/Append" => Some(Traffic::Produce),
+        "/quipu.v1.Records/ReadKey" => Some(Traffic::Fetch),
+        "/quipu.v1.Records/Append" | "/quipu.v1.Records/AppendToKey" => Some(Traffic::Produce),
         "/quipu.v1.Records/Read" | "/quipu.v1.Records/Poll" => Some(Traffic::Fetch),
         _ => None,
     }

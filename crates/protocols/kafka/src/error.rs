@@ -106,7 +106,10 @@ impl ErrorCode {
 impl From<&BrokerError> for ErrorCode {
     fn from(error: &BrokerError) -> Self {
         match error.reason {
-            Reason::ConfirmationRequired | Reason::InvalidRequest => Self::InvalidRequest,
+            Reason::ConfirmationRequired
+            | Reason::InvalidRequest
+            | Reason::KeyConflict
+            | Reason::KeyMoved => Self::InvalidRequest,
             Reason::InvalidBatch => Self::CorruptMessage,
             Reason::InvalidTimestamp => Self::InvalidTimestamp,
             Reason::BatchTooLarge => Self::MessageTooLarge,

@@ -6,7 +6,7 @@ use std::fmt;
 
 use quipu_coordinator::{group::GroupError, queue::QueueError, transaction::TransactionError};
 use quipu_model::{
-    ConfigError, InvalidTopicName, InvalidTransactionalId, NodeId, TransactionalId,
+    ConfigError, InvalidTopicName, InvalidTransactionalId, NodeId, Offset, TransactionalId,
     acl::InvalidAcl, batch::BatchError,
 };
 use quipu_replication::AppendError;
@@ -85,6 +85,10 @@ pub enum Reason {
     NotInTransaction,
     /// A transaction has pending offsets for the partition.
     UnstableOffsets,
+    /// The key of a conditional append has another record.
+    KeyConflict,
+    /// Added partitions have moved the key.
+    KeyMoved,
 }
 
 impl Reason {
@@ -147,6 +151,8 @@ pub struct BrokerError {
     pub leader: Option<NodeAddress>,
     /// The index of the record that made a batch invalid.
     pub record: Option<u32>,
+    /// For [`Reason::KeyConflict`]: the offset of the other record.
+    pub conflict: Option<Offset>,
 }
 
 impl BrokerError {
@@ -158,6 +164,7 @@ impl BrokerError {
             outcome: Outcome::Definite,
             leader: None,
             record: None,
+            conflict: None,
         }
     }
 
@@ -348,6 +355,7 @@ impl From<AppendError> for BrokerError {
             AppendError::TooManyTransactions(_) | AppendError::TooManyProducers(_) => {
                 Reason::Overloaded
             }
+            AppendError::KeyWritten(_) => Reason::KeyConflict,
             AppendError::BadProducerFields => Reason::InvalidBatch,
             AppendError::TimedOut(_) => Reason::TimedOut,
             AppendError::ShuttingDown => Reason::ShuttingDown,

@@ -10,7 +10,7 @@ use quipu_model::{
     Holder, Offset, PartitionId, PartitionKey, RecordBatch, SchemaUses, TimestampMs, TimestampType,
     TopicConfig, TopicName, TransactionalId, batch::Timestamps,
 };
-use quipu_replication::{Acks, Partition};
+use quipu_replication::{Acks, KeyWatch, Partition};
 use tokio::time::Instant;
 
 use crate::{
@@ -68,6 +68,8 @@ pub struct Prepared {
     endings: [Option<Ending>; 2],
     /// Set if the topic requires known schemas.
     schemas: Option<Box<SchemaUses>>,
+    /// Set for a conditional append.
+    watch: Option<Box<KeyWatch>>,
     acks: Acks,
     timeout: Duration,
     started: Instant,
@@ -144,6 +146,30 @@ impl Appender {
         admission: &dyn Admission,
     ) -> Result<Appended, BrokerError> {
         let _admitted = self.intake.admit_from_broker(payload.size()).await;
+        self.prepare_for(key, payload, admission)?.append().await
+    }
+
+    /// Like [`Appender::append_to`], but fails with [`Reason::KeyConflict`] if another batch can
+    /// have written the watched key.
+    pub async fn append_watched(
+        self: &Arc<Self>,
+        watch: KeyWatch,
+        key: PartitionKey,
+        payload: Payload,
+        admission: &dyn Admission,
+    ) -> Result<Appended, BrokerError> {
+        let _admitted = self.intake.admit_from_broker(payload.size()).await;
+        let mut prepared = self.prepare_for(key, payload, admission)?;
+        prepared.watch = Some(Box::new(watch));
+        prepared.append().await
+    }
+
+    fn prepare_for(
+        self: &Arc<Self>,
+        key: PartitionKey,
+        payload: Payload,
+        admission: &dyn Admission,
+    ) -> Result<Prepared, BrokerError> {
         let found = self.node.find_by_id(key)?;
         let topic = Arc::clone(&found.topic);
         let request = Produce {
@@ -153,9 +179,7 @@ impl Appender {
             timeout: Some(Produce::BROKER_TIMEOUT),
             payload,
         };
-        self.prepare_at(found, None, request, admission)?
-            .append()
-            .await
+        self.prepare_at(found, None, request, admission)
     }
 
     fn prepare_at(
@@ -218,6 +242,7 @@ impl Appender {
             found,
             endings,
             schemas,
+            watch: None,
             acks: transaction.map_or(request.acks, |_| Acks::All),
             timeout: timeout.min(Produce::MAX_TIMEOUT),
             started,
@@ -415,12 +440,16 @@ impl Prepared {
             TimestampType::LogAppendTime => self.batch.with_append_time(self.appender.node.now()),
         };
         let key = partition.key();
-        let result = match self.producer {
-            None => partition
+        let result = match (self.producer, &self.watch) {
+            (None, Some(watch)) => partition
+                .append_unless_written(watch, batch, self.timeout)
+                .await
+                .map(Ok),
+            (None, None) => partition
                 .append(batch, self.acks, self.timeout)
                 .await
                 .map(Ok),
-            Some(producer) => {
+            (Some(producer), _) => {
                 let transactions = Arc::clone(&self.appender.transactions);
                 // Boxed so that appends without a transaction keep a small future.
                 let register = async move {

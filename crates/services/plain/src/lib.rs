@@ -6,11 +6,13 @@
 
 mod append;
 mod consumer;
+mod keys;
 mod member;
 mod peer;
 mod producer;
 mod read;
 mod service;
+mod start;
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -20,10 +22,12 @@ use quipu_node::{Admission, Appender, Fetcher, Groups, Node, Writer};
 
 pub use self::{
     consumer::{ConsumerToken, Reads},
+    keys::{Condition, KeyAnswer, KeyAppend, KeyAppended, KeyRange, KeyRead, KeyRecords, TopicKey},
     member::{Client, PollingMember},
     producer::{AppendedRecord, ProducerToken},
     read::{PartitionRead, ReadBatches, ReadFrom},
     service::RecordsService,
+    start::{ConsumerOptions, Positions, Start, StartChoice},
 };
 
 /// How long a request waits for a missing leader.

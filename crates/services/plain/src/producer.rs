@@ -202,7 +202,7 @@ impl Plain {
 
 /// Takes the memory of a call. Calls leave half of the budget to the batches from other nodes, or
 /// two nodes could fill their budgets with calls that wait for each other.
-fn reserve(budget: &MemoryBudget, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+pub(crate) fn reserve(budget: &MemoryBudget, bytes: usize) -> Result<MemoryPermit, BrokerError> {
     let (used, total) = (budget.used(), budget.total());
     if used > total / 2 {
         let message = format!(
@@ -243,7 +243,11 @@ fn check_records(topic: &Topic, records: &[Record], now: TimestampMs) -> Result<
 }
 
 /// Like [`check_records`], for the size of a batch.
-fn check_size(topic: &Topic, partition: PartitionId, batch: &[Record]) -> Result<(), BrokerError> {
+pub(crate) fn check_size(
+    topic: &Topic,
+    partition: PartitionId,
+    batch: &[Record],
+) -> Result<(), BrokerError> {
     let max_bytes = topic.config.max_message_bytes as usize;
     // The estimate is an upper bound, so few batches are encoded twice.
     if BatchHeader::LEN + batch.iter().map(Records::size).sum::<usize>() <= max_bytes {

@@ -10,7 +10,13 @@ use quipu_replication::Opaque;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    Plain, append::append_here, member::SyncMember, peer::topic_id, read::Read, until_stop,
+    Plain,
+    append::append_here,
+    keys::{append_for_peer, read_for_peer},
+    member::SyncMember,
+    peer::topic_id,
+    read::Read,
+    until_stop,
 };
 
 /// Performs the operations that other nodes send.
@@ -42,6 +48,10 @@ impl RecordsService {
             Some(Operation::Sync(sync)) => {
                 let member = SyncMember::decode(plain, sync)?.perform(key).await?;
                 reply.member = Some((&member).into());
+            }
+            Some(Operation::ReadKey(read)) => return read_for_peer(plain, key, read).await,
+            Some(Operation::AppendToKey(append)) => {
+                return append_for_peer(plain, key, append).await;
             }
             None => return Err(unknown_operation_error()),
         }

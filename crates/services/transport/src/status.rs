@@ -44,6 +44,7 @@ fn refusal(code: Code, reason: v1::ErrorReason, message: String) -> Status {
         retryable: reason == v1::ErrorReason::Overloaded,
         outcome: v1::Outcome::Definite.into(),
         leader: None,
+        conflict_offset: None,
         message,
     };
     error_status(code, &error)
@@ -62,6 +63,9 @@ pub fn error_status(code: Code, error: &v1::Error) -> Status {
     if let Some(leader) = &error.leader {
         metadata.insert("leader_id".to_owned(), leader.id.to_string());
         metadata.insert("leader_address".to_owned(), leader.address.clone());
+    }
+    if let Some(offset) = error.conflict_offset {
+        metadata.insert("conflict_offset".to_owned(), offset.to_string());
     }
     let info = pb::ErrorInfo {
         reason: error.reason().as_str_name().to_owned(),

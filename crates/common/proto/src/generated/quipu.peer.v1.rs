@@ -1790,6 +1790,8 @@ pub struct RestoredTopic {
     pub role: ::core::option::Option<super::super::internal::v1::TopicRole>,
     #[prost(enumeration = "super::super::internal::v1::ReplicaChoice", tag = "7")]
     pub replica_choice: i32,
+    #[prost(uint32, repeated, tag = "8")]
+    pub earlier_partition_counts: ::prost::alloc::vec::Vec<u32>,
 }
 /// What the deletion of a queue removes beside its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4499,7 +4501,7 @@ pub struct RecordsCall {
     /// For an append: the time at which its token was issued. A node of release 0.6 sends none.
     #[prost(int64, optional, tag = "6")]
     pub issued_at_ms: ::core::option::Option<i64>,
-    #[prost(oneof = "records_call::Operation", tags = "3, 4, 5")]
+    #[prost(oneof = "records_call::Operation", tags = "3, 4, 5, 20, 21")]
     pub operation: ::core::option::Option<records_call::Operation>,
 }
 /// Nested message and enum types in `RecordsCall`.
@@ -4514,6 +4516,11 @@ pub mod records_call {
         /// For the coordinator of the group.
         #[prost(message, tag = "5")]
         Sync(super::SyncMember),
+        /// A node of release 0.6 refuses these two.
+        #[prost(message, tag = "20")]
+        ReadKey(super::ReadKey),
+        #[prost(message, tag = "21")]
+        AppendToKey(super::AppendToKey),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4547,6 +4554,38 @@ pub mod read_partition {
         Latest(bool),
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Unset for the last record.
+    #[prost(uint64, optional, tag = "2")]
+    pub from_offset: ::core::option::Option<u64>,
+    #[prost(bool, tag = "3")]
+    pub skip_deleted: bool,
+    #[prost(uint32, tag = "4")]
+    pub max_bytes: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendToKey {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// A batch without a producer. Its last record has the id of the append.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub batch: ::prost::bytes::Bytes,
+    /// Unset if the partition must retain no record of the key.
+    #[prost(uint64, optional, tag = "3")]
+    pub unchanged_since: ::core::option::Option<u64>,
+}
+/// A committed record that contradicts the condition of an append.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeyConflict {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    /// Whether the records of an earlier attempt can have been deleted before it.
+    #[prost(bool, tag = "2")]
+    pub hides_earlier_attempt: bool,
+}
 /// Commits the offsets of a member. Then it sends a heartbeat, or removes the member.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SyncMember {
@@ -4576,6 +4615,9 @@ pub struct PollingMember {
     pub topic_id: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "6")]
     pub owned: ::prost::alloc::vec::Vec<OwnedPartition>,
+    /// 0 means the default.
+    #[prost(uint32, tag = "7")]
+    pub session_timeout_ms: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OwnedPartition {
@@ -4608,6 +4650,15 @@ pub struct RecordsReply {
     pub member: ::core::option::Option<PollingMember>,
     #[prost(message, optional, tag = "8")]
     pub baseline: ::core::option::Option<super::super::v1::Baseline>,
+    /// The records of a key, and their approximate size.
+    #[prost(message, repeated, tag = "20")]
+    pub records: ::prost::alloc::vec::Vec<super::super::v1::StoredRecord>,
+    #[prost(uint64, tag = "21")]
+    pub record_bytes: u64,
+    #[prost(bool, tag = "22")]
+    pub has_more: bool,
+    #[prost(message, optional, tag = "23")]
+    pub conflict: ::core::option::Option<KeyConflict>,
 }
 /// A token that a client passes from one call to the next. Its CRC-32C follows it, in big-endian
 /// order. The client can change each field, so no field grants a right.
@@ -4653,6 +4704,15 @@ pub struct ConsumerToken {
     pub turn: u32,
     #[prost(bool, tag = "3")]
     pub skips_deleted: bool,
+    /// The places at which the partitions start if the group has no offsets for them.
+    #[prost(message, repeated, tag = "4")]
+    pub starts: ::prost::alloc::vec::Vec<OwnedPartition>,
+    /// Whether the client gives the position of each partition that it receives.
+    #[prost(bool, tag = "5")]
+    pub has_own_offsets: bool,
+    /// The owned partitions whose positions the client has yet to give.
+    #[prost(uint32, repeated, tag = "6")]
+    pub awaited: ::prost::alloc::vec::Vec<u32>,
 }
 /// Generated client implementations.
 pub mod records_client {

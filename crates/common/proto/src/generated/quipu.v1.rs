@@ -159,6 +159,9 @@ pub struct Error {
     /// The node that can serve the request. Unset if it is not known.
     #[prost(message, optional, tag = "5")]
     pub leader: ::core::option::Option<Node>,
+    /// For KEY_CONFLICT: the offset of the other record.
+    #[prost(uint64, optional, tag = "6")]
+    pub conflict_offset: ::core::option::Option<u64>,
 }
 /// The id and the address of a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1040,6 +1043,10 @@ pub enum ErrorReason {
     /// The change would lose data or a quorum, or more than its plan has shown. Confirm a new plan
     /// with the service Plans.
     ConfirmationRequired = 54,
+    /// The key of a conditional append has another record.
+    KeyConflict = 55,
+    /// Partitions were added, so the records of the key can be in several of them.
+    KeyMoved = 56,
 }
 impl ErrorReason {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -1103,6 +1110,8 @@ impl ErrorReason {
             Self::NotInTransaction => "NOT_IN_TRANSACTION",
             Self::UnstableOffsets => "UNSTABLE_OFFSETS",
             Self::ConfirmationRequired => "CONFIRMATION_REQUIRED",
+            Self::KeyConflict => "KEY_CONFLICT",
+            Self::KeyMoved => "KEY_MOVED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -1163,6 +1172,8 @@ impl ErrorReason {
             "NOT_IN_TRANSACTION" => Some(Self::NotInTransaction),
             "UNSTABLE_OFFSETS" => Some(Self::UnstableOffsets),
             "CONFIRMATION_REQUIRED" => Some(Self::ConfirmationRequired),
+            "KEY_CONFLICT" => Some(Self::KeyConflict),
+            "KEY_MOVED" => Some(Self::KeyMoved),
             _ => None,
         }
     }
@@ -10675,9 +10686,114 @@ pub struct StoredRecord {
     pub timestamp_ms: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadKeyRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The topic_id of an earlier response. If it is set, the call fails with UNKNOWN_TOPIC instead of
+    /// reading a later topic with the same name.
+    #[prost(string, tag = "2")]
+    pub topic_id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    /// The first offset to read. To continue a read, pass its next_offset.
+    #[prost(uint64, tag = "4")]
+    pub from_offset: u64,
+    /// Whether to return the records that are left if some can have been deleted.
+    #[prost(bool, tag = "5")]
+    pub skip_deleted: bool,
+    /// Whether to return only the last record that the topic holds. from_offset must then be 0.
+    #[prost(bool, tag = "6")]
+    pub last: bool,
+    /// As in ReadRequest.
+    #[prost(uint32, tag = "7")]
+    pub max_bytes: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadKeyResponse {
+    /// The records in the order of their offsets.
+    #[prost(message, repeated, tag = "1")]
+    pub records: ::prost::alloc::vec::Vec<StoredRecord>,
+    /// The offset for the next read, and for unchanged_since.
+    #[prost(uint64, tag = "2")]
+    pub next_offset: u64,
+    /// Whether the read has ended before the end of the partition. It can have no records.
+    #[prost(bool, tag = "3")]
+    pub has_more: bool,
+    /// The id of the topic, a UUID in hyphenated form.
+    #[prost(string, tag = "4")]
+    pub topic_id: ::prost::alloc::string::String,
+    /// Whether another node leads the key's partition. A call to that node is faster.
+    #[prost(bool, tag = "5")]
+    pub forwarded: bool,
+    /// The time for which the node delays the client's next read, in milliseconds.
+    #[prost(uint32, tag = "6")]
+    pub throttle_time_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendToKeyRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    /// The topic_id of the response that the condition comes from. If it is set, the call fails with
+    /// UNKNOWN_TOPIC instead of writing to a later topic with the same name.
+    #[prost(string, tag = "2")]
+    pub topic_id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub key: ::prost::bytes::Bytes,
+    /// 1 to 10,000 records, which together must fit into the topic's max.message.bytes. Their keys can
+    /// be unset.
+    #[prost(message, repeated, tag = "4")]
+    pub records: ::prost::alloc::vec::Vec<PlainRecord>,
+    /// 1 to 128 bytes that all attempts of this call share, and no other call for the key, such as a
+    /// UUID. The last record stores them in the header "quipu-append-id". Required.
+    #[prost(string, tag = "7")]
+    pub append_id: ::prost::alloc::string::String,
+    /// Set it only if no earlier attempt can have taken effect. Errors are then DEFINITE if this
+    /// attempt has stored nothing. Otherwise, only a conflict can be DEFINITE.
+    #[prost(bool, tag = "8")]
+    pub first_attempt: bool,
+    /// Required.
+    #[prost(oneof = "append_to_key_request::Condition", tags = "5, 6")]
+    pub condition: ::core::option::Option<append_to_key_request::Condition>,
+}
+/// Nested message and enum types in `AppendToKeyRequest`.
+pub mod append_to_key_request {
+    /// Required.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Condition {
+        /// The key has had no record at this offset or after it. Pass the next_offset of a response.
+        #[prost(uint64, tag = "5")]
+        UnchangedSince(u64),
+        /// The topic holds no record of the key. Deleted records do not count. It must be true.
+        #[prost(bool, tag = "6")]
+        NoRecord(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AppendToKeyResponse {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The offset of the first record. The others follow it.
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    /// The offset after the last record, for the next unchanged_since.
+    #[prost(uint64, tag = "3")]
+    pub next_offset: u64,
+    /// Whether an earlier attempt had stored the records.
+    #[prost(bool, tag = "4")]
+    pub duplicate: bool,
+    /// As in ReadKeyResponse.
+    #[prost(string, tag = "5")]
+    pub topic_id: ::prost::alloc::string::String,
+    /// As in ReadKeyResponse.
+    #[prost(bool, tag = "6")]
+    pub forwarded: bool,
+    /// The time for which the node delays the client's next append, in milliseconds.
+    #[prost(uint32, tag = "7")]
+    pub throttle_time_ms: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenConsumerRequest {
-    /// The consumer group, 1 to 255 bytes. It starts at the oldest record of each partition in which
-    /// it has no committed offset.
+    /// The consumer group, 1 to 255 bytes.
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -10686,6 +10802,32 @@ pub struct OpenConsumerRequest {
     /// forced recovery has taken unread ones. Otherwise, Poll fails with OFFSET_OUT_OF_RANGE.
     #[prost(bool, tag = "3")]
     pub skip_deleted: bool,
+    /// The time without a Poll after which the group gives the consumer's partitions to others, from
+    /// 5 s to an hour, in milliseconds. 0 means 45 s.
+    #[prost(uint32, tag = "7")]
+    pub session_timeout_ms: u32,
+    /// Without a start, the consumer continues at the offsets of its group, and reads a partition that
+    /// has none from its oldest record.
+    #[prost(oneof = "open_consumer_request::Start", tags = "4, 5, 6")]
+    pub start: ::core::option::Option<open_consumer_request::Start>,
+}
+/// Nested message and enum types in `OpenConsumerRequest`.
+pub mod open_consumer_request {
+    /// Without a start, the consumer continues at the offsets of its group, and reads a partition that
+    /// has none from its oldest record.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Start {
+        /// A partition without an offset of the group starts at its end at the time of this call.
+        #[prost(bool, tag = "4")]
+        Latest(bool),
+        /// It starts at its first record with this timestamp or a later one, in milliseconds since 1970.
+        #[prost(int64, tag = "5")]
+        TimestampMs(i64),
+        /// The program stores its offsets itself. The consumer reads each partition that it receives
+        /// only after a Poll has given its position.
+        #[prost(bool, tag = "6")]
+        OwnOffsets(bool),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenConsumerResponse {
@@ -10693,7 +10835,7 @@ pub struct OpenConsumerResponse {
     #[prost(bytes = "bytes", tag = "1")]
     pub consumer: ::prost::bytes::Bytes,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PollRequest {
     /// The token from OpenConsumer or from the previous Poll. Required.
     #[prost(bytes = "bytes", tag = "1")]
@@ -10702,6 +10844,17 @@ pub struct PollRequest {
     /// about 1 MiB.
     #[prost(uint32, tag = "2")]
     pub max_records: u32,
+    /// With own_offsets, where the partitions continue that the previous response awaits.
+    #[prost(message, repeated, tag = "3")]
+    pub positions: ::prost::alloc::vec::Vec<PartitionPosition>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PartitionPosition {
+    #[prost(uint32, tag = "1")]
+    pub partition: u32,
+    /// The offset after the last processed record. Without it, the partition starts at its oldest one.
+    #[prost(uint64, optional, tag = "2")]
+    pub next_offset: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PollResponse {
@@ -10718,6 +10871,14 @@ pub struct PollResponse {
     /// The time for which the node delays the client's next Poll, in milliseconds.
     #[prost(uint32, tag = "4")]
     pub throttle_time_ms: u32,
+    /// With own_offsets, the owned partitions whose positions the next Poll should give. Look them up
+    /// now, because another member may have processed records until this response.
+    #[prost(uint32, repeated, tag = "5")]
+    pub awaits_positions: ::prost::alloc::vec::Vec<u32>,
+    /// For each partition that this call has read, the number of offsets from the end of the response
+    /// to the high watermark. The lag of the other partitions is unknown.
+    #[prost(map = "uint32, uint64", tag = "6")]
+    pub lag: ::std::collections::HashMap<u32, u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseConsumerRequest {
@@ -10903,6 +11064,62 @@ pub mod records_client {
             req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "Read"));
             self.inner.unary(req, path, codec).await
         }
+        /// Returns records of one key: those from an offset on, or the last one. It sees each record that
+        /// was acknowledged before the call, waits for open transactions that have written the key, and
+        /// omits aborted records.
+        ///
+        /// Fails with KEY_MOVED if added partitions have moved the key, and with OFFSET_OUT_OF_RANGE if
+        /// records of the range can have been deleted.
+        pub async fn read_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ReadKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static("/quipu.v1.Records/ReadKey");
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "ReadKey"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Appends records of one key if a condition holds: all of them, or none. A repetition returns the
+        /// first result while the topic holds the records.
+        ///
+        /// Fails with KEY_CONFLICT, which has the status ABORTED, if the key has another record. The
+        /// error's conflict_offset names it. Also fails like ReadKey.
+        pub async fn append_to_key(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendToKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendToKeyResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/AppendToKey",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "AppendToKey"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Returns the first token of a consumer. The first Poll adds it to its group.
         pub async fn open_consumer(
             &mut self,
@@ -11022,6 +11239,28 @@ pub mod records_server {
             &self,
             request: tonic::Request<super::ReadRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadResponse>, tonic::Status>;
+        /// Returns records of one key: those from an offset on, or the last one. It sees each record that
+        /// was acknowledged before the call, waits for open transactions that have written the key, and
+        /// omits aborted records.
+        ///
+        /// Fails with KEY_MOVED if added partitions have moved the key, and with OFFSET_OUT_OF_RANGE if
+        /// records of the range can have been deleted.
+        async fn read_key(
+            &self,
+            request: tonic::Request<super::ReadKeyRequest>,
+        ) -> std::result::Result<tonic::Response<super::ReadKeyResponse>, tonic::Status>;
+        /// Appends records of one key if a condition holds: all of them, or none. A repetition returns the
+        /// first result while the topic holds the records.
+        ///
+        /// Fails with KEY_CONFLICT, which has the status ABORTED, if the key has another record. The
+        /// error's conflict_offset names it. Also fails like ReadKey.
+        async fn append_to_key(
+            &self,
+            request: tonic::Request<super::AppendToKeyRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::AppendToKeyResponse>,
+            tonic::Status,
+        >;
         /// Returns the first token of a consumer. The first Poll adds it to its group.
         async fn open_consumer(
             &self,
@@ -11154,6 +11393,18 @@ pub mod records_server {
                     let inner = Arc::clone(&self.inner);
                     crate::unary::serve!(self, req, |request| async move {
                         <T as Records>::read(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Records/ReadKey" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Records>::read_key(&inner, request).await
+                    })
+                }
+                "/quipu.v1.Records/AppendToKey" => {
+                    let inner = Arc::clone(&self.inner);
+                    crate::unary::serve!(self, req, |request| async move {
+                        <T as Records>::append_to_key(&inner, request).await
                     })
                 }
                 "/quipu.v1.Records/OpenConsumer" => {

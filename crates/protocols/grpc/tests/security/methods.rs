@@ -132,13 +132,19 @@ fn records_methods() -> Vec<Method> {
             },
         ),
         method("Records/Read", &[topic(Read)], read_request(TOPIC, 0)),
+        method("Records/ReadKey", &[topic(Read)], named(TOPIC)),
+        method(
+            "Records/AppendToKey",
+            &[topic(Write), topic(Read)],
+            named(TOPIC),
+        ),
         method(
             "Records/OpenConsumer",
             &member,
             v1::OpenConsumerRequest {
                 group: GROUP.into(),
                 topic: TOPIC.into(),
-                skip_deleted: false,
+                ..Default::default()
             },
         ),
         method(
@@ -146,7 +152,7 @@ fn records_methods() -> Vec<Method> {
             &member,
             v1::PollRequest {
                 consumer: consumer.clone(),
-                max_records: 0,
+                ..Default::default()
             },
         ),
         method(

@@ -1,6 +1,6 @@
 //! The encoding of errors between nodes. gRPC clients receive the same encoding.
 
-use quipu_model::NodeId;
+use quipu_model::{NodeId, Offset};
 use quipu_proto::v1;
 use quipu_transport::error_status;
 use tonic::{Code, Status};
@@ -65,6 +65,8 @@ impl From<Reason> for v1::ErrorReason {
             Reason::TransactionAborted => Self::TransactionAborted,
             Reason::NotInTransaction => Self::NotInTransaction,
             Reason::UnstableOffsets => Self::UnstableOffsets,
+            Reason::KeyConflict => Self::KeyConflict,
+            Reason::KeyMoved => Self::KeyMoved,
         }
     }
 }
@@ -127,6 +129,8 @@ impl From<v1::Error> for BrokerError {
             v1::ErrorReason::TransactionAborted => Reason::TransactionAborted,
             v1::ErrorReason::NotInTransaction => Reason::NotInTransaction,
             v1::ErrorReason::UnstableOffsets => Reason::UnstableOffsets,
+            v1::ErrorReason::KeyConflict => Reason::KeyConflict,
+            v1::ErrorReason::KeyMoved => Reason::KeyMoved,
             v1::ErrorReason::Internal | v1::ErrorReason::Unspecified => Reason::Internal,
         };
         let outcome = match error.outcome() {
@@ -138,6 +142,7 @@ impl From<v1::Error> for BrokerError {
             message: error.message,
             outcome,
             record: None,
+            conflict: error.conflict_offset.map(Offset::new),
             leader: error.leader.map(|node| NodeAddress {
                 id: NodeId::new(node.id),
                 address: node.address,
@@ -179,8 +184,10 @@ fn code(reason: Reason) -> Code {
         | Reason::SecurityDisabled
         | Reason::UpgradeRequired
         | Reason::InvalidTransactionState => Code::FailedPrecondition,
-        Reason::TransactionAborted | Reason::NotInTransaction => Code::Aborted,
-        Reason::ConfirmationRequired => Code::FailedPrecondition,
+        Reason::TransactionAborted | Reason::NotInTransaction | Reason::KeyConflict => {
+            Code::Aborted
+        }
+        Reason::ConfirmationRequired | Reason::KeyMoved => Code::FailedPrecondition,
         Reason::DiskFull | Reason::Overloaded | Reason::GroupLimit | Reason::QueueFull => {
             Code::ResourceExhausted
         }
@@ -224,6 +231,7 @@ impl From<BrokerError> for v1::Error {
             retryable: error.reason.is_retryable(),
             outcome: outcome.into(),
             leader: error.leader.map(v1::Node::from),
+            conflict_offset: error.conflict.map(Offset::get),
             message: error.message,
         }
     }
