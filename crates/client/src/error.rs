@@ -2,6 +2,7 @@
 
 use std::{fmt, time::Duration};
 
+use quipu_model::Offset;
 pub use quipu_proto::v1::ErrorReason;
 use quipu_proto::v1::{self, Node};
 use tonic::Code;
@@ -66,6 +67,7 @@ pub struct Error {
     message: Box<str>,
     leader: Option<Box<str>>,
     shortfall: Option<Shortfall>,
+    conflict: Option<Offset>,
     source: Option<Undecodable>,
 }
 
@@ -142,6 +144,13 @@ impl Error {
         matches!(self.shortfall, Some(Shortfall::HeldBack))
     }
 
+    /// Returns the offset of the record that has made a
+    /// [conditional append](crate::KeyStream::append) fail. No attempt has then stored anything.
+    /// Returns `None` for other errors, and for a conflict with an indefinite outcome.
+    pub fn conflict(&self) -> Option<Offset> {
+        self.conflict.filter(|_| self.outcome == Outcome::Definite)
+    }
+
     /// Marks a broker's report as one of missed records, and adds the way to continue.
     pub(crate) fn into_loss(self, advice: &str) -> Self {
         Self {
@@ -184,6 +193,14 @@ impl Error {
     pub(crate) fn into_indefinite(self) -> Self {
         Self {
             outcome: Outcome::Indefinite,
+            ..self
+        }
+    }
+
+    /// Makes the outcome definite, because the failed step has not sent the call.
+    pub(crate) fn into_definite(self) -> Self {
+        Self {
+            outcome: Outcome::Definite,
             ..self
         }
     }
@@ -317,6 +334,7 @@ impl Error {
             message: message.to_string().into(),
             leader: None,
             shortfall: None,
+            conflict: None,
             source: None,
         }
     }
@@ -336,6 +354,7 @@ impl Error {
             is_unsupported: false,
             leader: error.leader.and_then(node_address),
             message: error.message.into(),
+            conflict: error.conflict_offset.map(Offset::new),
             shortfall: None,
             source: None,
         }
@@ -368,6 +387,7 @@ impl Error {
             leader: field("leader_address")
                 .filter(|address| !address.is_empty())
                 .map(Into::into),
+            conflict: field("conflict_offset").and_then(|it| it.parse().ok().map(Offset::new)),
             shortfall: None,
             source: None,
         }

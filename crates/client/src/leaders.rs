@@ -48,6 +48,7 @@ fn no_leader(topic: &str, partition: u32, reason: &str) -> Error {
         retryable: true,
         outcome: v1::Outcome::Definite.into(),
         leader: None,
+        conflict_offset: None,
     })
 }
 
@@ -61,6 +62,7 @@ fn unknown_partition(topic: &str, partition: u32, partitions: usize) -> Error {
         retryable: false,
         outcome: v1::Outcome::Definite.into(),
         leader: None,
+        conflict_offset: None,
     })
 }
 
@@ -83,11 +85,20 @@ impl Cluster {
         &'a self,
         topic: &'a str,
     ) -> BoxFuture<'a, Result<TopicSummary>> {
+        self.cached_summary(topic, Some(Instant::now()))
+    }
+
+    /// Returns the summary of a topic. Uses cached metadata unless it is older than `not_before`.
+    pub(crate) fn cached_summary<'a>(
+        &'a self,
+        topic: &'a str,
+        not_before: Option<Instant>,
+    ) -> BoxFuture<'a, Result<TopicSummary>> {
         Box::pin(async move {
-            let (cached, now) = (self.cached_topic(topic), Instant::now());
+            let cached = self.cached_topic(topic);
             let mut cached = cached.lock().await;
             let metadata = self
-                .topic_metadata(&mut cached, topic, Some(now), None, |_| true)
+                .topic_metadata(&mut cached, topic, not_before, None, |_| true)
                 .await?;
             Ok(metadata.summary())
         })
@@ -225,6 +236,14 @@ impl Cluster {
                 Err(error) => Err(error),
             }
         })
+    }
+
+    /// Removes a topic from the cache, unless its metadata is new or being requested.
+    pub(crate) fn doubt_leaders(&self, topic: &str) {
+        let is_old = |it: &TopicMetadata| it.fetched_at.elapsed() >= MAX_BACKOFF;
+        if let Ok(mut cached) = self.cached_topic(topic).try_lock() {
+            cached.take_if(|it| is_old(it));
+        }
     }
 
     /// Removes a topic from the cache.

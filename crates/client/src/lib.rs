@@ -9,6 +9,7 @@
 //! | Read partitions of your choice | [`consumer`] | [`Consumer`] |
 //! | Share the partitions of a topic between processes | [`groups`] | [`GroupConsumer`] |
 //! | Process records in parallel, with retries and dead letters | [`worker`] | [`Worker`] |
+//! | Hold the last value of each key in memory | [`table`] | [`Table`] |
 //! | Write records and offsets atomically | [`transactions`] | [`TransactionalProducer`] |
 //! | Send, receive and settle single messages | [`queue`] | [`Queue`] |
 //! | Publish records later or periodically | [`schedule`] | [`Scheduler`] |
@@ -160,6 +161,7 @@ mod entry_points;
 pub mod envelope;
 mod error;
 pub mod groups;
+pub mod keys;
 mod leaders;
 pub mod monitor;
 pub mod operations;
@@ -174,6 +176,8 @@ mod retry;
 mod rpc;
 pub mod schedule;
 pub mod schemas;
+mod statistics_handle;
+pub mod table;
 mod tls;
 mod topics;
 pub mod transactions;
@@ -208,6 +212,7 @@ pub use groups::{
     GroupPositions, MemberDescription, PartitionStream, Partitions, RebalanceListener, RecordToken,
     RecordTracker, TopicPartition, TopicPartitions,
 };
+pub use keys::{Condition, KeyAppended, KeyHistory, KeyStart, KeyStream, LastRecord};
 pub use monitor::Monitor;
 pub use operations::{Operations, TopicOwner};
 pub use plans::{Applied, Change, DeleteBefore, Plan, Plans};
@@ -234,12 +239,15 @@ pub use schemas::{
     Schema, SchemaFormat, SchemaReference, SchemaRegistry, SchemaSettings, SchemaVersion,
 };
 pub use secrecy::{ExposeSecret, SecretString};
+pub use statistics_handle::StatisticsHandle;
+pub use table::{Table, TableConfig, TableDecodeError, TableStatistics};
 pub use tls::{TlsConfig, TlsIdentity};
 pub use transactions::{
     OpenTransaction, Transaction, TransactionDescription, TransactionError, TransactionState,
     TransactionalProducer, TransactionalProducerConfig, Transactions,
 };
 pub use worker::{
-    CircuitBreakerConfig, Failure, Handler, OutputRecord, ProcessingOrder, RejectedOutput,
-    TransformConfig, Work, Worker, WorkerConfig, exponential_delays,
+    CircuitBreakerConfig, Failure, Handler, OutputRecord, ProcessingOrder, RejectedOutput, State,
+    StatefulHandler, Tick, TransformConfig, Work, Worker, WorkerConfig, WorkerStatistics,
+    exponential_delays,
 };

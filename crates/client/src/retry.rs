@@ -36,6 +36,12 @@ impl Attempt {
         kind.is_some_and(|kind| !matches!(kind, ErrorKind::Broker(_)))
     }
 
+    /// Returns whether an earlier attempt may have taken effect.
+    pub(crate) fn earlier_outcome(&self) -> Outcome {
+        let last = self.last.as_ref();
+        last.map_or(Outcome::Definite, |(error, _)| error.outcome())
+    }
+
     /// The time of the last failure. Metadata from before this time may have caused the failure,
     /// and must be refreshed.
     pub(crate) fn not_before(&self) -> Option<Instant> {

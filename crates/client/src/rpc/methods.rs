@@ -142,6 +142,10 @@ services! {
         PREPARE = "Prepare"(Change) -> Plan;
         APPLY = "Apply"(Plan) -> Applied;
     }
+    records = "Records" {
+        READ_KEY = "ReadKey"(ReadKeyRequest) -> ReadKeyResponse;
+        APPEND_TO_KEY = "AppendToKey"(AppendToKeyRequest) -> AppendToKeyResponse;
+    }
     repairs = "Repairs" {
         PLAN_SALVAGE = "PlanSalvage"(PlanSalvageRequest) -> SalvagePlan;
         SALVAGE = "Salvage"(SalvagePlan) -> SalvageResponse;

@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes};
 use http::uri::PathAndQuery;
 pub(crate) use methods::{
     access, admin, amqp, dead_letters, groups, log, mirrors, monitor, operations, plans, queue,
-    repairs, schemas, transactions,
+    records, repairs, schemas, transactions,
 };
 use prost::DecodeError;
 use tonic::{

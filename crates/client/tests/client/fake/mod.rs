@@ -529,6 +529,7 @@ fn error(reason: ErrorReason, retryable: bool) -> Error {
         retryable,
         outcome: Outcome::Definite.into(),
         leader: None,
+        conflict_offset: None,
     }
 }
 

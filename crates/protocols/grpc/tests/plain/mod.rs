@@ -4,5 +4,7 @@
 pub(crate) mod client;
 mod consumer;
 mod forwarding;
+mod keys;
 mod producer;
 mod reading;
+mod starts;

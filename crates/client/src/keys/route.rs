@@ -1,0 +1,62 @@
+//! Sends the call for a key straight to its leader. Any other node would forward it.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use quipu_model::partition_for_key;
+use tokio::time::sleep;
+
+use super::KeyStream;
+use crate::{
+    Error, ErrorReason, Outcome, Result,
+    leaders::LEADER_SILENCE_TIMEOUT,
+    retry::{Attempt, is_transient, retry},
+    rpc::{Call, EncodedCall},
+};
+
+impl KeyStream {
+    /// Repeats a call until the request timeout. `call` is told whether it is certain that no
+    /// earlier attempt has taken effect.
+    pub(super) async fn call_leader<R>(
+        &self,
+        call: &(dyn Fn(bool) -> Call<R> + Sync),
+    ) -> Result<R> {
+        let attempt = |attempt: Attempt| async move {
+            let call = call(attempt.earlier_outcome() == Outcome::Definite);
+            match self.send(&attempt, call.encoded()).await {
+                // The leader has decided about all attempts, so their outcomes no longer count.
+                Err(error) if error.is(ErrorReason::KeyConflict) => Ok(Err(error)),
+                response => call.decode(response?).map(Ok),
+            }
+        };
+        retry(self.cluster.request_timeout(), is_transient, attempt).await?
+    }
+
+    fn send<'a>(
+        &'a self,
+        attempt: &'a Attempt,
+        call: &'a EncodedCall,
+    ) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let (cluster, topic) = (&self.cluster, &*self.topic);
+            let finding = async {
+                let not_before = attempt.not_before();
+                let partitions = cluster.cached_summary(topic, not_before).await?.partitions;
+                let partition = partition_for_key(&self.key, partitions.max(1));
+                let leader = cluster.await_leader(topic, partition, not_before).await?;
+                Ok((partition, leader))
+            };
+            let (partition, leader) = finding.await.map_err(Error::into_definite)?;
+            let replaced = async {
+                sleep(LEADER_SILENCE_TIMEOUT).await;
+                let newer =
+                    cluster.await_newer_leader(topic, partition, &leader.address, leader.epoch);
+                Error::leader_replaced(&leader.address, newer.await.address)
+            };
+            tokio::select! {
+                biased;
+                response = cluster.send_to(&leader.address, attempt.deadline, call) => response,
+                error = replaced => Err(error),
+            }
+        })
+    }
+}
