@@ -144,6 +144,10 @@ struct Options {
     /// Use the calls of the gRPC service Records, while one machine after another fails.
     #[arg(long, requires = "operator", conflicts_with_all = ["crowd", "mutant", "mutants"])]
     plain: bool,
+    /// Race conditional appends for a few keys, while one machine after another fails. With
+    /// `--mutants`, run their mutants instead of the others.
+    #[arg(long, requires = "operator", conflicts_with_all = ["crowd", "plain"])]
+    keys: bool,
     /// Leave out these workloads of `--brokers` and `--operator`.
     #[arg(long, value_enum, value_delimiter = ',')]
     without: Vec<workloads::Kind>,
@@ -212,6 +216,9 @@ impl Options {
             brokers,
             operator: self.operator || self.mutant.is_some_and(Mutant::needs_operator),
             scenario: match (self.crowd, self.plain) {
+                _ if self.keys || self.mutant.is_some_and(Mutant::needs_keys) => {
+                    operator::Scenario::Keys
+                }
                 (true, _) => operator::Scenario::Crowd,
                 (_, true) => operator::Scenario::Plain,
                 _ => operator::Scenario::RandomSteps,

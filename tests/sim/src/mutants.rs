@@ -276,6 +276,8 @@ pub(crate) enum Mutant {
     KnowsOneDirection,
     /// Each stall of a node counts as the lasting delay of its links.
     TrustsStalls,
+    /// A conditional append checks only the committed records of its key.
+    ChecksOnlyCommitted,
 }
 
 impl Mutant {
@@ -311,7 +313,12 @@ impl Mutant {
                 | Self::KeepsClients
                 | Self::KnowsOneDirection
                 | Self::TrustsStalls
+                | Self::ChecksOnlyCommitted
         )
+    }
+
+    pub(crate) fn needs_keys(self) -> bool {
+        self == Self::ChecksOnlyCommitted
     }
 
     pub(crate) fn needs_brokers(self) -> bool {

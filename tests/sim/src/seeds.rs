@@ -122,6 +122,7 @@ fn arguments(options: &Options, seed: u64, mutant: Option<Mutant>) -> Vec<String
     arguments.extend(options.operator.then(|| "--operator".to_owned()));
     arguments.extend(options.crowd.then(|| "--crowd".to_owned()));
     arguments.extend(options.plain.then(|| "--plain".to_owned()));
+    arguments.extend(options.keys.then(|| "--keys".to_owned()));
     let without = options
         .without
         .iter()
@@ -232,6 +233,7 @@ pub(crate) fn mutants(options: &Options) -> anyhow::Result<bool> {
         if mutant.needs_corruption() != options.corrupts
             || mutant.needs_brokers() != options.brokers
             || mutant.needs_operator() != options.operator
+            || mutant.needs_keys() != options.keys
             || mutant.needs_bucket() != options.bucket
             || mutant.front() != options.front
             || mutant.needs_slowness() != options.slow

@@ -180,6 +180,7 @@ impl Mutant {
                 &["healthy"]
             }
             Self::LeavesOldCopy => &["healthy", "survives", "kept"],
+            Self::ChecksOnlyCommitted => &["conditional"],
             Self::IgnoresZones => &["survives"],
             Self::DropsEarlyAnnouncements => &["leaders"],
         }

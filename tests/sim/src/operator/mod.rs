@@ -24,6 +24,7 @@ mod commands;
 mod crowd;
 mod disks;
 mod fleet;
+mod keys;
 mod machine;
 mod mistakes;
 mod mutants;
@@ -100,6 +101,7 @@ pub(crate) enum Scenario {
     RandomSteps,
     Crowd,
     Plain,
+    Keys,
 }
 
 impl Scenario {
@@ -110,6 +112,7 @@ impl Scenario {
             Self::RandomSteps => run(cluster, seed, plan.fault_duration, &plan.workloads).await,
             Self::Crowd => crowd::run(cluster, seed).await,
             Self::Plain => plain::run(cluster, seed).await,
+            Self::Keys => keys::run(cluster, seed).await,
         }
     }
 }

@@ -38,32 +38,10 @@ type Contents = BTreeMap<(PartitionId, Offset), Option<Bytes>>;
 
 pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
     let mut operator = Operator::new(cluster, seed);
-    operator.fleet.found(3);
-    until_ready(&operator).await?;
+    install(&mut operator, TOPIC, 4, &[]).await?;
     let site = &*operator.site.clone();
-    let new = || NewTopic {
-        name: TOPIC.to_owned(),
-        partitions: Some(4),
-        replication_factor: Some(3),
-        placement: Vec::new(),
-        settings: Default::default(),
-    };
-    let create = async |it: Session| it.topics().create_topic(new()).await;
-    until("healthy", async || site.on_any(create).await).await?;
-
     let (has_faults, has_producers) = (Cell::new(true), Cell::new(true));
-    let failing = async {
-        for _ in 0..OUTAGES {
-            sleep(operator.rng.millis(0..8000)).await;
-            let (place, outage) = (operator.any_place(), operator.any_outage());
-            operator.fleet.interrupt(&[place], outage).await;
-            sleep(operator.rng.millis(0..8000)).await;
-            operator.fleet.resume_all();
-            until_ready(&operator).await?;
-        }
-        has_faults.set(false);
-        Ok(())
-    };
+    let failing = fail_machines(&mut operator, &has_faults);
     let producing = async {
         let sent = try_join_all((0..3).map(|_| produce(site, &has_faults))).await?;
         has_producers.set(false);
@@ -81,12 +59,50 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
     }
 }
 
+/// Starts three machines, and creates a topic.
+pub(super) async fn install(
+    operator: &mut Operator,
+    topic: &str,
+    partitions: u32,
+    settings: &[(&str, &str)],
+) -> Check {
+    operator.fleet.found(3);
+    until_ready(operator).await?;
+    let new = || NewTopic {
+        name: topic.to_owned(),
+        partitions: Some(partitions),
+        replication_factor: Some(3),
+        placement: Vec::new(),
+        settings: settings
+            .iter()
+            .map(|it| (it.0.into(), it.1.into()))
+            .collect(),
+    };
+    let create = async |it: Session| it.topics().create_topic(new()).await;
+    until("healthy", async || operator.site.on_any(create).await).await?;
+    Ok(())
+}
+
+/// Interrupts one machine after another, and then clears the flag.
+pub(super) async fn fail_machines(operator: &mut Operator, has_faults: &Cell<bool>) -> Check {
+    for _ in 0..OUTAGES {
+        sleep(operator.rng.millis(0..8000)).await;
+        let (place, outage) = (operator.any_place(), operator.any_outage());
+        operator.fleet.interrupt(&[place], outage).await;
+        sleep(operator.rng.millis(0..8000)).await;
+        operator.fleet.resume_all();
+        until_ready(operator).await?;
+    }
+    has_faults.set(false);
+    Ok(())
+}
+
 async fn until_ready(operator: &Operator) -> Check {
     let unready = || operator.fleet.unready().pop();
     until("healthy", async || unready().map_or(Ok(()), Err)).await
 }
 
-async fn repeat<T>(
+pub(super) async fn repeat<T>(
     site: &Site,
     call: impl AsyncFn(Session) -> Result<T, BrokerError>,
 ) -> Result<T, Violation> {
@@ -147,13 +163,18 @@ async fn check_end(site: &Site, partition: PartitionId, acknowledged: Offset) ->
 async fn consume(site: &Site, has_producers: &Cell<bool>) -> Result<Contents, Violation> {
     let open = async |it: Session| {
         let group = GroupId::new(TOPIC)?;
-        it.plain().open_consumer(group, TOPIC, false).await
+        it.plain()
+            .open_consumer(group, TOPIC, Default::default())
+            .await
     };
     let mut token = repeat(site, open).await?;
     let (mut received, mut empty_polls) = (Contents::new(), 0);
     while empty_polls < LAST_POLLS {
         let poll = async |it: Session| {
-            let (mut next, reads) = it.plain().poll(token.clone(), 4096).await?;
+            let (mut next, reads) = it
+                .plain()
+                .poll(token.clone(), Default::default(), 4096)
+                .await?;
             let mut records = Vec::new();
             for (partition, read) in reads {
                 for batch in split_batches(read.batches) {
