@@ -7,7 +7,8 @@ use std::{collections::HashMap, num::NonZeroU64, time::Duration};
 
 use quipu_coordinator::GroupLimits;
 use quipu_model::{
-    ConfigError, NodeId, RemoteConfig, SchemaRules, SettingValues, TopicConfig, TopicName,
+    ConfigError, KEY_INDEX, NodeId, RemoteConfig, SchemaRules, SettingValues, TopicConfig,
+    TopicName,
 };
 use quipu_proto::v1::AlterClusterConfigRequest;
 
@@ -272,6 +273,8 @@ impl ClusterConfig {
             }
         }
         config.schemas = SchemaRules::new(settings);
+        let key_index = settings.get(KEY_INDEX);
+        config.has_key_index = key_index.is_some_and(|it| it.trim().eq_ignore_ascii_case("true"));
         // A restored cluster starts without transactions.
         if self.bucket.is_written() && name.as_str() != TRANSACTIONS_TOPIC {
             let effective = RemoteConfig::NAMES.into_iter().filter_map(|name| {

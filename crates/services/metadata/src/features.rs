@@ -19,10 +19,14 @@ pub const DELAY_QUEUE_LEVEL: u32 = 13;
 pub const PRECEDENCE_LEVEL: u32 = 13;
 /// The level at which the state of a queue holds redriven records, ids of moved ones, and weights.
 pub const REDRIVE_LEVEL: u32 = 13;
+/// From this level on, each node keeps the start and the timeout in the token of a consumer.
+pub const MEMBER_START_LEVEL: u32 = 13;
 /// The level of the settings that 0.7 has added, such as `offsets.retention.minutes`.
 pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
 /// The level at which a topic stores who decides its number of replicas.
 pub(crate) const REPLICA_CHOICE_LEVEL: u32 = 13;
+/// The level at which a topic can have the setting `quipu.key.index.enable`.
+pub(crate) const KEY_INDEX_LEVEL: u32 = 13;
 
 /// Returns whether a topic has a random id. The ids of internal topics are fixed or derived.
 pub(crate) fn is_client_topic(id: &[u8]) -> bool {

@@ -1,9 +1,12 @@
 //! The feature level that each record of the metadata needs.
 
+use quipu_model::KEY_INDEX;
 use quipu_proto::internal::v1::{ReplicaChoice, metadata_record::Record};
 
 use crate::{
-    assignment::gaps::GAPS_LEVEL, cluster_config::ClusterConfig, features::REPLICA_CHOICE_LEVEL,
+    assignment::gaps::GAPS_LEVEL,
+    cluster_config::ClusterConfig,
+    features::{KEY_INDEX_LEVEL, REPLICA_CHOICE_LEVEL},
 };
 
 /// Returns the lowest level that knows a record, or 0 if the previous release knows it.
@@ -22,6 +25,8 @@ pub fn level_of(record: &Record) -> u32 {
         Record::TopicCreated(it) if it.replica_choice() != ReplicaChoice::Unknown => {
             REPLICA_CHOICE_LEVEL
         }
+        Record::TopicCreated(it) if it.as_given.contains_key(KEY_INDEX) => KEY_INDEX_LEVEL,
+        Record::TopicConfigChanged(it) if it.as_given.contains_key(KEY_INDEX) => KEY_INDEX_LEVEL,
         Record::ReplicasChosen(_) => REPLICA_CHOICE_LEVEL,
         Record::AclsChanged(_)
         | Record::BucketClaimed(_)
@@ -48,5 +53,27 @@ pub fn level_of(record: &Record) -> u32 {
         | Record::TopicRoleChanged(_)
         | Record::UserChanged(_)
         | Record::UserQuotaChanged(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_proto::internal::v1::{TopicConfigChanged, TopicCreated};
+
+    use super::*;
+    use crate::settings::StoredSettings;
+
+    #[test]
+    fn the_key_index_waits_for_the_upgrade_of_all_nodes() {
+        let stored = StoredSettings::new([(KEY_INDEX.into(), "true".into())].into()).unwrap();
+        let created = Record::TopicCreated(TopicCreated {
+            as_given: stored.as_given.clone(),
+            ..TopicCreated::default()
+        });
+        let changed = Record::TopicConfigChanged(TopicConfigChanged {
+            as_given: stored.as_given,
+            ..TopicConfigChanged::default()
+        });
+        assert_eq!([&created, &changed].map(level_of), [13, 13]);
     }
 }
