@@ -520,9 +520,8 @@ impl Cluster {
             _ => StartMode::Join(assignment.stable_membership),
         };
         self.invariants.replica_added(node, key);
-        let starting =
-            up.replicator
-                .start(key, origin, self.sizes.topic_config(self.is_compacted(key)));
+        let config = (self.sizes).topic_config(self.is_compacted(key), self.random_u64());
+        let starting = up.replicator.start(key, origin, config);
         let partition = starting.await?;
         if key == GROUP_PARTITION {
             *up.groups.lock() = groups::serve(self, node, &partition);

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The number of keys. It is small, so that each key is written repeatedly.
-const KEYS: u64 = 60;
+pub(crate) const KEYS: u64 = 60;
 const NUMBER: &str = "n";
 
 /// Returns a record's key, which is less than [`KEYS`], and whether the record is a tombstone.

@@ -328,7 +328,13 @@ impl Producer {
                 continue;
             }
             let value = value(self.id, number);
-            builder.append(self.cluster.record_timestamp(), None, Some(&value), &[]);
+            let key = keyed_records::key(self.id, number).0.to_be_bytes();
+            builder.append(
+                self.cluster.record_timestamp(),
+                Some(&key),
+                Some(&value),
+                &[],
+            );
         }
         let epoch = ProducerEpoch::new(0);
         builder.set_producer(self.id, epoch, Sequence::new(batch.sequence));

@@ -7,7 +7,10 @@ use quipu_model::{NodeId, Offset, PartitionKey, Term};
 use quipu_replication::Partition;
 use quipu_storage::{ReadBatches, ReadError};
 
-use crate::{blocking::may_block, cluster::Cluster, mutants::Mutant, rng::Rng, trace::note};
+use crate::{
+    blocking::may_block, cluster::Cluster, invariants::key_index, mutants::Mutant, rng::Rng,
+    trace::note,
+};
 
 const MAX_BYTES: usize = 32 << 10;
 
@@ -29,6 +32,10 @@ impl Reader {
                 next = next.max(partition.start_offset());
                 self.read(number, &partition, &mut next, high_watermark)
                     .await;
+                if self.rng.per_mille(100) {
+                    let check = key_index::check(&partition, &mut self.rng).await;
+                    self.cluster.invariants.note(check);
+                }
             }
         }
     }

@@ -55,14 +55,18 @@ impl Sizes {
             scrub_interval: Duration::from_secs(20),
             // This is too little for all keys, so most partitions need several passes.
             compaction_memory_bytes: 1000,
+            // A few batches fill the table of a key index, so runs are often written and merged.
+            key_table_bytes: (16 << 10) / self.divisor,
             // Crashes often meet the erasure of deleted records.
             erase_within: Duration::from_secs(10),
             ..StoreConfig::default()
         }
     }
 
-    pub(crate) fn topic_config(self, compacts: bool) -> TopicConfig {
+    /// Each start of a replica draws anew, so indexes are also added and removed.
+    pub(crate) fn topic_config(self, compacts: bool, random: u64) -> TopicConfig {
         TopicConfig {
+            has_key_index: !random.is_multiple_of(4),
             segment_bytes: (24 << 10) / self.divisor,
             index_interval_bytes: 2048,
             cleanup: CleanupPolicy {

@@ -8,6 +8,7 @@ mod configurations;
 mod equal;
 mod group_ownership;
 mod high_watermark;
+pub(crate) mod key_index;
 pub(crate) mod leadership_transfer;
 mod no_duplicates;
 mod one_leader;
