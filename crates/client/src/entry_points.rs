@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::{
-    Client, DeadLetterQueue, Failure, Handler, OwnedRecord, Queue, RejectedOutput, Reply,
-    Requester, RequesterConfig, Responder, Result, Scheduler, Subscriptions, TransformConfig, Work,
-    Worker, WorkerConfig,
+    Client, ConsumerRecord, DeadLetterQueue, Failure, Handler, OwnedRecord, Queue, RejectedOutput,
+    Reply, Requester, RequesterConfig, Responder, Result, Scheduler, StatefulHandler,
+    Subscriptions, Table, TableConfig, TableDecodeError, TransformConfig, Work, Worker,
+    WorkerConfig,
 };
 
 impl Client {
@@ -58,6 +59,41 @@ impl Client {
         Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>> + Send + 'static,
     {
         Worker::transform_with(self, config, on_rejected, handler).await
+    }
+
+    /// Like [`Client::transform`], for a handler with keyed state and a periodic tick.
+    /// [`Worker::transform_with_state`] has the details.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Worker::transform_with_state`].
+    pub async fn transform_with_state(
+        &self,
+        config: TransformConfig,
+        handler: impl StatefulHandler,
+    ) -> Result<Worker> {
+        Worker::transform_with_state(self, config, handler).await
+    }
+
+    /// Reads a topic into a [`Table`], with `decode` for each value. `config` is the name of the
+    /// topic, or a [`TableConfig`].
+    ///
+    /// This returns when the table has each record that was acknowledged before the call, however
+    /// long that takes.
+    ///
+    /// # Errors
+    /// Returns an error if the topic does not exist, if the end of a partition is not known within
+    /// the request timeout, and for the [errors of a table](Table#errors).
+    pub async fn table<V, F, Fut>(
+        &self,
+        config: impl Into<TableConfig>,
+        decode: F,
+    ) -> Result<Table<V>>
+    where
+        V: Send + Sync + 'static,
+        F: Fn(ConsumerRecord) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<V, TableDecodeError>> + Send + 'static,
+    {
+        Table::start(self, config.into(), decode).await
     }
 
     /// Creates a [`Requester`], which sends requests and waits for their replies.

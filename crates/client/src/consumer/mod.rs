@@ -16,6 +16,7 @@ mod loss;
 mod outage;
 mod pace;
 mod partition;
+mod progress;
 mod record;
 mod statistics;
 mod topic_ids;
@@ -40,6 +41,7 @@ use self::{
     following::FollowedTopic,
     outage::Outage,
     partition::AssignedPartition,
+    progress::Published,
     statistics::FetchCounters,
     topic_ids::TopicIds,
 };
@@ -51,13 +53,13 @@ pub use self::{
 };
 pub(crate) use self::{lookup::Lookup, outage::OutageWarnings};
 use crate::{
-    Result,
+    Result, StatisticsHandle,
     cluster::Cluster,
     error::{Error, ErrorReason},
 };
 
 /// A lookup by time can wait for the bucket.
-const MAX_CONCURRENT_LOOKUPS: usize = 32;
+pub(crate) const MAX_CONCURRENT_LOOKUPS: usize = 32;
 
 /// Reads partitions that the application assigns. To share partitions between several processes,
 /// use a [`GroupConsumer`](crate::GroupConsumer).
@@ -133,6 +135,8 @@ pub struct Consumer {
     returned_records: u64,
     warnings: Arc<OutageWarnings>,
     counters: Arc<FetchCounters>,
+    /// The progress for the handles of [`Consumer::statistics_handle`].
+    published: Arc<parking_lot::Mutex<Published>>,
 }
 
 /// A partition, and the offset of the next record.
@@ -165,6 +169,7 @@ impl Consumer {
             returned_records: 0,
             warnings: Arc::default(),
             counters: Arc::default(),
+            published: Arc::default(),
         }
     }
 
@@ -235,9 +240,29 @@ impl Consumer {
 
     /// Returns the consumer's counters, and its lag in each partition. This sends no request.
     pub fn statistics(&self) -> ConsumerStatistics {
-        let partitions = self.partitions.iter().map(AssignedPartition::progress);
-        self.counters
-            .statistics(self.returned_records, partitions.collect())
+        self.progress().statistics(&self.counters)
+    }
+
+    /// Returns a handle with which other tasks read [`Consumer::statistics`]. It counts the records
+    /// of a batch when the application asks for the record after them.
+    pub fn statistics_handle(&self) -> StatisticsHandle<ConsumerStatistics> {
+        let (counters, published) = (Arc::clone(&self.counters), Arc::clone(&self.published));
+        self.publish_progress();
+        StatisticsHandle::new(move || published.lock().statistics(&counters))
+    }
+
+    fn progress(&self) -> Published {
+        let partitions = self.partitions.iter().map(AssignedPartition::reading);
+        Published {
+            returned_records: self.returned_records,
+            partitions: partitions.collect(),
+        }
+    }
+
+    fn publish_progress(&self) {
+        if Arc::strong_count(&self.published) > 1 {
+            *self.published.lock() = self.progress();
+        }
     }
 
     /// Returns the next record, or `None` when every partition has reached its end.
@@ -350,6 +375,7 @@ impl Consumer {
         self.poll_new_partitions(cx);
         let polled = self.poll_partitions(cx);
         self.publish_positions();
+        self.publish_progress();
         polled
     }
 

@@ -9,7 +9,7 @@ use super::{
     buffer::Space,
     fetch_task::FetchTask,
     fetcher::{FetchEvent, Observed, UncheckedBatch},
-    statistics::PartitionProgress,
+    progress::Reading,
     topic_ids::SharedTopicId,
 };
 use crate::{Result, error::Error};
@@ -110,14 +110,13 @@ impl AssignedPartition {
         (Arc::clone(&self.topic), self.partition)
     }
 
-    pub(super) fn progress(&self) -> PartitionProgress {
-        let observed = self.observed.lock();
-        let end = observed.readable_end.or(self.end);
-        PartitionProgress {
+    pub(super) fn reading(&self) -> Reading {
+        Reading {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
             position: self.position,
-            lag: end.map(|end| observed.gaps.count(self.position, end.max(self.position))),
+            end: self.end,
+            observed: Arc::clone(&self.observed),
         }
     }
 

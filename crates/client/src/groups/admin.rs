@@ -162,7 +162,7 @@ async fn list_groups_at(
 
 /// Returns the committed offsets of a group for these partitions, or for all partitions if the list
 /// is empty. With `require_stable`, waits for transactions that have pending offsets.
-pub(super) fn fetch_offsets<'a>(
+pub(crate) fn fetch_offsets<'a>(
     cluster: &'a Cluster,
     group: &'a str,
     coordinator: Option<Box<str>>,

@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     Consumer, ConsumerBatch, ConsumerRecord, ConsumerStatistics, Result, StartOffset,
+    StatisticsHandle,
     cluster::Cluster,
     error::{Error, ErrorReason},
 };
@@ -104,6 +105,9 @@ pub struct GroupConsumer {
     has_tracker: bool,
     has_asked_for_tracker: bool,
     pub(super) is_finished: bool,
+    /// The partitions that came or went since [`Self::take_moved_partitions`]. It is `None` unless
+    /// partitions start paused.
+    moved: Option<Vec<TopicPartition>>,
 }
 
 impl GroupConsumer {
@@ -141,6 +145,7 @@ impl GroupConsumer {
             has_tracker: false,
             has_asked_for_tracker: false,
             is_finished: false,
+            moved: None,
         })
     }
 
@@ -197,6 +202,22 @@ impl GroupConsumer {
     /// request.
     pub fn statistics(&self) -> ConsumerStatistics {
         self.consumer.statistics()
+    }
+
+    /// Returns a handle with which other tasks read [`GroupConsumer::statistics`], also during
+    /// [`GroupConsumer::partitions`]. See [`Consumer::statistics_handle`].
+    pub fn statistics_handle(&self) -> StatisticsHandle<ConsumerStatistics> {
+        self.consumer.statistics_handle()
+    }
+
+    /// Makes each later assignment wait for [`Self::resume`].
+    pub(crate) fn start_partitions_paused(&mut self) {
+        self.moved = Some(Vec::new());
+    }
+
+    /// Returns the partitions that were assigned, removed or both since the last call.
+    pub(crate) fn take_moved_partitions(&mut self) -> Vec<TopicPartition> {
+        self.moved.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Commits the offsets of all returned records, including the last one. A partition with a mark
@@ -449,7 +470,13 @@ impl GroupConsumer {
                         topic_id: ownership.topic_id,
                         ..Cursor::with_baseline(ownership.start, self.progress.baseline(&partition))
                     };
-                    self.consumer.add(partition, start, ownership.is_oldest);
+                    self.consumer
+                        .add(partition.clone(), start, ownership.is_oldest);
+                    if let Some(moved) = &mut self.moved {
+                        // This cannot fail, because the partition was just added.
+                        let _ = self.consumer.pause(&partition.0, partition.1);
+                        moved.push(partition);
+                    }
                 }
             }
             Some(Event::Revoked(partitions)) => {
@@ -471,6 +498,9 @@ impl GroupConsumer {
         for partition in partitions {
             self.positions.remove(partition, &self.consumer);
             self.consumer.remove(&partition.0, partition.1);
+        }
+        if let Some(moved) = &mut self.moved {
+            moved.extend_from_slice(partitions);
         }
     }
 }

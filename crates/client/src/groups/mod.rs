@@ -22,7 +22,7 @@ pub use self::admin::{
 };
 pub(crate) use self::{
     admin::topic_offsets,
-    admin::{Replacement, replace_offset},
+    admin::{Replacement, fetch_offsets, replace_offset},
     coordinator::call_patiently,
     progress::is_membership_lost,
 };

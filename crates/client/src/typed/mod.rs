@@ -2,4 +2,6 @@
 
 mod read;
 #[cfg(any(feature = "json", feature = "protobuf"))]
+mod state;
+#[cfg(any(feature = "json", feature = "protobuf"))]
 mod write;

@@ -78,7 +78,7 @@ impl NewMessage {
 }
 
 #[cfg(feature = "json")]
-fn to_json(value: &(impl serde::Serialize + ?Sized)) -> crate::Result<Vec<u8>> {
+pub(super) fn to_json(value: &(impl serde::Serialize + ?Sized)) -> crate::Result<Vec<u8>> {
     serde_json::to_vec(value).map_err(|error| {
         crate::Error::invalid(format_args!("the value cannot be written as JSON: {error}"))
     })

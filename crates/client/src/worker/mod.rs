@@ -4,12 +4,14 @@
 //! are processed in order. The queue retries transient [`Failure`]s, and moves records that keep
 //! failing to a dead-letter topic (see [`dead_letters`](crate::dead_letters)).
 //!
-//! [`Client::transform`] turns records into other records, exactly once.
+//! [`Client::transform`] turns records into other records, exactly once. With
+//! [`Client::transform_with_state`], its handler also has keyed [`State`] and a periodic tick.
 
 mod attempt;
 mod breaker;
 mod config;
 mod setup;
+mod statistics;
 mod task;
 mod transform;
 mod work;
@@ -21,11 +23,16 @@ use tokio::{sync::oneshot, task::JoinHandle};
 pub use self::{
     breaker::CircuitBreakerConfig,
     config::{ProcessingOrder, WorkerConfig, exponential_delays},
-    transform::{RejectedOutput, TransformConfig},
+    statistics::WorkerStatistics,
+    transform::{RejectedOutput, State, StatefulHandler, Tick, TransformConfig},
     work::{Failure, Handler, Work},
 };
-use self::{task::WorkerTask, transform::TransformTask};
-use crate::{Client, OwnedRecord, Result, error::Error};
+use self::{
+    statistics::Counters,
+    task::WorkerTask,
+    transform::{Mode, Stateless, TransformTask},
+};
+use crate::{Client, OwnedRecord, Result, StatisticsHandle, error::Error};
 
 /// A record that the handler of [`Worker::transform`] returns.
 pub type OutputRecord = OwnedRecord;
@@ -91,6 +98,7 @@ pub struct Worker {
     task: JoinHandle<Result<()>>,
     /// The result of the task, once it has ended.
     result: Option<Result<()>>,
+    statistics: StatisticsHandle<WorkerStatistics>,
 }
 
 impl Worker {
@@ -108,8 +116,10 @@ impl Worker {
         config.check()?;
         let queue = setup::open_queue(client, &config).await?;
         let receiver = queue.receiver(config.receiver()).await?;
-        let task = WorkerTask::new(config, receiver, handler);
-        Ok(Self::spawn(|closed| task.run(closed)))
+        let ((close, closed), counters) = (oneshot::channel(), Counters::default());
+        let task = WorkerTask::new(config, receiver, handler, counters.clone());
+        let statistics = StatisticsHandle::new(move || counters.get());
+        Ok(Self::spawn(task.run(closed), close, statistics))
     }
 
     /// Starts a worker that stores the output of `handler` exactly once for each input record.
@@ -155,26 +165,65 @@ impl Worker {
         F: Fn(Arc<Work>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>> + Send + 'static,
     {
-        let (close, closed) = oneshot::channel();
-        let task = TransformTask::start(client, config, on_rejected, handler, closed).await?;
-        Ok(Self {
-            close: Some(close),
-            task: tokio::spawn(task.run()),
-            result: None,
-        })
+        let mode = Mode::Stateless(on_rejected);
+        Self::start_transform(client, config, mode, Stateless(handler)).await
     }
 
-    /// Runs a task, which must end when its argument completes.
-    fn spawn<F>(task: impl FnOnce(oneshot::Receiver<()>) -> F) -> Self
-    where
-        F: Future<Output = Result<()>> + Send + 'static,
-    {
+    /// Like [`Worker::transform`], for a handler with keyed [`State`] and a periodic tick.
+    ///
+    /// Each partition of the input has its own state. Its changes commit in one transaction with
+    /// the output and the offsets. They go to the compacted topic `TOPIC.GROUP.state`, which the
+    /// worker creates, and from which the next owner of a partition restores its state.
+    ///
+    /// This worker has no dead letters, because its state would lack their records. It stops if a
+    /// call fails permanently or in its last attempt. It also stops if the state no longer fits the
+    /// input: after partitions are added, or if the group's offsets have moved back.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Worker::transform`]. Also returns an error unless the input is one
+    /// existing topic, or if the group has committed offsets and its state is missing.
+    pub async fn transform_with_state(
+        client: &Client,
+        config: TransformConfig,
+        handler: impl StatefulHandler,
+    ) -> Result<Self> {
+        Self::start_transform(client, config, Mode::Stateful, handler).await
+    }
+
+    async fn start_transform(
+        client: &Client,
+        config: TransformConfig,
+        mode: Mode,
+        handler: impl StatefulHandler,
+    ) -> Result<Self> {
         let (close, closed) = oneshot::channel();
+        let task = TransformTask::start(client, config, mode, handler, closed).await?;
+        let statistics = task.statistics_handle();
+        Ok(Self::spawn(task.run(), close, statistics))
+    }
+
+    /// Runs a task, which must end when `close` sends.
+    fn spawn(
+        task: impl Future<Output = Result<()>> + Send + 'static,
+        close: oneshot::Sender<()>,
+        statistics: StatisticsHandle<WorkerStatistics>,
+    ) -> Self {
         Self {
             close: Some(close),
-            task: tokio::spawn(task(closed)),
+            task: tokio::spawn(task),
             result: None,
+            statistics,
         }
+    }
+
+    /// Returns the counters of the worker. This sends no request.
+    pub fn statistics(&self) -> WorkerStatistics {
+        self.statistics.get()
+    }
+
+    /// Returns a handle with which other tasks read [`Worker::statistics`].
+    pub fn statistics_handle(&self) -> StatisticsHandle<WorkerStatistics> {
+        self.statistics.clone()
     }
 
     /// Waits until the worker stops because of an error, for example because its queue was

@@ -16,6 +16,7 @@ use super::{
     attempt::{attempt, panic_failure},
     breaker::{Attempt, Breaker, Permit},
     config::WorkerConfig,
+    statistics::Counters,
     work::{Failure, Handler, Work},
 };
 use crate::{Message, Receiver, Result, duration::bounded};
@@ -38,10 +39,16 @@ pub(super) struct WorkerTask<H> {
     waiting_retries: usize,
     running: HashMap<Id, (Message, Attempt)>,
     tasks: JoinSet<Result<(), Failure>>,
+    counters: Counters,
 }
 
 impl<H: Handler> WorkerTask<H> {
-    pub(super) fn new(config: WorkerConfig, receiver: Receiver, handler: H) -> Self {
+    pub(super) fn new(
+        config: WorkerConfig,
+        receiver: Receiver,
+        handler: H,
+        counters: Counters,
+    ) -> Self {
         Self {
             breaker: Breaker::new(config.breaker, config.concurrency),
             config,
@@ -51,6 +58,7 @@ impl<H: Handler> WorkerTask<H> {
             waiting_retries: 0,
             running: HashMap::new(),
             tasks: JoinSet::new(),
+            counters,
         }
     }
 
@@ -172,6 +180,7 @@ impl<H: Handler> WorkerTask<H> {
         let Some((message, attempt)) = self.running.remove(&id) else {
             return;
         };
+        self.counters.count_attempt(&outcome);
         let failed = matches!(outcome, Err(Failure::Transient(_)));
         self.breaker.record_outcome(attempt, failed, Instant::now());
         // If the settlement fails, the receiver logs it and the message is delivered again.

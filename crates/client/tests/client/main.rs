@@ -1,4 +1,4 @@
-//! Tests of the client against a fake broker.
+//! Tests of the client. Those in `state` use real nodes, and the others a fake broker.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod added_partitions;
@@ -24,6 +24,8 @@ mod random_programs;
 mod request_reply;
 mod sequenced_producer;
 mod sink;
+#[cfg(feature = "json")]
+mod state;
 mod statistics;
 mod tracker;
 #[cfg(all(feature = "json", feature = "protobuf"))]

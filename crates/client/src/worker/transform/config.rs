@@ -31,6 +31,9 @@ pub struct TransformConfig {
     /// The time after which an attempt is cancelled and counts as a transient failure.
     /// Default: 30 s.
     pub attempt_timeout: Duration,
+    /// The time between two [ticks](crate::StatefulHandler::tick) of a handler with state, at least
+    /// 1 ms. Default: 1 s.
+    pub tick_interval: Duration,
 }
 
 impl TransformConfig {
@@ -51,6 +54,7 @@ impl TransformConfig {
             commit_bytes: 1 << 20,
             retry_delays: exponential_delays(Duration::from_millis(100), 5, 4),
             attempt_timeout: Duration::from_secs(30),
+            tick_interval: Duration::from_secs(1),
         }
     }
 
@@ -59,10 +63,13 @@ impl TransformConfig {
         for topic in &self.group.topics {
             dead_letter_topic(topic, &self.group.group)?;
         }
-        if self.commit_interval.min(self.attempt_timeout).as_millis() == 0 || self.commit_bytes == 0
-        {
+        let shortest = self
+            .commit_interval
+            .min(self.tick_interval)
+            .min(self.attempt_timeout);
+        if shortest.as_millis() == 0 || self.commit_bytes == 0 {
             return Err(Error::invalid(
-                "commit_interval and attempt_timeout must be at least 1 ms, and commit_bytes at least 1",
+                "commit_interval, tick_interval and attempt_timeout must be at least 1 ms, and commit_bytes at least 1",
             ));
         }
         // All attempts for a record must fit into `max_poll_interval`. Otherwise, the worker would

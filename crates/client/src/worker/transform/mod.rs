@@ -5,31 +5,44 @@
 //!
 //! A broker rejects whole batches. To find the input whose output is at fault, the task halves its
 //! transactions until one with a single input fails.
+//!
+//! The changes of a handler's state are further output. The transaction has the offsets of all
+//! partitions of the member, so it commits only while the member owns each state that it writes.
 
 mod config;
 mod dead_letter;
+mod handler;
 mod redriven;
 mod rejected;
+mod state;
 
-use std::{collections::BTreeSet, panic::AssertUnwindSafe, pin::pin, sync::Arc};
+use std::{collections::BTreeSet, future::poll_fn, pin::pin, sync::Arc};
 
-use futures::FutureExt;
+use futures::{FutureExt, StreamExt};
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
 };
 
-pub use self::{config::TransformConfig, rejected::RejectedOutput};
+pub(super) use self::handler::Stateless;
+pub use self::{
+    config::TransformConfig,
+    handler::{StatefulHandler, Tick},
+    rejected::RejectedOutput,
+    state::State,
+};
 use self::{
+    handler::{Call, Caller},
     redriven::RedriveTopics,
     rejected::{is_fault_of_record, is_rejection, name_input},
+    state::{StateTopic, Store},
 };
 use super::{
-    attempt::{describe_panic, within},
+    statistics::{Counters, WorkerStatistics},
     work::{Failure, Work},
 };
 use crate::{
-    Client, ConsumerRecord, GroupConsumer, NewTopic, OwnedRecord, Result, TransactionError,
+    Client, GroupConsumer, NewTopic, OwnedRecord, Result, StatisticsHandle, TransactionError,
     TransactionalProducer,
     backoff::backoff,
     dead_letter_topic,
@@ -55,9 +68,13 @@ impl Output {
         if !records.is_empty() {
             self.inputs += 1;
             self.last_input = Some(input);
-            self.bytes += records.iter().map(OwnedRecord::size).sum::<usize>();
-            self.records.extend(records);
+            self.extend(records);
         }
+    }
+
+    fn extend(&mut self, records: Vec<OwnedRecord>) {
+        self.bytes += records.iter().map(OwnedRecord::size).sum::<usize>();
+        self.records.extend(records);
     }
 
     fn add_dead_letter(
@@ -100,12 +117,28 @@ enum Collected {
     Interrupted,
 }
 
-pub(super) struct TransformTask<F> {
+/// The kind of worker to start.
+#[derive(Clone, Copy)]
+pub(super) enum Mode {
+    Stateless(RejectedOutput),
+    Stateful,
+}
+
+/// What differs between the kinds of workers. Only one without state has dead letters: a redriven
+/// record would come out of order, and to a member that need not have its state.
+enum Kind {
+    Stateless {
+        on_rejected: RejectedOutput,
+        redrive_topics: RedriveTopics,
+    },
+    Stateful(Store),
+}
+
+pub(super) struct TransformTask<H> {
     config: TransformConfig,
-    on_rejected: RejectedOutput,
-    handler: F,
+    kind: Kind,
+    caller: Caller<H>,
     client: Client,
-    redrive_topics: RedriveTopics,
     consumer: GroupConsumer,
     producer: TransactionalProducer,
     output: Output,
@@ -115,16 +148,12 @@ pub(super) struct TransformTask<F> {
     closed: oneshot::Receiver<()>,
 }
 
-impl<F, Fut> TransformTask<F>
-where
-    F: Fn(Arc<Work>) -> Fut,
-    Fut: Future<Output = Result<Vec<OwnedRecord>, Failure>>,
-{
+impl<H: StatefulHandler> TransformTask<H> {
     pub(super) async fn start(
         client: &Client,
         mut config: TransformConfig,
-        on_rejected: RejectedOutput,
-        handler: F,
+        mode: Mode,
+        handler: H,
         closed: oneshot::Receiver<()>,
     ) -> Result<Self> {
         config.group.auto_commit_interval = None;
@@ -132,20 +161,47 @@ where
         let producer = client
             .transactional_producer(&config.transactional_id, config.producer.clone())
             .await?;
-        let redrive_topics = RedriveTopics::of(&config.group.group);
-        let group = redrive_topics.subscribe(client.admin(), config.group.clone());
+        let counters = Counters::default();
+        let (consumer, kind) = match mode {
+            Mode::Stateless(on_rejected) => {
+                let redrive_topics = RedriveTopics::of(&config.group.group);
+                let group = redrive_topics.subscribe(client.admin(), config.group.clone());
+                let kind = Kind::Stateless {
+                    on_rejected,
+                    redrive_topics,
+                };
+                (client.group_consumer(group)?, kind)
+            }
+            Mode::Stateful => {
+                let topic = StateTopic::open(client, &config.group).await?;
+                let mut consumer = client.group_consumer(config.group.clone())?;
+                let store =
+                    Store::new(topic, &mut consumer, config.tick_interval, counters.clone());
+                (consumer, Kind::Stateful(store))
+            }
+        };
         Ok(Self {
-            consumer: client.group_consumer(group)?,
             config,
-            on_rejected,
-            handler,
+            kind,
+            caller: Caller { handler, counters },
             client: client.clone(),
-            redrive_topics,
+            consumer,
             producer,
             output: Output::default(),
             max_inputs: usize::MAX,
             is_closing: false,
             closed,
+        })
+    }
+
+    pub(super) fn statistics_handle(&self) -> StatisticsHandle<WorkerStatistics> {
+        let (counters, reads) = (
+            self.caller.counters.clone(),
+            self.consumer.statistics_handle(),
+        );
+        StatisticsHandle::new(move || WorkerStatistics {
+            partitions: reads.get().partitions,
+            ..counters.get()
         })
     }
 
@@ -204,19 +260,29 @@ where
         }
     }
 
-    /// Processes records until a transaction is due.
+    /// Processes records until a transaction is due, and then the ticks that are due.
     async fn collect(&mut self, max_bytes: usize) -> Result<Collected> {
         let mut due = pin!(sleep(self.config.commit_interval));
+        if let Kind::Stateful(store) = &self.kind {
+            let deadline = due.deadline().min(store.ticks_at());
+            due.as_mut().reset(deadline);
+        }
         while self.output.bytes < max_bytes && self.output.inputs < self.max_inputs {
+            let next = poll_fn(|cx| match &mut self.kind {
+                Kind::Stateless { .. } => self.consumer.poll_next_unpin(cx),
+                Kind::Stateful(store) => store.poll_record(&mut self.consumer, cx),
+            });
             let mut record = tokio::select! {
                 biased;
                 _ = &mut self.closed => return Ok(Collected::Closed),
-                Some(record) = self.consumer.recv() => record?,
+                Some(record) = next => record?,
                 () = &mut due => break,
             };
-            self.redrive_topics.restore_origin(&mut record);
+            if let Kind::Stateless { redrive_topics, .. } = &self.kind {
+                redrive_topics.restore_origin(&mut record);
+            }
             if !dead_letter::is_for_other_group(&record, &self.config.group.group)
-                && !self.process(record).await?
+                && !self.process(Call::first_for(record)).await?
             {
                 return Ok(Collected::Interrupted);
             }
@@ -224,61 +290,94 @@ where
                 break;
             }
         }
+        self.tick(max_bytes).await
+    }
+
+    /// Runs the ticks that are due, until they have `max_bytes` of output.
+    ///
+    /// The commit must follow without a read. A read can release a partition, and the transaction
+    /// would not notice that if only a tick has used it.
+    async fn tick(&mut self, max_bytes: usize) -> Result<Collected> {
+        let Kind::Stateful(store) = &self.kind else {
+            return Ok(Collected::Due);
+        };
+        let caught_up = store.caught_up(&self.consumer);
+        let limit = self.output.bytes.saturating_add(max_bytes);
+        while self.output.bytes < limit
+            && let Kind::Stateful(store) = &mut self.kind
+            && let Some(partition) = store.next_tick()
+        {
+            let tick = Tick {
+                partition,
+                now: now(),
+                is_caught_up: caught_up.contains(&partition),
+            };
+            if !self.process(Call::Tick(tick)).await? {
+                return Ok(Collected::Interrupted);
+            }
+        }
         Ok(Collected::Due)
     }
 
-    /// Adds the output or the dead letter of a record. Returns `false` if the worker was closed
-    /// before that.
-    async fn process(&mut self, record: ConsumerRecord) -> Result<bool> {
-        let mut work = Arc::new(Work {
-            record,
-            attempt: 1,
-            first_failed_at: None,
-        });
-        let mut delays = self.config.retry_delays.iter();
-        let records = loop {
-            let failure = match self.attempt(Arc::clone(&work)).await {
-                Ok(records) => break records,
-                Err(failure) => failure,
-            };
-            let (Failure::Transient(_), Some(delay)) = (&failure, delays.next()) else {
-                self.output.add_dead_letter(&self.config, work, &failure)?;
-                return Ok(true);
-            };
-            let next = Arc::make_mut(&mut work);
-            next.attempt += 1;
-            next.first_failed_at.get_or_insert_with(now);
-            tokio::select! {
-                () = sleep(*delay) => {}
-                _ = &mut self.closed => return Ok(false),
-            }
+    /// Adds the output of a call, or the dead letter of its record. Returns `false` if the worker
+    /// was closed before that.
+    async fn process(&mut self, mut call: Call) -> Result<bool> {
+        let state = match &mut self.kind {
+            Kind::Stateless { .. } => &mut State::empty(),
+            Kind::Stateful(store) => store.state(call.partition())?,
         };
-        self.output.add(work, records);
+        let calling = (self.caller).call(&self.config, &mut call, state, &mut self.closed);
+        let Some(outcome) = calling.await else {
+            return Ok(false);
+        };
+        self.output.bytes += state.take_added_bytes();
+        match (outcome, call, &self.kind) {
+            (Ok(records), Call::Record(work), _) => self.output.add(work, records),
+            (Ok(records), Call::Tick(_), _) => self.output.extend(records),
+            (Err(failure), Call::Record(work), Kind::Stateless { .. }) => {
+                self.output.add_dead_letter(&self.config, work, &failure)?;
+            }
+            (Err(failure), call, _) => return Err(call.into_error(&failure)),
+        }
         Ok(true)
     }
 
-    async fn attempt(&self, work: Arc<Work>) -> Result<Vec<OwnedRecord>, Failure> {
-        #[cfg(feature = "otel")]
-        let span = super::attempt::process_span(&self.config.group.group, &work);
-        let handling = async { within(self.config.attempt_timeout, (self.handler)(work)).await };
-        // The records are sent at the commit, after the span has ended.
-        #[cfg(feature = "otel")]
-        let handling = async {
-            let trace = span.trace();
-            let mut records = super::attempt::traced(span, handling).await?;
-            if let Some(trace) = trace {
-                records.iter_mut().for_each(|record| record.inherit(&trace));
-            }
-            Ok(records)
-        };
-        let outcome = AssertUnwindSafe(handling).catch_unwind().await;
-        outcome.unwrap_or_else(|panic| Err(describe_panic(&*panic)))
-    }
-
+    /// Commits the output, and makes the state agree with the outcome.
     async fn commit(&mut self) -> Result<(), TransactionError> {
         let mut output = std::mem::take(&mut self.output);
-        if output.records.is_empty() && !self.consumer.has_moved() {
-            return Ok(());
+        if let Kind::Stateful(store) = &self.kind {
+            output.extend(store.changes(&self.consumer));
+        }
+        let result = match output.records.is_empty() && !self.consumer.has_moved() {
+            true => Ok(()),
+            false => {
+                let result = self.commit_output(output).await;
+                self.caller.counters.update(|it| match result {
+                    Ok(()) => it.committed_transactions += 1,
+                    Err(_) => it.failed_transactions += 1,
+                });
+                result
+            }
+        };
+        if let Kind::Stateful(store) = &mut self.kind {
+            match &result {
+                Ok(()) => store.on_committed(),
+                Err(TransactionError::Aborted(_) | TransactionError::Fenced(_)) => {
+                    store.on_aborted()
+                }
+                Err(TransactionError::Unknown(_)) => store
+                    .on_unknown_outcome(&mut self.consumer)
+                    .map_err(TransactionError::Unknown)?,
+            }
+        }
+        result
+    }
+
+    async fn commit_output(&mut self, mut output: Output) -> Result<(), TransactionError> {
+        if let Kind::Stateful(store) = &self.kind
+            && !output.records.is_empty()
+        {
+            store.check().await.map_err(TransactionError::Aborted)?;
         }
         loop {
             let error = match self.write(&output).await {
@@ -297,8 +396,12 @@ where
     /// # Errors
     /// Returns an error that allows a retry if the input at fault is not known yet.
     fn replace_rejected(&mut self, output: Output, error: Error) -> Result<Output> {
+        let Kind::Stateless { on_rejected, .. } = self.kind else {
+            // The record at fault can also come from a tick, or be a value of the state.
+            return Err(error.context("the output or the state cannot be written"));
+        };
         let (1, Some(input)) = (output.inputs, output.last_input) else {
-            if self.is_closing && self.on_rejected == RejectedOutput::Stop {
+            if self.is_closing && on_rejected == RejectedOutput::Stop {
                 return Err(error);
             }
             self.max_inputs = (output.inputs / 2).max(1);
@@ -306,8 +409,7 @@ where
         };
         let error = name_input(error, &input.record);
         let is_dead_letter = !output.dead_letter_topics.is_empty();
-        if self.on_rejected == RejectedOutput::Stop || is_dead_letter || !is_fault_of_record(&error)
-        {
+        if on_rejected == RejectedOutput::Stop || is_dead_letter || !is_fault_of_record(&error) {
             return Err(error);
         }
         tracing::warn!(group = self.config.group.group, %error, "a record becomes a dead letter");
