@@ -2,6 +2,7 @@
 
 mod decoding;
 mod group;
+pub(crate) mod key;
 mod last;
 
 use std::pin::pin;

@@ -18,6 +18,7 @@ mod existing;
 mod exporter;
 mod format;
 mod group;
+mod key;
 mod log;
 mod logging;
 mod memory_limit;
@@ -138,6 +139,8 @@ enum Command {
     Produce(produce::ProduceArgs),
     /// Print the records of a topic
     Consume(consume::ConsumeArgs),
+    /// Read the records of one key, and append to them on a condition
+    Key(key::KeyArgs),
     /// Write the records of a topic to Parquet files or an Iceberg table, each record exactly once
     Export(Box<ExportArgs>),
     /// Measure throughput and latency
@@ -201,6 +204,7 @@ impl Command {
             Self::Acl(args) => acl::run(args).await,
             Self::Produce(args) => produce::run(args).await,
             Self::Consume(args) => consume::run(args).await,
+            Self::Key(args) => key::run(args).await,
             Self::Export(_) => Err(exporter::execute()),
             Self::Bench(args) => bench::run(args).await,
             Self::Profile(args) => profile::run(args),
@@ -322,6 +326,9 @@ mod tests {
             "quipu produce t --acks some",
             "quipu consume t --from soon",
             "quipu consume t --group g --partition 1",
+            "quipu key append t k",
+            "quipu key append t k --no-record --unchanged-since 1",
+            "quipu key read t k --last --from 1",
             "quipu export t",
             "quipu export t --out d --follow --to 5",
             "quipu export t --out d --file-size 2GiB",

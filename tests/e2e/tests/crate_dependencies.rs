@@ -72,6 +72,7 @@ const ALLOWED_DEPENDENCIES: [(&str, &[&str]); 46] = [
     (
         "quipu-options",
         &[
+            "quipu-notation",
             "quipu-client",
             "quipu-decode",
             "quipu-resolver",

@@ -29,7 +29,8 @@ Examples:
   quipu apply cluster.toml
   quipu apply cluster.toml --prune --yes")]
 pub(crate) struct ApplyArgs {
-    /// A TOML file with the tables topic, queue, schema, acl and quota: see docs/apply.md
+    /// A TOML file with the tables topic, queue, schema, acl and quota, or - for standard input:
+    /// see docs/apply.md
     file: PathBuf,
     /// Delete all that the file lacks, within the limits of its last table, prune
     #[arg(long)]

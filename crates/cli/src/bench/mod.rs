@@ -2,6 +2,7 @@
 
 mod along;
 mod consume;
+mod keys;
 mod produce;
 mod report;
 mod worker;
@@ -21,6 +22,8 @@ enum BenchCommand {
     Produce(produce::BenchProduceArgs),
     /// Measure reading a topic from its start to its end
     Consume(consume::BenchConsumeArgs),
+    /// Measure reads by key, and conditional appends
+    Keys(keys::BenchKeysArgs),
     /// Measure how fast a worker with an empty handler processes a topic
     Worker(worker::BenchWorkerArgs),
 }
@@ -29,6 +32,7 @@ pub(crate) async fn run(args: BenchArgs) -> Result<()> {
     match args.command {
         BenchCommand::Produce(args) => produce::run(args).await,
         BenchCommand::Consume(args) => consume::run(args).await,
+        BenchCommand::Keys(args) => keys::run(args).await,
         BenchCommand::Worker(args) => worker::run(args).await,
     }
 }

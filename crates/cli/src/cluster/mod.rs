@@ -4,6 +4,7 @@ mod can_stop;
 mod config;
 mod decommission;
 mod history;
+mod leaving_pods;
 mod maintenance;
 mod rebalance;
 mod recover;
@@ -67,6 +68,15 @@ Examples:
 Examples:
   quipu cluster nodes")]
     Nodes {
+        /// Only check that no member runs on this pod of Kubernetes, or on a later one of its
+        /// StatefulSet. The chart asks this before it removes pods
+        #[arg(
+            long,
+            value_name = "HOST",
+            env = "QUIPU_NONE_FROM_POD",
+            conflicts_with = "json"
+        )]
+        none_from_pod: Option<leaving_pods::PodHost>,
         #[command(flatten)]
         connect: ConnectArgs,
         /// Print JSON
@@ -144,7 +154,12 @@ Examples:
 pub(crate) async fn run(args: ClusterArgs) -> Result<()> {
     use ClusterCommand::{Config, History, Nodes};
     match args.command {
-        list @ (Config(_) | History(_) | Nodes { .. }) => perform(list).await,
+        list @ (Config(_)
+        | History(_)
+        | Nodes {
+            none_from_pod: None,
+            ..
+        }) => perform(list).await,
         command => crate::exit::require_end(perform(command).await),
     }
 }
@@ -161,7 +176,12 @@ async fn perform(command: ClusterCommand) -> Result<()> {
             Some(node) => can_stop::run(&connect, node, wait.unwrap_or_default(), json).await,
             None => status::run(&connect, wait, ignore_bucket, json).await,
         },
-        ClusterCommand::Nodes { connect, json } => {
+        ClusterCommand::Nodes {
+            none_from_pod: Some(first),
+            connect,
+            ..
+        } => leaving_pods::check(&connect, &first).await,
+        ClusterCommand::Nodes { connect, json, .. } => {
             let client = connect.connect().await?;
             let cluster = client.admin().describe_cluster().await?;
             // The nodes are worth printing for a client without the right to see this.

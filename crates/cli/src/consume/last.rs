@@ -11,6 +11,7 @@ use quipu_client::{
     Assignment, Baseline, Client, ConsumerBatch, Cursor, EndOffset, Offset, OffsetGaps, OffsetSpec,
     StartOffset, TimestampMs,
 };
+use quipu_notation::RangeReader;
 use quipu_options::{ReadArgs, Selector};
 
 use super::decoding::Decoding;
@@ -88,6 +89,8 @@ async fn search(
 ) -> Result<()> {
     let is_search = selector.has_conditions();
     let mut step = (newest.count as u64).max(if is_search { FIRST_SEARCH_STEP } else { 0 });
+    let key = selector.stored_key();
+    let mut by_key = RangeReader::new(client, &args.topic, args.consumer_config(), key).await?;
     while !searches.is_empty() {
         let mut assignments = Vec::new();
         for (partition, search) in &mut searches {
@@ -95,13 +98,20 @@ async fn search(
             search.newest_match = TimestampMs::NONE;
             search.start = search.gaps.before(end, step).max(search.earliest);
             // The search takes the records that exist, so no loss concerns it.
-            let start = StartOffset::Cursor(Cursor::with_baseline(search.start, Baseline::ANY));
-            let assignment = Assignment::new(&args.topic, *partition, start);
+            let start = Cursor::with_baseline(search.start, Baseline::ANY);
+            if by_key.indexed_partition() == Some(*partition) {
+                by_key.read(*partition, start, end).await?;
+                continue;
+            }
+            let assignment = Assignment::new(&args.topic, *partition, StartOffset::Cursor(start));
             assignments.push(assignment.until(EndOffset::Offset(end)));
         }
         let mut consumer = client.consumer(args.consumer_config());
         consumer.assign(assignments).await?;
-        while let Some(mut chunk) = consumer.next_batch().await.transpose()? {
+        while let Some(mut chunk) = match by_key.next_batch().await? {
+            None => consumer.next_batch().await.transpose()?,
+            found => found,
+        } {
             selector.select(&mut chunk).await?;
             decoding.apply(&mut chunk, usize::MAX).await?;
             if let Some(search) = searches.get_mut(&chunk.partition) {

@@ -52,7 +52,7 @@ Examples:
   quipu debug bundle
   quipu debug bundle --out incident.json --data-dir /var/lib/quipu")]
 struct BundleArgs {
-    /// The file to create [default: quipu-debug-TIME.json]
+    /// The file to create, or - for standard output [default: quipu-debug-TIME.json]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// Add the names and sizes of the files of a node on this machine, even if it is down. Can be
@@ -80,7 +80,7 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
         format!("quipu-debug-{}.json", time.replace(':', "")).into()
     });
     ensure!(
-        !path.exists(),
+        files::is_standard_stream(&path) || !path.exists(),
         "{} already exists: give another file with --out",
         path.display()
     );
@@ -120,6 +120,9 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
 
     let mut bundle = Value::from(bundle);
     redact::urls(&mut bundle);
+    if files::is_standard_stream(&path) {
+        return Ok(writeln!(stdout(), "{bundle:#}")?);
+    }
     files::create(&path, &format!("{bundle:#}\n"), Readers::Owner)?;
     Ok(writeln!(stdout(), "wrote {}", path.display())?)
 }

@@ -7,6 +7,7 @@ mod encoding;
 mod framing;
 pub(crate) mod input;
 mod json;
+pub(crate) mod key;
 pub(crate) mod lines;
 mod parsing;
 

@@ -473,7 +473,7 @@ async fn store(visit: &Visit, topic: &str, parsed: ParsedRecord, form: &Params) 
         Some(key) => partition_for_key(key, count),
         None => (id.get().unsigned_abs() % u64::from(count.max(1))) as u32,
     });
-    let headers = records::borrow_headers(&parsed);
+    let headers = parsed.borrow_headers();
     let producer = (visit.client()).sequenced_producer(topic, partition, id);
     let record = records::borrow_record(topic, &parsed, &headers);
     let offset = producer.send(0, &[record]).await?.unwrap_or_default();

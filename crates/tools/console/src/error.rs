@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
-use quipu_client::{ErrorKind, ErrorReason, Outcome};
+use quipu_client::{ErrorKind, ErrorReason, Offset, Outcome};
 use serde_json::json;
 
 pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
@@ -16,6 +16,8 @@ pub(crate) struct Error {
     pub(crate) outcome: Outcome,
     /// Whether the change needs the confirmation of a new plan.
     pub(crate) needs_plan: bool,
+    /// The offset of the record that has prevented a conditional append.
+    conflict: Option<Offset>,
 }
 
 impl Error {
@@ -25,6 +27,7 @@ impl Error {
             message: message.to_string(),
             outcome: Outcome::Definite,
             needs_plan: false,
+            conflict: None,
         }
     }
 
@@ -66,9 +69,10 @@ impl From<quipu_client::Error> for Error {
             ErrorKind::Broker(
                 UnknownTopic | UnknownPartition | UnknownGroup | UnknownTransactionalId,
             ) => StatusCode::NOT_FOUND,
-            ErrorKind::Broker(TopicAlreadyExists | GroupNotEmpty | ConfirmationRequired) => {
-                StatusCode::CONFLICT
-            }
+            _ if error.conflict().is_some() => StatusCode::PRECONDITION_FAILED,
+            ErrorKind::Broker(
+                TopicAlreadyExists | GroupNotEmpty | ConfirmationRequired | KeyConflict | KeyMoved,
+            ) => StatusCode::CONFLICT,
             ErrorKind::Broker(BatchTooLarge) => StatusCode::PAYLOAD_TOO_LARGE,
             _ if error.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
             ErrorKind::Broker(Internal | StorageFailed | PartitionDamaged) => {
@@ -80,6 +84,7 @@ impl From<quipu_client::Error> for Error {
         Self {
             outcome: error.outcome(),
             needs_plan: error.is(ConfirmationRequired),
+            conflict: error.conflict(),
             ..Self::new(status, error)
         }
     }
@@ -88,11 +93,14 @@ impl From<quipu_client::Error> for Error {
 /// The response has the error as an extension, so that a page can replace its JSON body.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
-        let body = json!({
+        let mut body = json!({
             "error": self.message,
             "retryable": self.status == StatusCode::SERVICE_UNAVAILABLE,
             "may_have_happened": self.outcome == Outcome::Indefinite,
         });
+        if let Some(offset) = self.conflict {
+            body["conflict_offset"] = json!(offset.get());
+        }
         let kind = [(header::CONTENT_TYPE, "application/json")];
         let mut response = (self.status, kind, format!("{body}\n")).into_response();
         if self.status == StatusCode::UNAUTHORIZED {

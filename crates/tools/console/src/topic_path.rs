@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::request::Parts;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, de::DeserializeOwned};
 
 use crate::{
     error::Error,
@@ -63,6 +63,22 @@ impl Segments for (String, u32, u64) {
 
     fn with_topic(self, topic: String) -> Self {
         (topic, self.1, self.2)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+pub(crate) struct KeySegments {
+    pub(crate) topic: String,
+    pub(crate) key: String,
+}
+
+impl Segments for KeySegments {
+    fn topic(&self) -> &str {
+        &self.topic
+    }
+
+    fn with_topic(self, topic: String) -> Self {
+        Self { topic, ..self }
     }
 }
 

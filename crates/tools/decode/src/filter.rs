@@ -72,6 +72,22 @@ impl Filter {
             .any(|it| matches!(it.subject, Subject::Value(_)))
     }
 
+    /// Returns the stored key of all records that can match, if a condition names it.
+    ///
+    /// A key with a schema is compared as JSON, so a text that is JSON stands for many stored keys.
+    pub fn stored_key(&self) -> Option<&str> {
+        let mut keys = self.0.iter().filter_map(|it| match &it.subject {
+            Subject::Key(path) if path.is_empty() => it.comparison.required_text(),
+            _ => None,
+        });
+        let may_be_decoded = |text: &str| {
+            let quoted = quote_special_numbers(text.as_bytes());
+            let json = quoted.as_deref().unwrap_or(text.as_bytes());
+            text.is_empty() || serde_json::from_slice::<&RawValue>(json).is_ok()
+        };
+        keys.find(|text| !may_be_decoded(text))
+    }
+
     /// Returns whether all conditions hold.
     pub fn matches(&self, record: &Record) -> bool {
         self.0.iter().all(|it| it.holds(record))
@@ -285,6 +301,29 @@ mod tests {
             assert!(!holds(text, Some(ORDER)), "{text}");
         }
         assert!(!holds("n=10", Some("not JSON")));
+    }
+
+    #[test]
+    fn a_stored_key_is_known_only_if_no_other_key_can_match() {
+        for (text, expected) in [
+            ("key=ada", Some("ada")),
+            ("n=1 and key=='a and b'", Some("a and b")),
+            ("key=7-a and key!=b", Some("7-a")),
+            ("key=7", None),
+            ("key='7'", None),
+            ("key=null", None),
+            ("key=NaN", None),
+            ("key='\"ada\"'", None),
+            ("key={\"id\":1}", None),
+            ("key!=ada", None),
+            ("key~ada", None),
+            ("key.id=ada", None),
+            ("value=ada", None),
+        ] {
+            let mut filter = Filter::default();
+            filter.add(text).unwrap();
+            assert_eq!(filter.stored_key(), expected, "{text}");
+        }
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! How people write and read records, positions, owners and mirrors. The command line, the console
 //! and the HTTP API use this crate, so that all three accept and show the same text and JSON.
+//! Their searches also read alike, with [`RangeReader`].
 #![forbid(unsafe_code)]
 
 pub mod deletion;
+pub mod key_json;
 pub mod mirrors;
 mod owners;
+mod range_reader;
 pub mod record_csv;
 pub mod record_json;
 mod reset;
 
 pub use owners::Owners;
+pub use range_reader::{KEY_INDEX, RangeReader};
 pub use reset::time_of_reset;

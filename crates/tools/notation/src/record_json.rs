@@ -219,6 +219,28 @@ impl ParsedRecord {
             .collect()
     }
 
+    /// Returns the headers in the form that a producer takes.
+    pub fn borrow_headers(&self) -> Vec<(&str, Option<&[u8]>)> {
+        let headers = self.headers.iter();
+        headers
+            .map(|(key, value)| (&**key, value.as_deref()))
+            .collect()
+    }
+
+    /// Sets the key, the value and the timestamp of a record, as far as this one has them.
+    pub fn fill<'a>(&'a self, mut record: quipu_client::Record<'a>) -> quipu_client::Record<'a> {
+        if let Some(key) = &self.key {
+            record = record.key(key);
+        }
+        if let Some(value) = &self.value {
+            record = record.value(value);
+        }
+        if let Some(timestamp) = self.timestamp {
+            record = record.timestamp(timestamp);
+        }
+        record
+    }
+
     fn from_line(line: Line) -> Result<Self, InvalidRecord> {
         if line.value.is_none() && line.value_base64.is_none() {
             return Err(InvalidRecord::NoValue);

@@ -5,6 +5,10 @@ use std::{io, process::ExitCode};
 use anyhow::{Result, anyhow};
 use clap::{Parser, error::ErrorKind};
 
+/// The status after an append that another record of its key has prevented. Many programs end with
+/// 2 after a wrong option.
+const CONFLICT: u8 = 3;
+
 /// Parses the command line, runs the program, and reports an error of either step.
 pub fn run<Args: Parser>(program: impl FnOnce(Args) -> Result<()>) -> ExitCode {
     let args = match Args::try_parse() {
@@ -17,7 +21,11 @@ pub fn run<Args: Parser>(program: impl FnOnce(Args) -> Result<()>) -> ExitCode {
         Err(error) if is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             report(&error);
-            ExitCode::FAILURE
+            let cause = error.downcast_ref::<quipu_client::Error>();
+            match cause.and_then(quipu_client::Error::conflict) {
+                Some(_) => ExitCode::from(CONFLICT),
+                None => ExitCode::FAILURE,
+            }
         }
     }
 }

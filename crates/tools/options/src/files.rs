@@ -32,11 +32,20 @@ pub fn read(path: &Path) -> Result<String> {
     text::decode(&read_bytes(path)?).with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// Reads a file of at most 16 MiB.
+/// Returns whether a path is `-`, which stands for standard input or output.
+pub fn is_standard_stream(path: &Path) -> bool {
+    path.as_os_str() == "-"
+}
+
+/// Reads a file of at most 16 MiB, or standard input.
 pub fn read_bytes(path: &Path) -> Result<Vec<u8>> {
     let cannot_read = || format!("cannot read {}", path.display());
     let mut bytes = Vec::new();
-    File::open(path)
+    let opened: io::Result<Box<dyn Read>> = match is_standard_stream(path) {
+        true => Ok(Box::new(io::stdin())),
+        false => File::open(path).map(|it| Box::new(it) as _),
+    };
+    opened
         .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
         .with_context(cannot_read)?;
     ensure!(

@@ -6,6 +6,7 @@ mod bundle;
 mod existing;
 mod housekeeping;
 mod input;
+mod keys;
 mod leaks;
 mod names;
 mod offsets;

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod groups;
+mod keys;
 mod management;
 mod plans;
 mod records;
@@ -48,6 +49,10 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
             get(records::consume).post(records::produce),
         )
         .route("/topics/{topic}/value", post(records::produce_body))
+        .route(
+            "/topics/{topic}/keys/{key}",
+            get(keys::read).post(keys::append),
+        )
         .route("/topics/{topic}/search", get(records::search))
         .route("/topics/{topic}/download", get(records::download_matches))
         .route(&format!("{record}/value"), get(records::download))

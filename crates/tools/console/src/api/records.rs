@@ -32,6 +32,8 @@ const ENCODING_PARAMETERS: [&str; 7] = [
     "key_schema_id",
     "key_message",
 ];
+pub(super) const VALUE_ENCODING_PARAMETERS: [&str; 4] =
+    ["encode", "subject", "schema_id", "message"];
 const SEARCH_PARAMETERS: [&str; 8] = [
     "where",
     "field",
@@ -129,19 +131,25 @@ pub(super) async fn produce(
     TopicPath(topic): TopicPath<String>,
     body: Bytes,
 ) -> Result<Response> {
-    visit.params.accept_only(&ENCODING_PARAMETERS)?;
+    let mut parsed = parse(&visit, &ENCODING_PARAMETERS, &body)?;
+    encode(&visit, &topic, &mut parsed).await?;
+    stored(&records::produce(&visit, &topic, &parsed).await?)
+}
+
+/// Returns the records in a body. The request can have only these parameters of an encoding.
+pub(super) fn parse(visit: &Visit, parameters: &[&str], body: &[u8]) -> Result<Vec<ParsedRecord>> {
+    visit.params.accept_only(parameters)?;
     if !visit.params.flag("encode")? {
         // The other parameters must not suggest an encoding that does not happen.
         visit.params.accept_only(&["encode"])?;
     }
-    let mut parsed = ParsedRecord::parse_all(&super::body_text(&body)?).map_err(Error::invalid)?;
+    let parsed = ParsedRecord::parse_all(&super::body_text(body)?).map_err(Error::invalid)?;
     if parsed.is_empty() {
         return Err(Error::invalid(
             r#"the body is empty: send records such as {"value":"a"}"#,
         ));
     }
-    encode(&visit, &topic, &mut parsed).await?;
-    stored(&records::produce(&visit, &topic, &parsed).await?)
+    Ok(parsed)
 }
 
 /// Stores the body as the value of one record, for senders that cannot choose their format.
@@ -177,7 +185,15 @@ async fn encode(visit: &Visit, topic: &str, parsed: &mut [ParsedRecord]) -> Resu
     }
     let key = SchemaChoice::new(params, Part::Key)?;
     records::encode(visit, topic, (Part::Key, &key), parsed).await?;
-    let value = SchemaChoice::new(params, Part::Value)?;
+    encode_values(visit, topic, parsed).await
+}
+
+pub(super) async fn encode_values(
+    visit: &Visit,
+    topic: &str,
+    parsed: &mut [ParsedRecord],
+) -> Result<()> {
+    let value = SchemaChoice::new(&visit.params, Part::Value)?;
     let reason = match records::encode(visit, topic, (Part::Value, &value), parsed).await? {
         Encoded::With(_) => return Ok(()),
         Encoded::NoSchema => {

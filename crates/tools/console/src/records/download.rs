@@ -111,12 +111,13 @@ impl Download {
             self.filter.clone(),
             self.config.clone(),
             self.start.clone(),
-        );
-        matcher.consumer.set_buffer_bytes(STEP_BYTES)?;
+        )
+        .await?;
+        matcher.reader.set_buffer_bytes(STEP_BYTES)?;
         matcher.read(partition, start..end).await?;
         let (began, mut out) = (Instant::now(), Vec::new());
-        'step: while let Some(batch) = matcher.consumer.next_batch().await {
-            for mut record in batch?.records {
+        'step: while let Some(batch) = matcher.reader.next_batch().await? {
+            for mut record in batch.records {
                 if matcher.matches(&mut record).await?.is_some() {
                     let write = if self.is_csv {
                         record_csv::write

@@ -72,6 +72,10 @@ impl Filter {
         self.pattern.is_some() || !self.conditions.is_empty()
     }
 
+    pub(super) fn stored_key(&self) -> Option<&str> {
+        self.conditions.stored_key()
+    }
+
     pub(super) fn reads_value(&self) -> bool {
         self.conditions.reads_value()
     }

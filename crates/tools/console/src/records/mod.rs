@@ -23,5 +23,5 @@ pub(crate) use self::{
     read::{consume, record_at},
     search::{search, search_before},
     step::{Found, SearchStep},
-    write::{borrow_headers, borrow_record, produce},
+    write::{borrow_record, produce},
 };

@@ -56,8 +56,8 @@ impl Lane {
         matcher.read(self.partition, from..to).await?;
         let mut bytes = 0;
         self.read_time.get_or_insert(i64::MIN);
-        while let Some(batch) = matcher.consumer.next_batch().await {
-            for mut record in batch?.records {
+        while let Some(batch) = matcher.reader.next_batch().await? {
+            for mut record in batch.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 self.read_time = self.read_time.max(Some(record.timestamp.get()));
                 if let Some(fit) = matcher.matches(&mut record).await? {

@@ -65,7 +65,7 @@ pub(crate) async fn search(
         whole.0.iter().any(|(it, end)| stable.get(*it) < Some(*end))
     };
     let step = if from.is_some() {
-        let matcher = Matcher::new(visit, topic, filter, config, start);
+        let matcher = Matcher::new(visit, topic, filter, config, start).await?;
         run_in_background(Box::pin(replay(matcher, end, PAGE_ROWS))).await?
     } else {
         limit(&mut end, &cursor.unwrap_or_default().offsets(), Offset::min);
@@ -153,7 +153,7 @@ impl Search {
             ..ConsumerConfig::default()
         };
         let start = first.offsets();
-        let matcher = Matcher::new(visit, topic, filter, config, first);
+        let matcher = Matcher::new(visit, topic, filter, config, first).await?;
         let gaps = try_join_all(Vec::from_iter(end.0.keys().map(|it| matcher.gaps(*it)))).await?;
         let lanes = end.0.iter().zip(gaps).map(|((partition, end), gaps)| Lane {
             gaps,
@@ -219,8 +219,8 @@ impl Search {
         self.matcher.read(lane.partition, from..end).await?;
         let (mut bytes, mut oldest) = (0, lane.read_time.min(i64::MAX - 1));
         lane.read_from = from.get();
-        while let Some(batch) = self.matcher.consumer.next_batch().await {
-            for mut record in batch?.records {
+        while let Some(batch) = self.matcher.reader.next_batch().await? {
+            for mut record in batch.records {
                 bytes += record.value.as_ref().map_or(0, Bytes::len) as u64 + 64;
                 oldest = oldest.min(record.timestamp.get());
                 let Some(fit) = self.matcher.matches(&mut record).await? else {

@@ -4,10 +4,8 @@ use std::{ops::Range, thread, time::Duration};
 
 use futures::future::BoxFuture;
 use http::StatusCode;
-use quipu_client::{
-    Admin, Assignment, Consumer, ConsumerConfig, EndOffset, Offset, OffsetGaps, StartOffset,
-    StoredRecord,
-};
+use quipu_client::{Admin, ConsumerConfig, Offset, OffsetGaps, StoredRecord};
+use quipu_notation::RangeReader;
 use tokio::{runtime::Handle, sync::oneshot, time::Instant};
 
 use super::{
@@ -54,7 +52,7 @@ pub(crate) struct SearchStep {
 
 /// Reads the records of a topic and checks the conditions.
 pub(super) struct Matcher {
-    pub(super) consumer: Consumer,
+    pub(super) reader: RangeReader,
     admin: Admin,
     topic: String,
     /// The start of the search. All its ranges belong to one reader.
@@ -64,21 +62,21 @@ pub(super) struct Matcher {
 }
 
 impl Matcher {
-    pub(super) fn new(
+    pub(super) async fn new(
         visit: &Visit,
         topic: &str,
         filter: Filter,
         config: ConsumerConfig,
         start: Bookmark,
-    ) -> Self {
-        Self {
-            consumer: visit.client().consumer(config),
+    ) -> Result<Self> {
+        Ok(Self {
+            reader: RangeReader::new(visit.client(), topic, config, filter.stored_key()).await?,
             admin: visit.admin().allowing_stale_offsets(),
             start,
             topic: topic.to_owned(),
             filter,
             decoding: Decoding::new(visit, topic),
-        }
+        })
     }
 
     /// Returns the gaps of a partition. A range of a step must not count them, or it would take all
@@ -89,10 +87,8 @@ impl Matcher {
 
     /// Starts to read some offsets of a partition.
     pub(super) async fn read(&mut self, partition: u32, offsets: Range<Offset>) -> Result<()> {
-        let start = StartOffset::Cursor(self.start.at(partition, offsets.start));
-        let range = Assignment::new(&self.topic, partition, start);
-        let range = range.until(EndOffset::Offset(offsets.end));
-        Ok(self.consumer.assign([range]).await?)
+        let start = self.start.at(partition, offsets.start);
+        Ok(self.reader.read(partition, start, offsets.end).await?)
     }
 
     /// Decodes a record, and returns how it fits its schema if it matches.

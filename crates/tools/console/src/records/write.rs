@@ -21,7 +21,7 @@ pub(crate) async fn produce(
     };
     let mut deliveries = Vec::new();
     for parsed in records {
-        let headers = borrow_headers(parsed);
+        let headers = parsed.borrow_headers();
         let record = borrow_record(topic, parsed, &headers);
         match producer.enqueue(record).await {
             Ok(delivery) => deliveries.push(delivery),
@@ -38,30 +38,14 @@ pub(crate) async fn produce(
 
 type Header<'a> = (&'a str, Option<&'a [u8]>);
 
-pub(crate) fn borrow_headers(parsed: &ParsedRecord) -> Vec<Header<'_>> {
-    let headers = parsed.headers.iter();
-    headers
-        .map(|(key, value)| (&**key, value.as_deref()))
-        .collect()
-}
-
 pub(crate) fn borrow_record<'a>(
     topic: &'a str,
     parsed: &'a ParsedRecord,
     headers: &'a [Header<'a>],
 ) -> Record<'a> {
-    let mut record = Record::new(topic).headers(headers);
-    if let Some(key) = &parsed.key {
-        record = record.key(key);
+    let record = parsed.fill(Record::new(topic).headers(headers));
+    match parsed.partition {
+        Some(partition) => record.partition(partition),
+        None => record,
     }
-    if let Some(value) = &parsed.value {
-        record = record.value(value);
-    }
-    if let Some(partition) = parsed.partition {
-        record = record.partition(partition);
-    }
-    if let Some(timestamp) = parsed.timestamp {
-        record = record.timestamp(timestamp);
-    }
-    record
 }

@@ -99,6 +99,17 @@ impl Comparison {
         }
     }
 
+    /// Returns the text that a whole key or value must have, unless it is missing.
+    pub(super) fn required_text(&self) -> Option<&str> {
+        match self {
+            Self::Equal {
+                operand,
+                is_negated: false,
+            } => Some(&operand.text),
+            _ => None,
+        }
+    }
+
     /// The caller negates, because a record can have several headers with one name.
     pub(super) fn is_negated(&self) -> bool {
         matches!(

@@ -7,9 +7,10 @@ use futures::{
     stream::{self, BoxStream},
 };
 use quipu_client::{Assignment, Client, Consumer, ConsumerBatch};
+use quipu_notation::RangeReader;
 
 use super::{
-    ReadArgs, Selector, explain_read_error,
+    ReadArgs, Selector, TimeRange, explain_read_error,
     merge::{self, Merge},
     windows::WindowReader,
 };
@@ -24,7 +25,7 @@ impl ReadArgs {
         selector: Selector,
     ) -> BoxFuture<'a, Result<BoxStream<'a, Result<ConsumerBatch>>>> {
         Box::pin(async move {
-            let order = self.start(client, partitions).await;
+            let order = self.start(client, partitions, selector.stored_key()).await;
             let read = Read {
                 selector,
                 order: order.map_err(explain_read_error)?,
@@ -47,7 +48,12 @@ impl ReadArgs {
         Ok(consumer)
     }
 
-    async fn start(&self, client: &Client, partitions: &[u32]) -> Result<Order<'_>> {
+    async fn start(
+        &self,
+        client: &Client,
+        partitions: &[u32],
+        key: Option<&str>,
+    ) -> Result<Order<'_>> {
         let admin = client.admin();
         self.check(&admin, partitions).await?;
         let mut ends = Vec::new();
@@ -55,11 +61,28 @@ impl ReadArgs {
             ends.push((partition, self.end(&admin, partition).await?));
         }
         if !self.merge_by_time {
+            let mut by_key =
+                RangeReader::new(client, &self.topic, self.consumer_config(), key).await?;
+            let indexed = by_key.indexed_partition().filter(|_| !self.follow);
+            if let Some(at) = ends.iter().position(|it| Some(it.0) == indexed) {
+                let ((partition, end), config) = (ends.remove(at), self.consumer_config());
+                let start = admin
+                    .start_cursor(&self.topic, partition, self.from, &config)
+                    .await?;
+                let end = admin
+                    .end_offset(&self.topic, partition, end, &config)
+                    .await?;
+                by_key
+                    .read(partition, start, end.unwrap_or_default())
+                    .await?;
+            }
             let range = |(number, end)| Assignment::new(&self.topic, number, self.from).until(end);
             let ranges = ends.into_iter().map(range).collect();
-            return Ok(Order::Arrival(Box::new(
-                self.consumer(client, ranges).await?,
-            )));
+            return Ok(Order::Arrival(Box::new(Arrival {
+                by_key,
+                times: self.exact_times(),
+                others: self.consumer(client, ranges).await?,
+            })));
         }
         let share = merge::share(partitions.len());
         let mut reader = WindowReader::new(client, self.consumer_config(), &self.topic, share);
@@ -70,8 +93,25 @@ impl ReadArgs {
 }
 
 enum Order<'a> {
-    Arrival(Box<Consumer>),
+    Arrival(Box<Arrival>),
     Time(Box<Merge<'a>>),
+}
+
+struct Arrival {
+    /// Reads the partition in which the index of keys finds the matches, if there is one.
+    by_key: RangeReader,
+    times: TimeRange,
+    others: Consumer,
+}
+
+impl Arrival {
+    async fn next(&mut self) -> Result<Option<ConsumerBatch>> {
+        let Some(mut batch) = self.by_key.next_batch().await? else {
+            return Ok(self.others.next_batch().await.transpose()?);
+        };
+        self.times.filter(&mut batch.records);
+        Ok(Some(batch))
+    }
 }
 
 struct Read<'a> {
@@ -90,7 +130,7 @@ impl Read<'_> {
                 }
                 return Ok(None);
             }
-            Order::Arrival(consumer) => consumer.next_batch().await.transpose()?,
+            Order::Arrival(arrival) => arrival.next().await?,
             Order::Time(merge) => merge.next().await?,
         };
         let Some(mut batch) = batch else {

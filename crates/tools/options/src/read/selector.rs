@@ -65,6 +65,11 @@ impl Selector {
         !self.filter.is_empty()
     }
 
+    /// Returns the stored key of all records that can match, if a condition names it.
+    pub fn stored_key(&self) -> Option<&str> {
+        self.filter.stored_key()
+    }
+
     /// Removes the records that do not match.
     pub async fn select(&mut self, batch: &mut ConsumerBatch) -> Result<()> {
         if self.filter.is_empty() {
