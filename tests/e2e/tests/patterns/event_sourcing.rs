@@ -1,56 +1,87 @@
-use std::collections::BTreeMap;
-
 use anyhow::Result;
-use futures::StreamExt;
-use quipu_client::{
-    Assignment, Client, ConsumerConfig, EndOffset, NewTopic, Producer, ProducerConfig, Record,
-    StartOffset,
-};
+use quipu_client::{Client, Condition, NewTopic, Offset};
+use serde::{Deserialize, Serialize};
 
-/// The balances of all accounts. They are derived from the events only.
-type Balances = BTreeMap<String, i64>;
+/// A command writes a snapshot if it had to replay this many events.
+const SNAPSHOT_EVENTS: usize = 10;
 
-/// Writes three events. Returns the balances, and the balances after a second replay.
-pub async fn run(client: &Client) -> Result<(Balances, Balances)> {
-    let topic = NewTopic {
-        // The events are the only copy of the data, so keep them forever.
-        config: [("retention.ms".to_owned(), "-1".to_owned())].into(),
-        ..NewTopic::new("accounts").partitions(3)
-    };
-    client.admin().create_topic(topic).await?;
-    let producer = client.producer(ProducerConfig::default()).await?;
-    append(&producer, "anna", 100).await?;
-    append(&producer, "bert", 50).await?;
-    append(&producer, "anna", -30).await?;
-
-    let balances = replay(client).await?;
-    // If the balances are lost, or are to be computed differently, replay the events again.
-    let again = replay(client).await?;
-    Ok((balances, again))
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub enum Event {
+    Deposited(i64),
+    Withdrawn(i64),
 }
 
-/// Appends an event. Events of the same account have the same key, so they stay in order.
-async fn append(producer: &Producer, account: &str, change: i64) -> Result<()> {
-    let change = change.to_string();
-    let event = Record::new("accounts").key(account.as_bytes());
-    producer.send(event.value(change.as_bytes())).await?;
+/// The state of an account after its events before `next_offset`.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Account {
+    pub balance: i64,
+    next_offset: u64,
+}
+
+impl Account {
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::Deposited(amount) => self.balance += amount,
+            Event::Withdrawn(amount) => self.balance -= amount,
+        }
+    }
+}
+
+pub async fn create_topics(client: &Client) -> Result<()> {
+    let indexed = |name| NewTopic::new(name).config("quipu.key.index.enable", true);
+    // The events are the only copy of the data, so keep them forever.
+    let events = indexed("accounts").partitions(3).config("retention.ms", -1);
+    let snapshots = indexed("snapshots").config("cleanup.policy", "compact");
+    client.admin().create_topic(events).await?;
+    client.admin().create_topic(snapshots).await?;
     Ok(())
 }
 
-/// Replays all events from the first to the current last one.
-async fn replay(client: &Client) -> Result<Balances> {
-    let described = client.admin().describe_topic("accounts").await?;
-    let partitions = (0..).take(described.partitions.len());
-    let all = partitions
-        .map(|p| Assignment::new("accounts", p, StartOffset::Earliest).until(EndOffset::Latest));
-    let mut events = client.consumer(ConsumerConfig::default());
-    events.assign(all).await?;
-    let mut balances = Balances::new();
-    while let Some(event) = events.next().await {
-        let event = event?;
-        let account = String::from_utf8(event.key.unwrap_or_default().to_vec())?;
-        let change: i64 = str::from_utf8(event.value.as_deref().unwrap_or_default())?.parse()?;
-        *balances.entry(account).or_default() += change;
+/// Stores an event, unless it would overdraw the account. Returns whether it has stored it.
+pub async fn execute(client: &Client, name: &str, event: Event) -> Result<bool> {
+    let events = client.key("accounts", name);
+    loop {
+        let mut account = load(client, name).await?;
+        account.apply(event);
+        if account.balance < 0 {
+            return Ok(false);
+        }
+        let unchanged = Condition::UnchangedSince(Offset::new(account.next_offset));
+        match events
+            .append([events.record().json(&event)?], unchanged)
+            .await
+        {
+            Ok(_) => return Ok(true),
+            // Another writer was faster. Decide again, with its event.
+            Err(error) if error.conflict().is_some() => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    Ok(balances)
+}
+
+/// Returns the last snapshot, with the events after it.
+pub async fn load(client: &Client, name: &str) -> Result<Account> {
+    let (events, snapshots) = (client.key("accounts", name), client.key("snapshots", name));
+    let snapshot = snapshots.last().await?;
+    let mut account = match &snapshot.record {
+        Some(record) => record.json()?,
+        None => Account::default(),
+    };
+    let history = events.read_from(Offset::new(account.next_offset)).await?;
+    for record in &history.records {
+        account.apply(record.json()?);
+    }
+    account.next_offset = history.next_offset.get();
+
+    if history.records.len() >= SNAPSHOT_EVENTS {
+        let unchanged = Condition::UnchangedSince(snapshot.next_offset);
+        let saving = snapshots.append([snapshots.record().json(&account)?], unchanged);
+        // After a conflict, another writer has saved a snapshot.
+        if let Err(error) = saving.await
+            && error.conflict().is_none()
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(account)
 }

@@ -2,12 +2,14 @@
 //! this code.
 #![allow(unreachable_pub, reason = "the examples look like application code")]
 
+mod concurrent_writers;
 mod dead_letters;
 mod delays;
 mod delivery_guarantees;
 mod event_sourcing;
 mod fan_out_fan_in;
 mod idempotency;
+mod idempotent_commands;
 mod ordering;
 mod priorities;
 mod publish_subscribe;
@@ -21,7 +23,7 @@ use quipu_tests::{Launch, repository, scratch};
 use tokio::time::timeout;
 
 /// The pages and the source files that they show.
-const PAGES: [(&str, &str); 12] = [
+const PAGES: [(&str, &str); 13] = [
     ("dead-letters", include_str!("dead_letters.rs")),
     ("delays", include_str!("delays.rs")),
     (
@@ -31,6 +33,10 @@ const PAGES: [(&str, &str); 12] = [
     ("event-sourcing", include_str!("event_sourcing.rs")),
     ("fan-out-fan-in", include_str!("fan_out_fan_in.rs")),
     ("idempotency", include_str!("idempotency.rs")),
+    (
+        "idempotent-commands",
+        include_str!("idempotent_commands.rs"),
+    ),
     ("ordering", include_str!("ordering.rs")),
     // This example needs a database. `tests/outbox/run` runs it.
     ("outbox", include_str!("../../../outbox/src/outbox.rs")),
@@ -92,13 +98,6 @@ async fn examples_work_as_documented() {
         let (cause, booked) = dead_letters::run(&client).await.unwrap();
         assert_eq!(cause, "invalid digit found in string");
         assert_eq!(booked, ["7", "12"]);
-
-        let (balances, again) = event_sourcing::run(&client).await.unwrap();
-        assert_eq!(
-            balances,
-            [("anna".to_owned(), 70), ("bert".to_owned(), 50)].into()
-        );
-        assert_eq!(balances, again);
 
         let (at_least_once, at_most_once) = delivery_guarantees::run(&client).await.unwrap();
         assert_eq!(at_least_once, ["a", "b", "b", "c"]);
