@@ -147,6 +147,8 @@ func jetStream(command string) {
 		check(json.NewEncoder(os.Stdout).Encode(publishAll(connectToLeaders(connection, names), inFlight)))
 	case "row":
 		natsRow(connection, names)
+	case "keys":
+		natsKeys(connection, names, flag.Arg(1))
 	case "count":
 		records := 0
 		for _, name := range names {
@@ -158,6 +160,6 @@ func jetStream(command string) {
 			callStream(connection, "DELETE", name, nil)
 		}
 	default:
-		log.Fatalf("unknown command %q for NATS: use create, produce, row, count or delete", command)
+		log.Fatalf("unknown command %q for NATS: use create, produce, row, keys, count or delete", command)
 	}
 }
