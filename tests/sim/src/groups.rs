@@ -206,6 +206,7 @@ impl Member {
             subscriber: None,
             client_host: "".into(),
             rack: None,
+            session_timeout: None,
             rebalance_timeout: Some(SESSION_TIMEOUT),
             topics: Some([TOPIC.0.into()].into()),
             pattern: None,

@@ -12,10 +12,14 @@ use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use quipu_broker::{
     BrokerError,
-    api::{ConsumerToken, MemoryPermit, ReadBatches, Session},
+    api::{
+        ConsumerOptions, ConsumerToken, MemoryPermit, Positions, ReadBatches, Session, StartChoice,
+    },
 };
-use quipu_model::{Cursor, Offset, PartitionId, batch::BatchHeader};
-use quipu_proto::v1::{PollRequest, PollResponse, StoredRecord};
+use quipu_model::{Cursor, Offset, PartitionId, TimestampMs, batch::BatchHeader};
+use quipu_proto::v1::{
+    OpenConsumerRequest, PollRequest, PollResponse, StoredRecord, open_consumer_request::Start,
+};
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
@@ -59,6 +63,40 @@ struct Returned {
     bytes: usize,
 }
 
+/// Returns the choices of a new consumer.
+pub(crate) fn consumer_options(
+    request: &OpenConsumerRequest,
+) -> Result<ConsumerOptions, BrokerError> {
+    let timeout = Duration::from_millis(request.session_timeout_ms.into());
+    let start = match request.start {
+        Some(Start::Latest(true)) => StartChoice::Latest,
+        Some(Start::OwnOffsets(true)) => StartChoice::OwnOffsets,
+        Some(Start::TimestampMs(time @ 0..)) => StartChoice::Time(TimestampMs::new(time)),
+        Some(Start::TimestampMs(time)) => {
+            let message = format!("the start {time} is negative: give milliseconds since 1970");
+            return Err(convert::invalid_request_error(message));
+        }
+        Some(Start::Latest(false) | Start::OwnOffsets(false)) | None => StartChoice::Oldest,
+    };
+    Ok(ConsumerOptions {
+        start,
+        session_timeout: Some(timeout).filter(|it| !it.is_zero()),
+        skips_deleted: request.skip_deleted,
+    })
+}
+
+fn positions(request: &PollRequest) -> Positions {
+    let given = request.positions.iter();
+    given
+        .map(|it| {
+            (
+                PartitionId::new(it.partition),
+                it.next_offset.map(Offset::new),
+            )
+        })
+        .collect()
+}
+
 impl Polls {
     pub(crate) async fn answer(
         &self,
@@ -79,7 +117,14 @@ impl Polls {
             Some(_) => 0,
             None => max_bytes.min(max_records * MAX_READ_BYTES_PER_RECORD),
         };
-        let (mut token, reads) = session.plain().poll(token, read_bytes).await?;
+        let (mut token, reads) = session
+            .plain()
+            .poll(token, positions(request), read_bytes)
+            .await?;
+        let unread: HashMap<_, _> = reads
+            .iter()
+            .map(|(partition, read)| (*partition, read.offsets.start..read.end))
+            .collect();
         let mut unreturned = match rest {
             Some(rest) => rest.unreturned.that_continue(&reads),
             None => Unreturned(reads.into()),
@@ -88,7 +133,17 @@ impl Polls {
         let held = ResponseMemory::from(log.take_response_memory(returned.bytes)?);
         let consumer = tokens::encode_consumer(&token);
         self.keep(session, &consumer, unreturned);
+        let lag = unread.into_iter().map(|(partition, offsets)| {
+            let delivered = token.member.owned.get(&partition).copied().flatten();
+            let next = offsets.start.max(delivered.unwrap_or_default().offset);
+            (
+                partition.get(),
+                offsets.end.get().saturating_sub(next.get()),
+            )
+        });
         let mut response = Response::new(PollResponse {
+            lag: lag.collect(),
+            awaits_positions: token.start.awaited().map(PartitionId::get).collect(),
             consumer,
             records: returned.records,
             partitions: token.member.owned.keys().map(|it| it.get()).collect(),

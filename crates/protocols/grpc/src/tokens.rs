@@ -6,15 +6,15 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use quipu_broker::{
     BrokerError,
-    api::{ConsumerToken, ProducerToken},
+    api::{ConsumerToken, ProducerToken, Start},
 };
 use quipu_model::{PartitionId, TimestampMs, TopicId, TopicName};
 use quipu_proto::peer::v1::{self as wire, Token, token::Kind};
 
 use crate::convert::{invalid_request_error, producer_identity};
 
-/// A token with the longest names and 10,000 partitions has less than 200 kB.
-const MAX_TOKEN_BYTES: usize = 256 << 10;
+/// A token with the longest names and 10,000 partitions has less than 500 kB.
+const MAX_TOKEN_BYTES: usize = 512 << 10;
 
 fn encode(kind: Kind) -> Bytes {
     let mut bytes = Token { kind: Some(kind) }.encode_to_vec();
@@ -64,11 +64,14 @@ pub(crate) fn decode_producer(bytes: &[u8]) -> Result<ProducerToken, BrokerError
 }
 
 pub(crate) fn encode_consumer(token: &ConsumerToken) -> Bytes {
-    encode(Kind::Consumer(wire::ConsumerToken {
+    let mut encoded = wire::ConsumerToken {
         member: Some((&token.member).into()),
         turn: token.turn.get(),
         skips_deleted: token.skips_deleted,
-    }))
+        ..Default::default()
+    };
+    token.start.encode_into(&mut encoded);
+    encode(Kind::Consumer(encoded))
 }
 
 pub(crate) fn decode_consumer(bytes: &[u8]) -> Result<ConsumerToken, BrokerError> {
@@ -77,6 +80,7 @@ pub(crate) fn decode_consumer(bytes: &[u8]) -> Result<ConsumerToken, BrokerError
             return None;
         };
         Some(ConsumerToken {
+            start: Start::decode(&token),
             member: token.member?.try_into().ok()?,
             turn: PartitionId::new(token.turn),
             skips_deleted: token.skips_deleted,

@@ -18,6 +18,7 @@ use crate::{
     LEADER_TIMEOUT, Plain, find_topic,
     member::{Client, PollingMember, Step, SyncMember},
     read::{PartitionRead, Read, ReadBatches, ReadFrom},
+    start::{ConsumerOptions, Positions, Start},
     until_stop,
 };
 
@@ -34,6 +35,7 @@ pub struct ConsumerToken {
     pub turn: PartitionId,
     /// Whether to continue at the next record that exists if unread ones are lost.
     pub skips_deleted: bool,
+    pub start: Start,
 }
 
 /// The reads of a poll, in the order of their delivery.
@@ -44,6 +46,14 @@ impl ConsumerToken {
     pub fn advance(&mut self, partition: PartitionId, next: Cursor) {
         self.member.owned.insert(partition, Some(next));
         self.turn = PartitionId::new(partition.get().saturating_add(1));
+    }
+
+    /// Returns the partitions that have their positions, beginning with the one whose turn it is.
+    fn readable(&self) -> Vec<PartitionId> {
+        let owned = &self.member.owned;
+        let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
+        let in_turn = in_turn.map(|(partition, _)| *partition);
+        in_turn.filter(|it| !self.start.awaits(*it)).collect()
     }
 
     fn read<'a>(
@@ -73,11 +83,8 @@ impl ConsumerToken {
 
     /// Reads the partitions in turn, until it has `max_bytes`. It skips those without a leader.
     async fn sweep(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
-        let owned = &self.member.owned;
-        let in_turn = owned.range(self.turn..).chain(owned.range(..self.turn));
-        let in_turn: Vec<_> = in_turn.map(|(partition, _)| *partition).collect();
         let (mut reads, mut bytes) = (Vec::new(), 0);
-        for partitions in in_turn.chunks(MAX_CONCURRENT_READS) {
+        for partitions in self.readable().chunks(MAX_CONCURRENT_READS) {
             let mut attempts = Vec::new();
             for partition in partitions {
                 let read = self.read(plain, *partition, max_bytes, Duration::ZERO);
@@ -103,13 +110,14 @@ impl ConsumerToken {
     /// Returns the first partition that gets records. Fails if none does and one was not reached,
     /// so that the client tries another node.
     async fn wait(&self, plain: &Plain, max_bytes: usize) -> Result<Reads, BrokerError> {
-        if self.member.owned.is_empty() {
+        let readable = self.readable();
+        if readable.is_empty() {
             sleep(POLL_TIMEOUT).await;
         }
         // A longer wait for a missing leader would delay the records of the other partitions.
         let deadline = Instant::now() + POLL_TIMEOUT;
         let mut waits = FuturesUnordered::new();
-        for &partition in self.member.owned.keys() {
+        for partition in readable {
             let read = self.read(plain, partition, max_bytes, POLL_TIMEOUT);
             let key = self.member.key(partition);
             let reading = plain.node.on_leader(key, read, deadline);
@@ -143,12 +151,12 @@ impl Plain {
     /// member behind.
     ///
     /// # Errors
-    /// Returns an error if the topic does not exist.
+    /// Returns an error if the topic does not exist, or if the options are invalid.
     pub fn open_consumer<'a>(
         &'a self,
         group: GroupId,
         topic: &'a str,
-        skips_deleted: bool,
+        options: ConsumerOptions,
     ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
         Box::pin(async move {
             let topic = find_topic(&self.node, topic, None, None).await?;
@@ -159,11 +167,13 @@ impl Plain {
                 topic: topic.name.clone(),
                 topic_id: topic.id,
                 owned: BTreeMap::new(),
+                session_timeout: options.session_timeout,
             };
             Ok(ConsumerToken {
                 member,
                 turn: PartitionId::new(0),
-                skips_deleted,
+                skips_deleted: options.skips_deleted,
+                start: until_stop(&self.node, Start::find(self, &topic, options)).await?,
             })
         })
     }
@@ -178,6 +188,7 @@ impl Plain {
     pub fn poll<'a>(
         &'a self,
         token: &'a ConsumerToken,
+        positions: &'a Positions,
         client: Client,
         max_bytes: usize,
     ) -> BoxFuture<'a, Result<(ConsumerToken, Reads), BrokerError>> {
@@ -186,12 +197,16 @@ impl Plain {
             let topic = before.topic.as_str();
             let (node, last) = (&self.node, before.owned.keys().next_back().copied());
             find_topic(node, topic, Some(before.topic_id), last).await?;
-            let next = ConsumerToken {
+            token.start.check(positions)?;
+            let mut next = ConsumerToken {
                 member: self.sync(before.clone(), client, false).await?,
+                start: token.start.clone(),
                 ..*token
             };
-            // Other members may wait for the next step of this one.
-            if next.member.epoch != before.epoch {
+            next.start.place(before, &mut next.member, positions);
+            // Other members may wait for the next step of this one, and partitions for its client.
+            let has_new_question = next.start.awaited().any(|it| !token.start.awaits(it));
+            if next.member.epoch != before.epoch || has_new_question {
                 return Ok((next, Vec::new()));
             }
             let mut reads = until_stop(node, next.sweep(self, max_bytes)).await?;

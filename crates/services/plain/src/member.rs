@@ -4,7 +4,10 @@
 //! tolerates lost responses. It releases a revoked partition one step after it has learned of the
 //! revocation. So a late copy of a step cannot release records that the client still processes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quipu_coordinator::{
@@ -34,6 +37,8 @@ pub struct PollingMember {
     pub topic_id: TopicId,
     /// The member's partitions, each with the next place to read if the group has read it.
     pub owned: BTreeMap<PartitionId, Option<Cursor>>,
+    /// `None` selects that of the coordinator.
+    pub session_timeout: Option<Duration>,
 }
 
 impl PollingMember {
@@ -206,7 +211,11 @@ impl Step {
             subscriber: None,
             pattern: Some("".into()),
             rack: None,
-            rebalance_timeout: Some(MemberSpec::DEFAULT_REBALANCE_TIMEOUT),
+            session_timeout: member.session_timeout,
+            // A member releases a partition only with its next poll.
+            rebalance_timeout: member
+                .session_timeout
+                .max(Some(MemberSpec::DEFAULT_REBALANCE_TIMEOUT)),
             topics: Some(BTreeSet::from([member.topic.as_str().into()])),
             assignor: None,
             owned: Some(owned.into_iter().collect()),
@@ -219,7 +228,7 @@ impl Step {
         let message = match error.reason {
             Reason::UnknownMember | Reason::UnknownGroup => {
                 let message = format!(
-                    "the consumer has left group {group}, or has not polled for 45 s, and the group delivers its uncommitted records again: open a new consumer"
+                    "the consumer has left group {group}, or has not polled within its session timeout, and the group delivers its uncommitted records again: open a new consumer"
                 );
                 return BrokerError::new(Reason::UnknownMember, message);
             }
@@ -248,14 +257,28 @@ fn committed(
     offsets.collect()
 }
 
+pub(crate) fn encode_place(partition: PartitionId, next: Option<Cursor>) -> wire::OwnedPartition {
+    wire::OwnedPartition {
+        partition: partition.get(),
+        offset: next.map(|it| it.offset.get()),
+        baseline: next.map(|it| encode_baseline(it.baseline)),
+    }
+}
+
+pub(crate) fn decode_place(place: &wire::OwnedPartition) -> Option<Cursor> {
+    let baseline = decode_baseline(place.baseline.unwrap_or_default());
+    place
+        .offset
+        .map(|it| Cursor::with_baseline(Offset::new(it), baseline))
+}
+
 impl From<&PollingMember> for wire::PollingMember {
     fn from(member: &PollingMember) -> Self {
-        let owned = member.owned.iter();
-        let owned = owned.map(|(partition, next)| wire::OwnedPartition {
-            partition: partition.get(),
-            offset: next.map(|it| it.offset.get()),
-            baseline: next.map(|it| encode_baseline(it.baseline)),
-        });
+        let owned = member
+            .owned
+            .iter()
+            .map(|(partition, next)| encode_place(*partition, *next));
+        let timeout = member.session_timeout.unwrap_or_default();
         Self {
             group: member.group.to_string(),
             id: member.id.to_string(),
@@ -263,6 +286,7 @@ impl From<&PollingMember> for wire::PollingMember {
             topic: member.topic.to_string(),
             topic_id: Bytes::copy_from_slice(member.topic_id.as_bytes()),
             owned: owned.collect(),
+            session_timeout_ms: timeout.as_millis() as u32,
         }
     }
 }
@@ -271,12 +295,11 @@ impl TryFrom<wire::PollingMember> for PollingMember {
     type Error = BrokerError;
 
     fn try_from(member: wire::PollingMember) -> Result<Self, BrokerError> {
-        let owned = member.owned.iter();
-        let owned = owned.map(|it| {
-            let baseline = decode_baseline(it.baseline.unwrap_or_default());
-            let next = |offset| Cursor::with_baseline(Offset::new(offset), baseline);
-            (PartitionId::new(it.partition), it.offset.map(next))
-        });
+        let owned = member
+            .owned
+            .iter()
+            .map(|it| (PartitionId::new(it.partition), decode_place(it)));
+        let timeout = Duration::from_millis(member.session_timeout_ms.into());
         Ok(Self {
             group: GroupId::new(&member.group)?,
             id: MemberId::new(&member.id)?,
@@ -284,6 +307,7 @@ impl TryFrom<wire::PollingMember> for PollingMember {
             topic: TopicName::new(&member.topic)?,
             topic_id: peer::topic_id(&member.topic_id)?,
             owned: owned.collect(),
+            session_timeout: Some(timeout).filter(|it| !it.is_zero()),
         })
     }
 }

@@ -186,13 +186,25 @@ impl Client {
 
     /// Opens a consumer in the group "billing".
     pub(crate) async fn consumer(&self, topic: &str, skip_deleted: bool) -> Bytes {
+        let options = v1::OpenConsumerRequest {
+            skip_deleted,
+            ..Default::default()
+        };
+        self.consumer_with(topic, options).await.unwrap()
+    }
+
+    pub(crate) async fn consumer_with(
+        &self,
+        topic: &str,
+        options: v1::OpenConsumerRequest,
+    ) -> Result<Bytes, v1::Error> {
         let request = &v1::OpenConsumerRequest {
             group: "billing".to_owned(),
             topic: topic.to_owned(),
-            skip_deleted,
+            ..options
         };
         let calling = self.call(|mut it| async move { it.open_consumer(request.clone()).await });
-        calling.await.unwrap().consumer
+        Ok(calling.await?.consumer)
     }
 
     pub(crate) async fn poll(
@@ -200,10 +212,18 @@ impl Client {
         consumer: &Bytes,
         max_records: u32,
     ) -> Result<v1::PollResponse, v1::Error> {
-        let request = &v1::PollRequest {
+        self.poll_with(&v1::PollRequest {
             consumer: consumer.clone(),
             max_records,
-        };
+            positions: Vec::new(),
+        })
+        .await
+    }
+
+    pub(crate) async fn poll_with(
+        &self,
+        request: &v1::PollRequest,
+    ) -> Result<v1::PollResponse, v1::Error> {
         self.call(|mut it| async move { it.poll(request.clone()).await })
             .await
     }

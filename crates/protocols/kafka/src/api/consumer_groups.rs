@@ -175,6 +175,7 @@ fn parse_heartbeat(
         subscriber: None,
         client_host: client.host(),
         rack: copy_text(&request.rack_id),
+        session_timeout: None,
         rebalance_timeout: match request.rebalance_timeout_ms {
             UNCHANGED_TIMEOUT => None,
             milliseconds => Some(Duration::from_millis(

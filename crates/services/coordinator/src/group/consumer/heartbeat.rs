@@ -23,6 +23,8 @@ pub struct ConsumerHeartbeat {
     /// Replaces [`MemberSpec::subscriber`], even if it is `None`.
     pub subscriber: Option<Subscriber>,
     pub rack: Option<Box<str>>,
+    /// Kafka's members cannot choose it.
+    pub session_timeout: Option<Duration>,
     pub rebalance_timeout: Option<Duration>,
     pub topics: Option<BTreeSet<Box<str>>>,
     /// A regular expression for topic names. An empty string removes it.
@@ -62,6 +64,7 @@ impl ConsumerHeartbeat {
         if let Some(rack) = &self.rack {
             spec.rack = rack.clone();
         }
+        spec.session_timeout = self.session_timeout.unwrap_or(spec.session_timeout);
         if let Some(timeout) = self.rebalance_timeout {
             let (min, max) = (MemberSpec::MIN_TIMEOUT, MemberSpec::MAX_TIMEOUT);
             spec.rebalance_timeout = timeout.clamp(min, max);

@@ -105,6 +105,7 @@ impl Harness {
             subscriber: None,
             client_host: "/127.0.0.1".into(),
             rack: None,
+            session_timeout: None,
             rebalance_timeout: None,
             topics: None,
             pattern: None,
