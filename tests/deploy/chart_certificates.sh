@@ -43,4 +43,4 @@ start_pod() {
   chart_pids+=($!)
 }
 
-test_pod_is_admin() { within 60 env "$(volumes mount "$1" Pod "$scratch/$1-certs")" "$QUIPU" user list --broker "$broker"; }
+test_pod_is_admin() { within 60 env "$(volumes mount "$1" "Pod/$1-status" "$scratch/$1-certs")" "$QUIPU" user list --broker "$broker"; }

@@ -5,7 +5,7 @@
 check_upgrades() {
   local api_port broker release_pids=() hook=Pod/live-before-upgrade
   local migrating=security.tls=optional,security.authorize=log
-  check "an installation, as Argo CD renders it, has no hook before it" refuses grep -q 'helm.sh/hook: pre-' "$scratch/managed.yaml"
+  check "an installation, as Argo CD renders it, has no hook before it" refuses grep -q 'helm.sh/hook: pre-upgrade' "$scratch/managed.yaml"
   check "an upgrade is rendered without Kubernetes" render live --is-upgrade \
     --set 'nodeSelector.pool=brokers,tolerations[0].key=dedicated,hookResources=null'
   check "and is valid" quietly validate live
@@ -16,6 +16,11 @@ check_upgrades() {
   check "whose taints it tolerates" field_is dedicated live "$hook" spec tolerations 0 key
   check "with resources" field_is 64Mi live "$hook" spec containers status resources requests memory
   check "and certificates" field_is live-node live "$hook" spec volumes certs projected sources 0 secret name
+
+  local leaving=live-4.live-nodes.logs.svc.cluster.local
+  check "a shrink asks for the members on later pods" field_is "$leaving" live Pod/live-before-shrink spec containers status env QUIPU_NONE_FROM_POD value
+  check "and so does a rollback" field_is "$leaving" live Pod/live-before-rollback spec containers status env QUIPU_NONE_FROM_POD value
+  check "also one to the installation" file_contains 'helm.sh/hook: pre-rollback' "$scratch/managed.yaml"
 
   check "an insecure release runs" install_release --set security.insecure=true
   check "the hook lets it get certificates" hook_passes --set "$migrating"
@@ -65,7 +70,7 @@ render_next() {
     --kube-apiserver "http://127.0.0.1:$api_port" "$@" >"$scratch/next.yaml"
 }
 
-has_no_hook() { render_next "$@" && refuses grep -q 'helm.sh/hook: pre-' "$scratch/next.yaml"; }
+has_no_hook() { render_next "$@" && refuses grep -q 'helm.sh/hook: pre-upgrade' "$scratch/next.yaml"; }
 
 hook_passes() {
   local variables

@@ -16,13 +16,15 @@ secret
 {{- end -}}
 
 {{/*
-A hook that fails unless the cluster is healthy. It takes the root, a name, the hook and a result of
-quipu.trust. The brokers can run an older release than the hook.
+A hook that asks the cluster. It takes the root, a name, the hook and a result of quipu.trust. The
+hooks before-shrink and before-rollback fail if a member would lose its pod, and the others unless the
+cluster is healthy. The brokers can run an older release than the hook.
 */}}
 {{- define "quipu.statusPod" -}}
 {{- $name := index . 1 -}}
 {{- $hook := index . 2 -}}
 {{- $trust := index . 3 -}}
+{{- $countsPods := has $name (list "before-shrink" "before-rollback") -}}
 {{- with index . 0 -}}
 apiVersion: v1
 kind: Pod
@@ -33,7 +35,8 @@ metadata:
     {{ include "quipu.chartLabel" . }}
   annotations:
     helm.sh/hook: {{ $hook }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    {{- /* `helm test --logs` reads the pod after its end. */}}
+    helm.sh/hook-delete-policy: before-hook-creation{{ if ne $hook "test" }},hook-succeeded{{ end }}
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false
@@ -55,7 +58,12 @@ spec:
     - name: status
       image: {{ include "quipu.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- if $countsPods }}
+      args: [cluster, nodes, --broker, "{{ include "quipu.name" . }}:9093", --timeout, "15"]
+      {{- else }}
       args: [cluster, status, --broker, "{{ include "quipu.name" . }}:9093"{{ if eq $hook "pre-upgrade" }}, --wait, 2m{{ end }}]
+      {{- end }}
+      terminationMessagePolicy: FallbackToLogsOnError
       {{- with .Values.hookResources }}
       resources: {{- toYaml . | nindent 8 }}
       {{- else }}
@@ -68,11 +76,14 @@ spec:
         readOnlyRootFilesystem: true
         capabilities:
           drop: [ALL]
-  {{- if or $trust (eq $hook "pre-upgrade") }}
+  {{- if or $trust (ne $hook "test") }}
       env:
   {{- end }}
-  {{- if eq $hook "pre-upgrade" }}
-        {{- /* An older image would refuse the option, but ignores the variable. */}}
+  {{- /* An older image would refuse these options, but ignores their variables. */}}
+  {{- if $countsPods }}
+        - name: QUIPU_NONE_FROM_POD
+          value: {{ include "quipu.name" . }}-{{ add .Values.firstNodeId .Values.replicas }}.{{ include "quipu.domain" . }}
+  {{- else if eq $hook "pre-upgrade" }}
         - name: QUIPU_IGNORE_BUCKET
           value: "true"
   {{- end }}
@@ -83,7 +94,12 @@ spec:
         - name: certs
           mountPath: /etc/quipu/certs
           readOnly: true
-  volumes: {{- include "quipu.certsVolume" (list . $trust) | nindent 4 }}
+  {{- $volumes := include "quipu.certsVolume" (list . $trust) | fromYamlArray }}
+  {{- if eq $hook "pre-rollback" }}
+  {{- /* A later revision can have removed the certificates, and the pod must start without them. */}}
+  {{- range (first $volumes).projected.sources }}{{ $_ := set (first (values .)) "optional" true }}{{ end }}
+  {{- end }}
+  volumes: {{- toYaml $volumes | nindent 4 }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -32,11 +32,18 @@ spec:
       expression: >-
         has(oldObject.status.conditions) &&
         oldObject.status.conditions.exists(it, it.type == "Ready" && it.status == "True")
+    # The pod of a removed node is never ready, and must not count as a broker that is down.
+    - name: isSurplus
+      expression: >-
+        !variables.isReady &&
+        oldObject.metadata.labels["app.kubernetes.io/instance"] == {{ quote .Release.Name }} &&
+        int(oldObject.metadata.labels["apps.kubernetes.io/pod-index"]) >= {{ add .Values.firstNodeId .Values.replicas }}
   validations:
     # A broker that runs can be part of a quorum before it is ready. If none is ready, the rollout
     # is probably the repair.
     - expression: >-
-        !(variables.isReady || variables.isRunning) || params.status.currentHealthy == 0 ||
+        variables.isSurplus || !(variables.isReady || variables.isRunning) ||
+        params.status.currentHealthy == 0 ||
         params.status.currentHealthy - (variables.isReady ? 1 : 0) >= params.status.desiredHealthy
       message: >-
         another broker is not ready, so the rollout waits: if the new version repairs that broker,
