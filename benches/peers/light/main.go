@@ -153,6 +153,8 @@ func main() {
 	case "paced":
 		led := eventually(func() (map[int32][]int32, error) { return placement(admin, false) })
 		check(json.NewEncoder(os.Stdout).Encode(paced(connect(client, led))))
+	case "neighbour":
+		neighbour(client, admin, flag.Arg(1))
 	case "brokers":
 		check(json.NewEncoder(os.Stdout).Encode(describeBrokers(admin)))
 	case "settings":
@@ -175,6 +177,6 @@ func main() {
 		must(admin.DeleteTopic(ctx, *topic))
 	default:
 		log.Fatalf("unknown command %q: use create, produce, turns, catch-up, rebalance, replay, paced, "+
-			"brokers, settings, configure, probe, state, count, delete or link", flag.Arg(0))
+			"neighbour, brokers, settings, configure, probe, state, count, delete or link", flag.Arg(0))
 	}
 }
