@@ -107,7 +107,7 @@ test("bad requests get an error and store nothing", async () => {
     [400, "POST", "/groups/g/offsets?dry_run", { topic: "strict", to: "latest" }],
     [400, "POST", "/groups/g/offsets?dry-run=true", { topic: "strict", to: "latest" }],
     [400, "POST", "/groups/g/offsets?dry_run=true", { topic: "strict", cursor: "0:99" }],
-    [400, "DELETE", "/topics/strict?dry_run=true"],
+    [400, "DELETE", "/topics/strict?dry-run=true"],
     [404, "GET", "/nothing"],
   ]) {
     const response = await node.request(...request);
