@@ -1,7 +1,7 @@
 //! The compacted topic that stores the state of a group. Each of its partitions belongs to the
 //! partition of the input with the same number.
 
-use futures::future::{BoxFuture, try_join};
+use futures::future::{BoxFuture, join};
 use quipu_model::{Cursor, Offset, TopicId, escape_group, headers, shell_word};
 use tokio::time::sleep;
 
@@ -125,18 +125,22 @@ impl StateTopic {
     /// Checks that the topic still has the state, and that no key has moved away from it.
     pub(super) async fn check(&self) -> Result<()> {
         let (cluster, name) = (self.client.cluster(), &self.name);
-        let summaries = try_join(
+        let summaries = join(
             cluster.topic_summary(&self.input),
             cluster.topic_summary(name),
         );
-        let (input, state) = summaries.await?;
-        if state.id != self.id {
+        let (input, state) = summaries.await;
+        let state = match state {
+            Err(error) if error.is(ErrorReason::UnknownTopic) => None,
+            state => Some(state?).filter(|it| it.id == self.id),
+        };
+        let (input, Some(state)) = (input?, state) else {
             let message = format_args!(
-                "topic {name} was deleted and created again, so the state of group {:?} is lost: delete the topic and the group to start again",
+                "topic {name} was deleted, so the state of group {:?} is lost: to start again, delete the group, and any new topic of that name",
                 self.group
             );
             return Err(Error::refused(ErrorReason::UnknownTopic, message));
-        }
+        };
         if input.partitions != state.partitions {
             return Err(Error::invalid(format_args!(
                 "topic {} has {} partitions and its state in {name} has {}, so keys have moved away from their state: start again with another group, or give both topics the same number to accept that",
