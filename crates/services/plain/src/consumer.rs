@@ -137,6 +137,13 @@ impl ConsumerToken {
 
     fn out_of_range_error(&self, error: BrokerError) -> BrokerError {
         let PollingMember { group, topic, .. } = &self.member;
+        if let Start::OfClient(_) = self.start {
+            let message = format!(
+                "the position that the program has given is not readable: {}; correct it in the program's database, or set skip_deleted to accept the loss of deleted records",
+                error.message
+            );
+            return BrokerError { message, ..error };
+        }
         let message = format!(
             "group {group} cannot continue: {}; to accept the loss, set skip_deleted, or close the consumers and run `quipu group reset-offsets {} --topic {topic} --shift-by 0`",
             error.message,

@@ -337,7 +337,7 @@ fn conflict_error(topic: &str, conflict: KeyConflict, is_repeated: bool) -> Brok
         true => BrokerError::indefinite(
             Reason::KeyConflict,
             format!(
-                "{fact}, and deletions hide whether an earlier attempt was stored before it: read the key, and decide again"
+                "{fact}, and deletions hide whether an earlier attempt was stored before it: read the key, and repeat the command only if its records do not show it"
             ),
         ),
     };
