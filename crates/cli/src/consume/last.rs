@@ -99,8 +99,8 @@ async fn search(
             search.start = search.gaps.before(end, step).max(search.earliest);
             // The search takes the records that exist, so no loss concerns it.
             let start = Cursor::with_baseline(search.start, Baseline::ANY);
-            if by_key.indexed_partition() == Some(*partition) {
-                by_key.read(*partition, start, end).await?;
+            if by_key.has_index() {
+                by_key.add(*partition, start, end);
                 continue;
             }
             let assignment = Assignment::new(&args.topic, *partition, StartOffset::Cursor(start));

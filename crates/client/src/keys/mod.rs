@@ -114,8 +114,22 @@ impl KeyStream {
     /// # Errors
     /// Fails like [`Self::read_from`].
     pub async fn read_page(&self, start: KeyStart) -> Result<KeyHistory> {
+        self.page(None, start).await
+    }
+
+    /// Like [`Self::read_page`], in any partition. This finds the records of a producer that
+    /// chooses partitions by itself, and those from before partitions were added.
+    ///
+    /// # Errors
+    /// Fails like [`Self::read_from`], but never because the key has moved.
+    pub async fn read_page_in(&self, partition: u32, start: KeyStart) -> Result<KeyHistory> {
+        self.page(Some(partition), start).await
+    }
+
+    async fn page(&self, partition: Option<u32>, start: KeyStart) -> Result<KeyHistory> {
         let (KeyStart::Offset(offset) | KeyStart::Retained(offset)) = start;
         let request = v1::ReadKeyRequest {
+            partition,
             from_offset: offset.get(),
             skip_deleted: matches!(start, KeyStart::Retained(_)),
             ..self.read_request()
@@ -166,7 +180,7 @@ impl KeyStream {
                 ..request.clone()
             })
         };
-        let response = self.call_leader(&call).await.map_err(|error| {
+        let response = self.call_leader(None, &call).await.map_err(|error| {
             match request.first_attempt || error.conflict().is_some() {
                 true => error,
                 false => error.into_indefinite(),
@@ -207,7 +221,7 @@ impl KeyStream {
         let has_other_key = record.key.as_deref().is_some_and(|it| *it != *self.key);
         if *record.topic != *self.topic || has_other_key || record.partition.is_some() {
             return Err(Error::invalid(format_args!(
-                "a record for a key of topic {} has another topic or key, or a partition: create it with KeyStream::record",
+                "a record for a key of topic {} has another topic or key, or a partition: leave them out, as KeyStream::record does",
                 self.topic
             )));
         }
@@ -245,7 +259,9 @@ impl KeyStream {
     fn read(&self, request: v1::ReadKeyRequest) -> BoxFuture<'_, Result<KeyHistory>> {
         Box::pin(async move {
             let call = |_| rpc::records::READ_KEY.with(&request);
-            let response = self.call_leader(&call).await?;
+            // A read has no effect, whatever has become of its attempts.
+            let reading = self.call_leader(request.partition, &call);
+            let response = reading.await.map_err(Error::into_definite)?;
             self.note_answer(&response.topic_id, response.forwarded);
             let records = response.records.into_iter();
             Ok(KeyHistory {

@@ -15,14 +15,15 @@ use crate::{
 
 impl KeyStream {
     /// Repeats a call until the request timeout. `call` is told whether it is certain that no
-    /// earlier attempt has taken effect.
+    /// earlier attempt has taken effect. Without a partition, it goes to that of the key.
     pub(super) async fn call_leader<R>(
         &self,
+        partition: Option<u32>,
         call: &(dyn Fn(bool) -> Call<R> + Sync),
     ) -> Result<R> {
         let attempt = |attempt: Attempt| async move {
             let call = call(attempt.earlier_outcome() == Outcome::Definite);
-            match self.send(&attempt, call.encoded()).await {
+            match self.send(partition, &attempt, call.encoded()).await {
                 // The leader has decided about all attempts, so their outcomes no longer count.
                 Err(error) if error.is(ErrorReason::KeyConflict) => Ok(Err(error)),
                 response => call.decode(response?).map(Ok),
@@ -33,6 +34,7 @@ impl KeyStream {
 
     fn send<'a>(
         &'a self,
+        partition: Option<u32>,
         attempt: &'a Attempt,
         call: &'a EncodedCall,
     ) -> BoxFuture<'a, Result<Bytes>> {
@@ -41,7 +43,8 @@ impl KeyStream {
             let finding = async {
                 let not_before = attempt.not_before();
                 let partitions = cluster.cached_summary(topic, not_before).await?.partitions;
-                let partition = partition_for_key(&self.key, partitions.max(1));
+                let partition =
+                    partition.unwrap_or_else(|| partition_for_key(&self.key, partitions.max(1)));
                 let leader = cluster.await_leader(topic, partition, not_before).await?;
                 Ok((partition, leader))
             };

@@ -125,6 +125,7 @@ impl Records for RecordsService {
         let records = session.records();
         let read = KeyRead {
             range: key_range(&request)?,
+            partition: request.partition.map(PartitionId::new),
             max_bytes: convert::max_bytes(request.max_bytes).min(records.max_fetch_bytes()),
         };
         let key = TopicKey {

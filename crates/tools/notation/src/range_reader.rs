@@ -1,11 +1,11 @@
 //! Reads ranges of offsets for a search. It uses the index of keys where the result is the same.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use quipu_client::{
     Assignment, Client, Consumer, ConsumerBatch, ConsumerConfig, Cursor, EndOffset, Isolation,
-    KeyStart, KeyStream, Offset, OffsetReset, Result, StartOffset, TopicId, partition_for_key,
+    KeyStart, KeyStream, Offset, OffsetReset, Result, StartOffset, TopicId,
 };
 use tokio::time::timeout;
 
@@ -19,23 +19,16 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Returns the records of one range after another. If the search asks for a key, records of other
 /// keys can be left out.
 ///
-/// A read by key sees only the partition that the key selects, and a producer can choose another.
-/// So all other partitions are scanned. So is the rest of a range after a failed read by key: the
-/// scan then decides whether the cause concerns the search.
+/// It asks each partition for the key, because a producer can choose any. After a failed read by
+/// key, it scans the rest: the scan then decides whether the cause concerns the search.
 #[derive(Debug)]
 pub struct RangeReader {
     consumer: Consumer,
     topic: Arc<str>,
     skips_losses: bool,
-    key: Option<IndexedKey>,
+    key: Option<KeyStream>,
     /// What is still to be read by key.
-    unread: Option<Range>,
-}
-
-#[derive(Debug)]
-struct IndexedKey {
-    stream: KeyStream,
-    partition: u32,
+    unread: VecDeque<Range>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +51,7 @@ impl RangeReader {
     ) -> BoxFuture<'a, Result<Self>> {
         Box::pin(async move {
             let key = match key.filter(|_| config.isolation == Isolation::ReadCommitted) {
-                Some(key) => IndexedKey::find(client, topic, key).await?,
+                Some(key) => indexed_key(client, topic, key).await?,
                 None => None,
             };
             Ok(Self {
@@ -66,14 +59,14 @@ impl RangeReader {
                 consumer: client.consumer(config),
                 topic: topic.into(),
                 key,
-                unread: None,
+                unread: VecDeque::new(),
             })
         })
     }
 
-    /// Returns the partition that needs no scan.
-    pub fn indexed_partition(&self) -> Option<u32> {
-        self.key.as_ref().map(|it| it.partition)
+    /// Returns whether the reader uses the index.
+    pub fn has_index(&self) -> bool {
+        self.key.is_some()
     }
 
     /// Limits the memory of a scan.
@@ -89,44 +82,47 @@ impl RangeReader {
     /// # Errors
     /// Returns the errors of [`Consumer::assign`].
     pub async fn read(&mut self, partition: u32, start: Cursor, end: Offset) -> Result<()> {
-        let range = Range {
-            partition,
-            start,
-            end,
-        };
-        self.unread = Some(range).filter(|_| self.key.as_ref().is_some_and(|it| it.covers(range)));
-        match self.unread {
-            Some(_) => self.consumer.assign([]).await,
-            None => self.scan(range).await,
+        self.unread.clear();
+        self.add(partition, start, end);
+        match self.has_index() {
+            true => self.consumer.assign([]).await,
+            false => self.scan_unread().await,
         }
     }
 
-    /// Returns the next records, or `None` at the end of the range.
+    /// Adds a range of another partition to a reader that [has an index](Self::has_index).
+    pub fn add(&mut self, partition: u32, start: Cursor, end: Offset) {
+        self.unread.push_back(Range {
+            partition,
+            start,
+            end,
+        });
+    }
+
+    /// Returns the next records, or `None` at the end of the ranges.
     ///
     /// # Errors
     /// Returns the errors of a [`Consumer`].
     pub async fn next_batch(&mut self) -> Result<Option<ConsumerBatch>> {
-        while let Some(range) = self.unread {
+        while let Some(&range) = self.unread.front() {
             match Box::pin(self.read_page(range)).await {
                 Some(batch) if batch.records.is_empty() => {}
                 Some(batch) => return Ok(Some(batch)),
                 None => {
-                    (self.key, self.unread) = (None, None);
-                    self.scan(range).await?;
+                    self.key = None;
+                    self.scan_unread().await?;
                 }
             }
         }
         self.consumer.next_batch().await.transpose()
     }
 
-    async fn scan(&mut self, range: Range) -> Result<()> {
-        let scan = Assignment::new(
-            &self.topic,
-            range.partition,
-            StartOffset::Cursor(range.start),
-        );
-        let scan = scan.until(EndOffset::Offset(range.end));
-        self.consumer.assign([scan]).await
+    async fn scan_unread(&mut self) -> Result<()> {
+        let scans = self.unread.drain(..).map(|it| {
+            let scan = Assignment::new(&self.topic, it.partition, StartOffset::Cursor(it.start));
+            scan.until(EndOffset::Offset(it.end))
+        });
+        self.consumer.assign(Vec::from_iter(scans)).await
     }
 
     /// Returns `None` if the range needs a scan.
@@ -135,10 +131,20 @@ impl RangeReader {
             true => KeyStart::Retained(range.start.offset),
             false => KeyStart::Offset(range.start.offset),
         };
-        let page = timeout(PAGE_TIMEOUT, self.key.as_ref()?.stream.read_page(start));
+        let is_same_topic = |key: &&KeyStream| {
+            range
+                .start
+                .topic_id
+                .is_none_or(|it| key.topic_id() == Some(it))
+        };
+        let key = self.key.as_ref().filter(is_same_topic)?;
+        let page = timeout(PAGE_TIMEOUT, key.read_page_in(range.partition, start));
         let page = page.await.ok()?.ok()?;
         range.start.offset = page.next_offset;
-        self.unread = Some(range).filter(|_| page.has_more && page.next_offset < range.end);
+        self.unread.pop_front();
+        if page.has_more && page.next_offset < range.end {
+            self.unread.push_front(range);
+        }
         let records = page.records.into_iter();
         let records = records
             .filter(|it| it.offset < range.end && range.start.not_before <= Some(it.timestamp));
@@ -150,24 +156,14 @@ impl RangeReader {
     }
 }
 
-impl IndexedKey {
-    /// Without an index, the leader would do the scan, and a search could not pause it.
-    async fn find(client: &Client, topic: &str, key: &str) -> Result<Option<Self>> {
-        let described = client.admin().describe_topic(topic).await?.topic;
-        let described = described.unwrap_or_default();
-        let has_index = described
-            .config
-            .get(KEY_INDEX)
-            .is_some_and(|it| it == "true");
-        let id = TopicId::parse(&described.id).filter(|_| has_index);
-        Ok(id.map(|id| Self {
-            stream: client.key(topic, key).with_topic_id(id),
-            partition: partition_for_key(key.as_bytes(), described.partitions.max(1)),
-        }))
-    }
-
-    fn covers(&self, range: Range) -> bool {
-        let is_same_topic = |id| self.stream.topic_id() == Some(id);
-        range.partition == self.partition && range.start.topic_id.is_none_or(is_same_topic)
-    }
+/// Without an index, the leader would do the scan, and a search could not pause it.
+async fn indexed_key(client: &Client, topic: &str, key: &str) -> Result<Option<KeyStream>> {
+    let described = client.admin().describe_topic(topic).await?.topic;
+    let described = described.unwrap_or_default();
+    let has_index = described
+        .config
+        .get(KEY_INDEX)
+        .is_some_and(|it| it == "true");
+    let id = TopicId::parse(&described.id).filter(|_| has_index);
+    Ok(id.map(|id| client.key(topic, key).with_topic_id(id)))
 }

@@ -282,11 +282,9 @@ fn a_search_with_the_index_finds_what_a_scan_finds_in_all_partitions() -> Result
         let total = || broker.metric("quipu_topic_fetched_bytes_total");
         let before = total()?;
         for options in ["", "--last 1000"] {
-            shell.ok(&format!(
-                "consume {topic} --where key=ada --partition {home} {options}"
-            ))?;
+            shell.ok(&format!("consume {topic} --where key=ada {options}"))?;
         }
-        search(&broker, topic, &format!("where=key%3Dada&partition={home}"))?;
+        search(&broker, topic, "where=key%3Dada")?;
         anyhow::Ok(total()? - before)
     };
     let (scanned, indexed) = (fetched("scanned")?, fetched("indexed")?);

@@ -161,7 +161,11 @@ impl Race<'_> {
 
     async fn read(&self, stream: &Stream, range: KeyRange) -> Result<KeyRecords, Violation> {
         let (known, max_bytes) = (stream.known.get(), 2000);
-        let request = KeyRead { range, max_bytes };
+        let request = KeyRead {
+            range,
+            max_bytes,
+            partition: None,
+        };
         let read = async |it: Session| it.plain().read_key(stream.name(), request).await;
         let result = repeat(self.site, read).await?.result;
         if let Some(last) = result.records.last() {

@@ -4565,6 +4565,9 @@ pub struct ReadKey {
     pub skip_deleted: bool,
     #[prost(uint32, tag = "4")]
     pub max_bytes: u32,
+    /// Whether the client has chosen the partition, which then need not be that of the key.
+    #[prost(bool, tag = "5")]
+    pub is_chosen_partition: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendToKey {

@@ -10707,6 +10707,10 @@ pub struct ReadKeyRequest {
     /// As in ReadRequest.
     #[prost(uint32, tag = "7")]
     pub max_bytes: u32,
+    /// The partition to search instead of the one that the key selects. This finds the records of a
+    /// producer that chooses partitions by itself, and those from before partitions were added.
+    #[prost(uint32, optional, tag = "8")]
+    pub partition: ::core::option::Option<u32>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadKeyResponse {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_metadata::BrokerError;
 use quipu_model::{
-    Offset, PartitionKey,
+    Offset, PartitionId, PartitionKey,
     batch::{Record, RecordHeader},
 };
 use quipu_node::{Fetch, LeaderCall, PeerChannel, PeerReply, Records as _};
@@ -21,7 +21,7 @@ use super::{
     ATTEMPT_TIMEOUT, KeyAnswer, SEARCH_TIMEOUT, TopicKey,
     search::{KeyLog, Step},
 };
-use crate::{Plain, peer, until_stop};
+use crate::{Plain, find_topic, peer, until_stop};
 
 /// After this time, a page ends with the records that it has.
 const PAGE_TIME: Duration = Duration::from_secs(1);
@@ -42,6 +42,8 @@ pub struct KeyRead {
     pub range: KeyRange,
     /// The first record is returned whatever its size.
     pub max_bytes: usize,
+    /// The partition to search, if not that of the key.
+    pub partition: Option<PartitionId>,
 }
 
 /// The result of a read.
@@ -85,7 +87,11 @@ struct Read<'a> {
 
 impl Read<'_> {
     async fn read_here(&self, at: PartitionKey) -> Result<KeyRecords, BrokerError> {
-        let (node, found) = (&self.plain.node, self.plain.replica_of(at, &self.key)?);
+        let node = &self.plain.node;
+        let found = match self.request.partition {
+            Some(_) => node.find_by_id(at)?,
+            None => self.plain.replica_of(at, &self.key)?,
+        };
         let partition = &found.running.partition;
         let end = node.confirmed_end(partition).await?;
         let log = KeyLog {
@@ -186,6 +192,7 @@ impl LeaderCall for Read<'_> {
             },
             skip_deleted: matches!(range, KeyRange::Retained(_)),
             max_bytes: self.request.max_bytes.min(Fetch::MAX_BYTES) as u32,
+            is_chosen_partition: self.request.partition.is_some(),
         };
         let reply = peer::send(partition, Operation::ReadKey(read), channel).await?;
         Ok(reply.map(|it| KeyAnswer {
@@ -213,6 +220,7 @@ pub(crate) async fn read_for_peer(
             None => KeyRange::Last,
         },
         max_bytes: read.max_bytes as usize,
+        partition: read.is_chosen_partition.then_some(partition.partition),
     };
     let call = Read {
         plain,
@@ -242,13 +250,18 @@ impl Plain {
         request: KeyRead,
     ) -> BoxFuture<'a, Result<KeyAnswer<KeyRecords>, BrokerError>> {
         Box::pin(async move {
-            let home = self.home_of(&key).await?;
+            let partition = match request.partition {
+                Some(it) => find_topic(&self.node, key.topic, key.topic_id, Some(it))
+                    .await?
+                    .key(it),
+                None => self.home_of(&key).await?.partition,
+            };
             let call = Read {
                 plain: self,
                 key: key.key,
                 request,
             };
-            Ok(self.on_key_leader(home.partition, call).await?.reply)
+            Ok(self.on_key_leader(partition, call).await?.reply)
         })
     }
 }

@@ -63,18 +63,16 @@ impl ReadArgs {
         if !self.merge_by_time {
             let mut by_key =
                 RangeReader::new(client, &self.topic, self.consumer_config(), key).await?;
-            let indexed = by_key.indexed_partition().filter(|_| !self.follow);
-            if let Some(at) = ends.iter().position(|it| Some(it.0) == indexed) {
-                let ((partition, end), config) = (ends.remove(at), self.consumer_config());
+            let is_indexed = by_key.has_index() && !self.follow;
+            for (partition, end) in ends.extract_if(.., |_| is_indexed) {
+                let config = self.consumer_config();
                 let start = admin
                     .start_cursor(&self.topic, partition, self.from, &config)
                     .await?;
                 let end = admin
                     .end_offset(&self.topic, partition, end, &config)
                     .await?;
-                by_key
-                    .read(partition, start, end.unwrap_or_default())
-                    .await?;
+                by_key.add(partition, start, end.unwrap_or_default());
             }
             let range = |(number, end)| Assignment::new(&self.topic, number, self.from).until(end);
             let ranges = ends.into_iter().map(range).collect();
