@@ -2,6 +2,8 @@
 //!
 //! A batch of a few kilobytes can have 64 MiB of records, and a reader may keep its place for long.
 
+use bytes::Bytes;
+
 use super::{BatchError, Compression, Record, RecordBatch, RecordIter};
 use crate::Offset;
 
@@ -14,6 +16,8 @@ pub struct RecordPieces {
     piece_bytes: usize,
     /// No record before this offset is returned.
     next: Offset,
+    /// If there is one, only its records are returned.
+    key: Option<Bytes>,
     has_failed: bool,
 }
 
@@ -26,12 +30,20 @@ impl RecordBatch {
             batch: self,
             piece: None,
             piece_bytes,
+            key: None,
             has_failed: false,
         }
     }
 }
 
 impl RecordPieces {
+    /// Returns only the records of a key, and does not decode the others.
+    #[must_use]
+    pub fn of_key(self, key: Bytes) -> Self {
+        let key = Some(key);
+        Self { key, ..self }
+    }
+
     /// Passes over the records before an offset.
     pub fn skip_to(&mut self, offset: Offset) {
         self.next = self.next.max(offset);
@@ -41,18 +53,28 @@ impl RecordPieces {
     }
 
     fn read(&mut self) -> Result<Option<Record>, BatchError> {
-        if self.piece.as_ref().is_none_or(RecordIter::needs_next_piece) {
-            // The old piece is freed first.
-            self.piece = None;
-            let mut piece = match self.batch.header().compression() {
-                Compression::None => self.batch.records()?,
-                _ => RecordIter::piece_of(&self.batch, self.next, self.piece_bytes)?,
-            };
-            piece.skip_to(self.next);
-            self.piece = Some(piece);
+        loop {
+            // An old piece is freed first.
+            let current = self.piece.take().filter(|it| !it.needs_next_piece());
+            let piece = current.map_or_else(|| self.next_piece(), Ok)?;
+            let piece = self.piece.insert(piece);
+            if let Some(key) = &self.key {
+                self.next = self.next.max(piece.skip_to_key(key));
+            }
+            if !piece.needs_next_piece() {
+                let record = piece.next().transpose()?;
+                return Ok(record.inspect(|it| self.next = it.offset.plus(1)));
+            }
         }
-        let record = self.piece.as_mut().and_then(Iterator::next).transpose()?;
-        Ok(record.inspect(|it| self.next = it.offset.plus(1)))
+    }
+
+    fn next_piece(&self) -> Result<RecordIter, BatchError> {
+        let mut piece = match self.batch.header().compression() {
+            Compression::None => self.batch.records()?,
+            _ => RecordIter::piece_of(&self.batch, self.next, self.piece_bytes)?,
+        };
+        piece.skip_to(self.next);
+        Ok(piece)
     }
 }
 
@@ -82,6 +104,21 @@ mod tests {
         }
         let batch = builder.build().unwrap();
         batch.stamped(Offset::new(1000), LeaderEpoch::new(1))
+    }
+
+    #[test]
+    fn pieces_of_a_key_have_only_its_records() {
+        for batch in Compression::ALL.map(batch) {
+            let all: Vec<_> = batch.records().unwrap().collect();
+            for piece_bytes in [0, 30_000, usize::MAX] {
+                for number in [0, 57, 99, 200] {
+                    let pieces = batch.clone().into_pieces(piece_bytes);
+                    let found = Vec::from_iter(pieces.of_key(vec![number].into()));
+                    let expected = Vec::from_iter(all.get(usize::from(number)).cloned());
+                    assert_eq!(found, expected);
+                }
+            }
+        }
     }
 
     #[test]

@@ -84,13 +84,27 @@ impl RecordIter {
     /// Passes over the records before an offset without decoding their headers. Stops at an
     /// invalid record, for which the iterator then returns its error.
     pub fn skip_to(&mut self, offset: Offset) {
+        self.skip_while(|at, _| at < offset);
+    }
+
+    /// Like [`Self::skip_to`], for the records before the next one with a key. Returns the offset
+    /// after the last record that is read or passed over.
+    pub(super) fn skip_to_key(&mut self, key: &[u8]) -> Offset {
+        self.skip_while(|_, it| it != Some(key));
+        self.header.base_offset.plus(self.expected_delta.into())
+    }
+
+    #[inline]
+    fn skip_while(&mut self, is_skipped: impl Fn(Offset, Option<&[u8]>) -> bool) {
         let (last, has_gaps) = (self.header.last_offset_delta, self.header.has_offset_gaps());
         let mut unread: &[u8] = &self.rest;
         while self.next < self.end {
             let mut rest = unread;
-            let raw = take_body(&mut rest).and_then(RawRecord::parse);
-            match raw.and_then(|it| it.check_offset_delta(self.expected_delta, last, has_gaps)) {
-                Ok(delta) if self.header.base_offset.plus(delta.into()) < offset => {
+            let Ok(raw) = take_body(&mut rest).and_then(RawRecord::parse) else {
+                break;
+            };
+            match raw.check_offset_delta(self.expected_delta, last, has_gaps) {
+                Ok(delta) if is_skipped(self.header.base_offset.plus(delta.into()), raw.key) => {
                     (unread, self.expected_delta) = (rest, delta + 1);
                     self.next += 1;
                 }

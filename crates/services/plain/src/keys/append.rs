@@ -146,12 +146,12 @@ impl Append<'_> {
                 is_duplicate: true,
             }));
         }
-        let has_room_before = first.first > self.since().unwrap_or_default();
+        let has_room_before = first.first.offset > self.since().unwrap_or_default();
         let has_lost = |since| log.check_retained(since).is_err();
         Ok(Verdict::Conflict(KeyConflict {
-            offset: first.first.get(),
+            offset: first.first.offset.get(),
             hides_earlier_attempt: has_room_before
-                && (log.partition.is_compacted_past(first.first)
+                && (log.partition.is_compacted_past(first.first.offset)
                     || self.since().is_some_and(has_lost)),
         }))
     }

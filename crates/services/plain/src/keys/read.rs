@@ -140,7 +140,7 @@ impl Read<'_> {
                 Step::Unfinished(rest) if Instant::now() >= until => break rest.start,
                 Step::Unfinished(_) => {}
                 Step::Found(found) => {
-                    for record in log.records(found.batch, found.first..offsets.end) {
+                    for record in found.into_records() {
                         let record = record?;
                         let is_full =
                             read.bytes + record.size() > max_bytes || Instant::now() >= until;
@@ -163,7 +163,7 @@ async fn read_last(log: KeyLog<'_>, end: Offset) -> Result<KeyRecords, BrokerErr
         ..KeyRecords::default()
     };
     if let Some(found) = log.find(Offset::ZERO..end, Direction::Backward).await?
-        && let Some(record) = log.records(found.batch, found.first..end).last()
+        && let Some(record) = found.into_records().last()
     {
         read.push(log.partition.key(), &record?);
     }

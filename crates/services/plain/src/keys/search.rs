@@ -1,10 +1,13 @@
 //! Finds the committed records of a key in a replica, and knows when deletions hide them.
 
-use std::{collections::VecDeque, ops::Range};
+use std::{collections::VecDeque, iter::once, ops::Range};
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, RecordBatch, batch::Record};
+use quipu_model::{
+    Isolation, Offset, RecordBatch,
+    batch::{Record, RecordPieces},
+};
 use quipu_node::{LogEnds, Node, read_visible};
 use quipu_replication::Partition;
 use quipu_storage::{Direction, KeyQuery};
@@ -26,7 +29,20 @@ pub(super) struct KeyLog<'a> {
 /// A batch that readers see, and its first record of the key among the searched offsets.
 pub(super) struct Found {
     pub(super) batch: RecordBatch,
-    pub(super) first: Offset,
+    pub(super) first: Record,
+    later: RecordPieces,
+    end: Offset,
+}
+
+impl Found {
+    /// Returns the searched records of the key. Each one keeps a piece of the batch in memory.
+    pub(super) fn into_records(self) -> impl Iterator<Item = Result<Record, BrokerError>> {
+        let end = self.end;
+        let later = self.later.map(|it| Ok(it?));
+        once(Ok(self.first))
+            .chain(later)
+            .take_while(move |it| it.as_ref().map_or(true, |it| it.offset < end))
+    }
 }
 
 /// A search of committed offsets.
@@ -41,7 +57,7 @@ pub(super) struct Search<'a> {
 
 /// The result of a bounded step of a search.
 pub(super) enum Step {
-    Found(Found),
+    Found(Box<Found>),
     /// These offsets are left.
     Unfinished(Range<Offset>),
     Done,
@@ -79,7 +95,7 @@ impl<'a> KeyLog<'a> {
         let mut search = self.search(start..offsets.end, direction, 0);
         loop {
             match search.step().await? {
-                Step::Found(found) => return Ok(Some(found)),
+                Step::Found(found) => return Ok(Some(*found)),
                 Step::Done => return Ok(None),
                 Step::Unfinished(_) if Instant::now() < self.deadline => {}
                 Step::Unfinished(_) => {
@@ -91,21 +107,6 @@ impl<'a> KeyLog<'a> {
                 }
             }
         }
-    }
-
-    /// Returns the records of the key in a batch. Each one keeps a piece of the batch in memory.
-    pub(super) fn records(
-        self,
-        batch: RecordBatch,
-        offsets: Range<Offset>,
-    ) -> impl Iterator<Item = Result<Record, BrokerError>> {
-        let mut records = batch.into_pieces(PIECE_BYTES);
-        records.skip_to(offsets.start);
-        let is_wanted =
-            move |it: &Record| it.key.as_ref() == Some(self.key) && it.offset < offsets.end;
-        records
-            .filter(move |it| it.as_ref().map_or(true, &is_wanted))
-            .map(|it| Ok(it?))
     }
 
     /// Fails if retention, `delete-records` or a forced recovery has taken offsets from `from` on.
@@ -205,12 +206,19 @@ impl Search<'_> {
             (self.candidates, self.query.offsets) = (found.batches.into(), found.rest);
         }
         while let Some(batch) = self.candidates.pop_front() {
-            let first = log.records(batch.clone(), self.offsets.clone()).next();
-            let Some(first) = first.transpose()?.map(|it| it.offset) else {
+            let (pieces, end) = (batch.clone().into_pieces(PIECE_BYTES), self.offsets.end);
+            let mut later = pieces.of_key(log.key.clone());
+            later.skip_to(self.offsets.start);
+            let Some(first) = later.next().transpose()?.filter(|it| it.offset < end) else {
                 continue;
             };
             if !batch.header().is_transactional() || Box::pin(log.is_committed(&batch)).await? {
-                return Ok(Step::Found(Found { batch, first }));
+                return Ok(Step::Found(Box::new(Found {
+                    batch,
+                    first,
+                    later,
+                    end,
+                })));
             }
         }
         Ok(match self.query.offsets.is_empty() {
