@@ -24,6 +24,10 @@ impl MemberMemory {
         self.0.usage(MAX_SHARE)
     }
 
+    pub(super) fn fill_ratio(&self) -> f64 {
+        self.0.used_bytes() as f64 / self.0.max_bytes() as f64
+    }
+
     /// Returns the room of a group whose members hold these bytes.
     pub(super) fn room(&self, held: usize) -> MemberRoom {
         MemberRoom {

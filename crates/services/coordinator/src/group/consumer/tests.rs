@@ -82,6 +82,8 @@ fn members_need_memory_for_their_subscriptions() {
     assert_eq!(join(&c), Err(GroupError::OutOfMemory { max: 3000 }));
     // A member can join again.
     join(&a).unwrap();
+    let places = coordinator.places_for_new(&GroupId::new("other").unwrap());
+    assert!(places.unwrap().ratio() > 0.6, "the members take places");
     for member in [a, b] {
         let left = coordinator.leave(now, &group, &member, &mut effects);
         left.unwrap();

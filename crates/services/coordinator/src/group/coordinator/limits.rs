@@ -41,10 +41,14 @@ impl GroupCoordinator {
         by_number.max(self.bytes as f64 / self.limits.bytes as f64)
     }
 
-    /// Returns the places for groups, unless this one has its place.
+    /// Returns the places for groups, unless this one has its place. The memory of members counts
+    /// too: its budget knows only groups, and one application can fill it with small ones.
     pub fn places_for_new(&self, group: &GroupId) -> Option<Places> {
         let total = self.limits.groups;
-        let used = (self.fill_ratio() * total as f64).round() as usize;
+        let ratio = self
+            .fill_ratio()
+            .max(self.limits.member_memory.fill_ratio());
+        let used = (ratio * total as f64).round() as usize;
         (!self.groups.contains_key(group)).then_some(Places { used, total })
     }
 
