@@ -104,7 +104,7 @@ impl Default for TopicConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no setting with this name.
-    #[error("unknown topic setting {name:?}: the settings are {}", TopicConfig::NAMES.join(", "))]
+    #[error("unknown topic setting {name:?}: the settings are {}, {}", TopicConfig::NAMES.join(", "), crate::KEY_INDEX)]
     UnknownName {
         /// The given name.
         name: String,
