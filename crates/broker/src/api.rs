@@ -111,7 +111,7 @@ pub use quipu_node::{
     MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, NodeDescription, NodeLoad,
     OffsetQuery, PartitionDescription, PartitionReader, Payload, PlannedMove, PollLimits, Prepared,
     Produce, RangeBound, RangeQuery, ReadStop, RebalancePlan, StandaloneCoordinator,
-    StandaloneRuntime, Streamed, Ticket, TransactionalProducer, Work, decode_baseline,
+    StandaloneRuntime, Streamed, Ticket, TransactionalProducer, Work, decode_baseline, decompress,
     encode_baseline, encode_gaps,
 };
 pub use quipu_plain::{

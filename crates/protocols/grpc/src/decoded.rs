@@ -3,10 +3,13 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quipu_broker::{BrokerError, api::encode_record};
+use quipu_broker::{
+    BrokerError,
+    api::{decompress, encode_record},
+};
 use quipu_model::{
     Offset, PartitionId,
-    batch::{Record, split_batches},
+    batch::{BatchHeader, Compression, Record, split_batches},
 };
 use quipu_proto::v1::{FetchedRecord, StoredRecord};
 
@@ -29,7 +32,21 @@ impl DecodedRecords {
     ///
     /// # Errors
     /// Returns an error if a batch is corrupt.
-    pub(crate) fn new(
+    pub(crate) async fn new(
+        batches: Bytes,
+        offsets: Range<Offset>,
+        max_bytes: usize,
+        max_records: usize,
+    ) -> Result<Self, BrokerError> {
+        let has_compressed = has_compressed(&batches);
+        let decode = move || Self::decode(batches, offsets, max_bytes, max_records);
+        match has_compressed {
+            true => decompress(decode).await,
+            false => decode(),
+        }
+    }
+
+    fn decode(
         batches: Bytes,
         offsets: Range<Offset>,
         max_bytes: usize,
@@ -62,6 +79,17 @@ impl DecodedRecords {
         }
         Ok(decoded)
     }
+}
+
+/// Reads only the headers. The decoding reports a damaged batch.
+fn has_compressed(mut batches: &[u8]) -> bool {
+    while let Ok(header) = BatchHeader::parse(batches) {
+        if header.compression() != Compression::None {
+            return true;
+        }
+        batches = batches.get(header.total_len()..).unwrap_or_default();
+    }
+    false
 }
 
 fn size(record: &Record) -> usize {

@@ -122,7 +122,7 @@ impl Log for LogService {
         let fetched = read(&session, &request).await?;
         let offsets = Offset::new(request.offset)..fetched.next_offset;
         let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
-        let decoded = DecodedRecords::new(fetched.batches, offsets, max_bytes, usize::MAX)?;
+        let decoded = DecodedRecords::new(fetched.batches, offsets, max_bytes, usize::MAX).await?;
         let held = ResponseMemory::from(session.records().take_response_memory(decoded.bytes)?);
         let throttle = session.records().charge_fetch(decoded.bytes);
         let mut response = Response::new(FetchRecordsResponse {

@@ -129,7 +129,7 @@ impl Polls {
             Some(rest) => rest.unreturned.that_continue(&reads),
             None => Unreturned(reads.into()),
         };
-        let returned = unreturned.take(&mut token, max_bytes, max_records)?;
+        let returned = unreturned.take(&mut token, max_bytes, max_records).await?;
         let held = ResponseMemory::from(log.take_response_memory(returned.bytes)?);
         let consumer = tokens::encode_consumer(&token);
         self.keep(session, &consumer, unreturned);
@@ -193,7 +193,7 @@ impl Unreturned {
     }
 
     /// Decodes the records of a response, and moves the token past them.
-    fn take(
+    async fn take(
         &mut self,
         token: &mut ConsumerToken,
         max_bytes: usize,
@@ -206,7 +206,7 @@ impl Unreturned {
         {
             let (bytes, records) = (max_bytes - taken.bytes, max_records - taken.records.len());
             let (batches, offsets) = (read.batches.clone(), read.offsets.clone());
-            let decoded = DecodedRecords::new(batches, offsets, bytes, records)?;
+            let decoded = DecodedRecords::new(batches, offsets, bytes, records).await?;
             let next = Cursor::with_baseline(decoded.next, read.baseline);
             token.advance(partition, next);
             taken.bytes += decoded.bytes;

@@ -91,7 +91,8 @@ impl Records for RecordsService {
         let topic = (request.topic.as_str(), start.cursor.topic_id);
         let read = session.plain().read(topic, partition, read).await;
         let (topic, read) = read.map_err(|error| with_advice(error, &request))?;
-        let decoded = DecodedRecords::new(read.batches, read.offsets, max_bytes, usize::MAX)?;
+        let decoded =
+            DecodedRecords::new(read.batches, read.offsets, max_bytes, usize::MAX).await?;
         let held = ResponseMemory::from(records.take_response_memory(decoded.bytes)?);
         let next = Cursor {
             offset: decoded.next,

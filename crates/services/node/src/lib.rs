@@ -7,6 +7,7 @@
 
 mod catalogs;
 mod coordinators;
+mod decompression;
 mod drain;
 mod earlier_losses;
 mod fetch;
@@ -40,6 +41,7 @@ pub use catalogs::{
 pub use coordinators::{
     CoordinatorHandle, Machine, NotificationHandler, Runtime, StandaloneRuntime,
 };
+pub use decompression::decompress;
 pub use drain::Drain;
 pub use fetch::{
     Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop, Streamed,

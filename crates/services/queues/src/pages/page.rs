@@ -7,9 +7,8 @@ use quipu_model::{
     Isolation, Offset,
     batch::{Compression, Record, RecordBatch, RecordHeader, RecordPieces, split_batches},
 };
-use quipu_node::{LogEnds, read_visible};
+use quipu_node::{LogEnds, decompress, read_visible};
 use quipu_replication::Partition;
-use tokio::sync::Semaphore;
 
 /// The size of a read from the log. The first batch is read whatever its size.
 const READ_BYTES: usize = 32 << 10;
@@ -18,9 +17,6 @@ const MAX_READS: usize = 128;
 /// The size at which the pages of a read end, even within a batch. It applies once to the records
 /// before the requested one, and once to the others.
 const MAX_DECODED_BYTES: usize = 2 << 20;
-
-/// Limits the threads that decompress, each of which holds the window of a codec and a record.
-static DECOMPRESSION_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Returns the approximate memory of a decoded record.
 pub fn record_bytes(record: &Record) -> usize {
@@ -132,12 +128,7 @@ impl Batches {
         if headers.all(|it| it.compression() == Compression::None) {
             return self.pages(&kept);
         }
-        let permit = DECOMPRESSION_PERMITS.acquire().await;
-        let decoding = tokio::task::spawn_blocking(move || {
-            let _permit = permit;
-            self.pages(&kept)
-        });
-        decoding.await.map_err(|_| BrokerError::shutting_down())?
+        decompress(move || self.pages(&kept)).await
     }
 
     fn pages(&self, kept: &[OffsetRange]) -> Result<Vec<Page>, BrokerError> {
