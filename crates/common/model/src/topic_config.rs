@@ -11,6 +11,9 @@ use crate::{
     topic_values::{CleanupPolicy, Ratio, TimestampType},
 };
 
+/// The setting that gives a topic an index of its keys.
+pub const KEY_INDEX: &str = "quipu.key.index.enable";
+
 /// The settings of a topic. They have Kafka's names, except those that Kafka does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
@@ -62,7 +65,7 @@ pub struct TopicConfig {
     pub remote: RemoteConfig,
     /// The parts of a record that need a known schema.
     pub schemas: SchemaRules,
-    /// Whether each replica keeps an index of the keys. See [`crate::KEY_INDEX`].
+    /// Whether each replica keeps an index of the keys. See [`KEY_INDEX`].
     pub has_key_index: bool,
     /// The cluster's `producer.id.expiration.ms`: how long a partition remembers an idle producer.
     pub producer_expiry_ms: u64,
@@ -104,7 +107,7 @@ impl Default for TopicConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no setting with this name.
-    #[error("unknown topic setting {name:?}: the settings are {}, {}", TopicConfig::NAMES.join(", "), crate::KEY_INDEX)]
+    #[error("unknown topic setting {name:?}: the settings are {}, {KEY_INDEX}", TopicConfig::NAMES.join(", "))]
     UnknownName {
         /// The given name.
         name: String,
