@@ -86,8 +86,9 @@ fn a_damaged_partition_goes_on_without_its_damaged_batch() {
     let dir = scratch().unwrap();
     let broker = dev(dir.path(), "old", "");
     run(&broker, "topic create orders");
-    for first in [0, 10, 20] {
-        produce(&broker, "orders", &lines(first..first + 10));
+    // A producer may split its lines into any batches, so the damaged record is sent alone.
+    for numbers in [0..15, 15..16, 16..30] {
+        produce(&broker, "orders", &lines(numbers));
     }
     let salvage = |options: &str| format!("topic salvage orders --partition 0 {options}");
     assert_refused(broker.client(&words(&salvage("--yes")), b""), "no damage");
@@ -100,13 +101,13 @@ fn a_damaged_partition_goes_on_without_its_damaged_batch() {
     let dump = format!("log dump --records {}", segment.display());
     let dump = broker.client(&words(&dump), b"").unwrap();
     let dumped = String::from_utf8_lossy(&dump.stdout);
-    assert!(!dump.status.success() && dumped.matches("record 0").count() == 20);
-    assert!(run(&broker, &salvage("--dry-run")).contains("offsets 10 to 19"));
+    assert!(!dump.status.success() && dumped.matches("record 0").count() == 29);
+    assert!(run(&broker, &salvage("--dry-run")).contains("offsets 15 to 15"));
     assert_refused(broker.client(&words(&salvage("")), b""), "--yes");
     run(&broker, &salvage("--yes"));
     run(&broker, "cluster status --wait 60s");
     produce(&broker, "orders", &lines(30..31));
-    let intact = lines(0..10) + &lines(20..31);
+    let intact = lines(0..15) + &lines(16..31);
     assert_eq!(run(&broker, "consume orders"), intact);
     broker.kill().unwrap();
     let broker = dev(dir.path(), "old", "");
