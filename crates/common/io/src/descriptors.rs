@@ -255,6 +255,12 @@ impl Descriptor {
         self.is_used.store(true, Relaxed);
     }
 
+    /// Like [`Self::file`], but neither opens the file nor waits for a thread that does.
+    pub(super) fn file_if_open(&self) -> Option<Arc<File>> {
+        self.note_use();
+        self.slot.try_lock()?.file.clone()
+    }
+
     /// Returns the open file, which stays open while the caller has it.
     pub(super) fn file(self: &Arc<Self>) -> io::Result<Arc<File>> {
         self.note_use();

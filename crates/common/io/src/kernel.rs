@@ -19,6 +19,10 @@ pub(super) trait Kernel: fmt::Debug + Send + Sync {
     fn populate(&self, map: &Map, start: usize, len: usize) -> io::Result<()>;
     /// Returns whether a range of a map is in the page cache. Returns `true` if that is unknown.
     fn is_cached(&self, map: &Map, range: Range<usize>) -> bool;
+    /// Fills a buffer from the page cache. Returns `false` instead of waiting for the disk.
+    fn read_cached(&self, _file: &File, _position: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
     /// A hint to start reading a range, and nothing beyond it.
     fn start_reading(&self, file: &File, range: Range<usize>);
     /// A hint to start writing a range back.

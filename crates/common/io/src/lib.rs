@@ -172,6 +172,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Like [`DiskFile::read`], but copies the bytes into `buffer` with a system call. Use it for
     /// bytes that may change later, and for scans that must not cause page faults.
     fn read_into(&self, position: Position, buffer: &mut [u8]) -> io::Result<()>;
+    /// Like [`DiskFile::read_into`] for bytes in the page cache, so it does not block. Returns
+    /// `false` if the caller must use that method instead, which also reports each error.
+    fn read_cached(&self, _position: Position, _buffer: &mut [u8]) -> bool {
+        false
+    }
     /// Reads a range into memory, so that later reads neither fault nor wait. A bad sector causes
     /// an error here; an access through the map would raise a signal instead. Blocks until the disk
     /// has read the range.

@@ -4,7 +4,7 @@ use std::{fs::File, io, num::NonZeroU64, ops::Range};
 
 use rustix::{
     fs::{Advice, FallocateFlags, OFlags, fadvise, fallocate, fcntl_setfl, fstatfs, syncfs},
-    io::{Errno, retry_on_intr},
+    io::{Errno, ReadWriteFlags, preadv2, retry_on_intr},
     system::uname,
 };
 
@@ -61,6 +61,11 @@ impl Kernel for Linux {
 
     fn is_cached(&self, map: &Map, range: Range<usize>) -> bool {
         map.is_cached(range)
+    }
+
+    fn read_cached(&self, file: &File, position: u64, buffer: &mut [u8]) -> bool {
+        let (len, buffers) = (buffer.len(), &mut [io::IoSliceMut::new(buffer)]);
+        preadv2(file, buffers, position, ReadWriteFlags::NOWAIT) == Ok(len)
     }
 
     fn start_reading(&self, file: &File, range: Range<usize>) {

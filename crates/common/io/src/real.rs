@@ -445,6 +445,11 @@ impl DiskFile for RealFile {
             .read_exact_at(buffer, position.get())
     }
 
+    fn read_cached(&self, position: Position, buffer: &mut [u8]) -> bool {
+        let file = self.descriptor.file_if_open();
+        file.is_some_and(|file| self.kernel.read_cached(&file, position.get(), buffer))
+    }
+
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
         let (start, end) = range(position, len)?;
         if len == 0 {

@@ -293,6 +293,11 @@ impl DiskFile for FaultyFile {
         })
     }
 
+    fn read_cached(&self, position: Position, buffer: &mut [u8]) -> bool {
+        // The cache lacks every fourth page, so that tests take both ways.
+        position.get() / 4096 % 4 != 3 && self.read_into(position, buffer).is_ok()
+    }
+
     fn populate(&self, position: Position, len: usize) -> io::Result<()> {
         self.with(|state| {
             state.range(self.node, position.get(), len)?;
