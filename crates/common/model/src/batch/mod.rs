@@ -8,6 +8,7 @@
 mod builder;
 mod compression;
 mod error;
+mod excerpt;
 mod header;
 mod marker;
 mod pieces;

@@ -153,7 +153,7 @@ impl RecordBatch {
 
     /// Calls `visit` for every record, with its timestamp and the range of its bytes.
     #[inline(always)]
-    fn for_each_record(
+    pub(super) fn for_each_record(
         &self,
         uncompressed: &[u8],
         mut visit: impl FnMut(RecordView<'_>, TimestampMs, std::ops::Range<usize>),
