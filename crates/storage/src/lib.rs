@@ -27,9 +27,9 @@ pub use latency::{LatencyCounts, LatencyHistogram};
 pub use log::{
     AbortedTransaction, AppendError, Applied, Control, ControlKind, DamagedLog, Direction,
     DiskPressure, EntryInfo, EntryKind, EvictedBlock, GoneTimes, InvalidCopy, InvalidManifest,
-    KeyBatches, KeyQuery, KeySearch, LogEntry, LogState, LogTransfer, LogTransferError, LostRange,
-    MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment, PartitionLog, Payload,
-    ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
+    KeyBatch, KeyBatches, KeyQuery, KeySearch, LogEntry, LogState, LogTransfer, LogTransferError,
+    LostRange, MAX_PRODUCER_BATCHES, MAX_PRODUCERS, Manifest, ManifestSegment, PartitionLog,
+    Payload, ProducerBatch, ProducerEntry, ReadBatches, ReadError, RepairError, Reservation,
     RetentionPolicy, RewriteTurn, SalvagePlan, SegmentRepair, TermEnd, Tiers, TimeEnd,
     TimestampedOffset, Tombstones, UnfinishedAppend, UploadStart, check_copied_batches,
 };

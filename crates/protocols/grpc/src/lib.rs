@@ -8,6 +8,7 @@ mod access_service;
 mod addresses;
 mod admin_service;
 mod amqp_service;
+mod bundle;
 mod cluster_id_check;
 mod convert;
 mod dead_letters_service;

@@ -2,26 +2,29 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use quipu_broker::{
     BrokerError, Reason,
     api::{
         Fetch, GroupId, KeyAppend, KeyCondition, KeyRange, KeyRead, PartitionRead, ReadFrom,
-        Resource, TopicKey, Traffic, decode_record,
+        Resource, Session, TopicKey, Traffic, decode_record,
     },
 };
 use quipu_model::{
     Baseline, Cursor, Offset, PartitionId, TimestampMs, acl::Operation, batch::Record,
 };
 use quipu_proto::v1::{
-    AppendRequest, AppendResponse, AppendToKeyRequest, AppendToKeyResponse, AppendedRecord,
-    CloseConsumerRequest, CloseConsumerResponse, OpenConsumerRequest, OpenConsumerResponse,
-    OpenProducerRequest, OpenProducerResponse, PlainRecord, PollRequest, PollResponse,
-    ReadKeyRequest, ReadKeyResponse, ReadRequest, ReadResponse, append_to_key_request::Condition,
-    read_request::Start, records_server::Records,
+    AppendRequest, AppendResponse, AppendToKeyRequest, AppendToKeyResponse, AppendToKeysRequest,
+    AppendedRecord, CloseConsumerRequest, CloseConsumerResponse, OpenConsumerRequest,
+    OpenConsumerResponse, OpenProducerRequest, OpenProducerResponse, PlainRecord, PollRequest,
+    PollResponse, ReadKeyRequest, ReadKeyResponse, ReadKeysRequest, ReadRequest, ReadResponse,
+    append_to_key_request::Condition, key_result::Outcome, read_request::Start,
+    records_server::Records,
 };
 use tonic::{Request, Response, Status};
 
 use crate::{
+    bundle::{self, Results},
     convert::{self, invalid_request_error},
     decoded::{DecodedRecords, stored_records},
     polls::{self, Polls},
@@ -41,6 +44,9 @@ pub(crate) struct RecordsService {
 }
 
 impl Records for RecordsService {
+    type ReadKeysStream = Results;
+    type AppendToKeysStream = Results;
+
     async fn open_producer(
         &self,
         request: Request<OpenProducerRequest>,
@@ -122,30 +128,9 @@ impl Records for RecordsService {
         request: Request<ReadKeyRequest>,
     ) -> Result<Response<ReadKeyResponse>, Status> {
         let (session, request) = accept(request)?;
-        session.check(Operation::Read, Resource::Topic(&request.topic))?;
-        let records = session.records();
-        let read = KeyRead {
-            range: key_range(&request)?,
-            partition: request.partition.map(PartitionId::new),
-            max_bytes: convert::max_bytes(request.max_bytes).min(records.max_fetch_bytes()),
-        };
-        let key = TopicKey {
-            topic: &request.topic,
-            topic_id: convert::topic_id(&request.topic_id)?,
-            key: request.key,
-        };
-        let answer = session.plain().read_key(key, read).await?;
-        let read = answer.result;
-        let held = ResponseMemory::from(records.take_response_memory(read.bytes)?);
-        let mut response = Response::new(ReadKeyResponse {
-            records: read.records,
-            next_offset: read.next_offset.get(),
-            has_more: read.has_more,
-            topic_id: answer.partition.topic.to_string(),
-            forwarded: answer.is_forwarded,
-            throttle_time_ms: convert::throttle_ms(records.charge_fetch(read.bytes)),
-        });
-        response.extensions_mut().insert(held);
+        let memory = ResponseMemory::default();
+        let mut response = Response::new(read_key(&session, &memory, request).await?);
+        response.extensions_mut().insert(memory);
         Ok(response)
     }
 
@@ -154,30 +139,29 @@ impl Records for RecordsService {
         request: Request<AppendToKeyRequest>,
     ) -> Result<Response<AppendToKeyResponse>, Status> {
         let (session, request) = accept(request)?;
-        let allowed = session.plain().check_append_to_key(&request.topic);
-        allowed.map_err(|error| KeyAppend::outcome_of(request.first_attempt, error))?;
-        let append = KeyAppend {
-            condition: key_condition(request.condition)?,
-            records: records_to_append(request.records, session.now())?,
-            id: request.append_id,
-            is_first_attempt: request.first_attempt,
-        };
-        let key = TopicKey {
-            topic: &request.topic,
-            topic_id: convert::topic_id(&request.topic_id)?,
-            key: request.key,
-        };
-        let answer = session.plain().append_to_key(key, append).await?;
-        let throttle = session.records().throttle_time(Traffic::Produce);
-        Ok(Response::new(AppendToKeyResponse {
-            partition: answer.partition.partition.get(),
-            offset: answer.result.offset.get(),
-            next_offset: answer.result.next_offset.get(),
-            duplicate: answer.result.is_duplicate,
-            topic_id: answer.partition.topic.to_string(),
-            forwarded: answer.is_forwarded,
-            throttle_time_ms: convert::throttle_ms(throttle),
-        }))
+        Ok(Response::new(append_to_key(&session, request).await?))
+    }
+
+    async fn read_keys(
+        &self,
+        request: Request<ReadKeysRequest>,
+    ) -> Result<Response<Results>, Status> {
+        let (session, ReadKeysRequest { calls }) = accept(request)?;
+        Ok(bundle::begin(session, calls, |bundle, call| {
+            let reading = read_key(&bundle.session, &bundle.memory, call);
+            reading.map_ok(Outcome::Read).boxed()
+        })?)
+    }
+
+    async fn append_to_keys(
+        &self,
+        request: Request<AppendToKeysRequest>,
+    ) -> Result<Response<Results>, Status> {
+        let (session, AppendToKeysRequest { calls }) = accept(request)?;
+        Ok(bundle::begin(session, calls, |bundle, call| {
+            let appending = append_to_key(&bundle.session, call);
+            appending.map_ok(Outcome::Appended).boxed()
+        })?)
     }
 
     async fn open_consumer(
@@ -208,6 +192,70 @@ impl Records for RecordsService {
         session.plain().close_consumer(token).await?;
         Ok(Response::new(CloseConsumerResponse {}))
     }
+}
+
+fn read_key<'a>(
+    session: &'a Session,
+    memory: &'a ResponseMemory,
+    request: ReadKeyRequest,
+) -> BoxFuture<'a, Result<ReadKeyResponse, BrokerError>> {
+    Box::pin(async move {
+        session.check(Operation::Read, Resource::Topic(&request.topic))?;
+        let records = session.records();
+        let read = KeyRead {
+            range: key_range(&request)?,
+            partition: request.partition.map(PartitionId::new),
+            max_bytes: convert::max_bytes(request.max_bytes).min(records.max_fetch_bytes()),
+        };
+        let key = TopicKey {
+            topic: &request.topic,
+            topic_id: convert::topic_id(&request.topic_id)?,
+            key: request.key,
+        };
+        let answer = session.plain().read_key(key, read).await?;
+        let read = answer.result;
+        memory.add(records.take_response_memory(read.bytes)?);
+        Ok(ReadKeyResponse {
+            records: read.records,
+            next_offset: read.next_offset.get(),
+            has_more: read.has_more,
+            topic_id: answer.partition.topic.to_string(),
+            forwarded: answer.is_forwarded,
+            throttle_time_ms: convert::throttle_ms(records.charge_fetch(read.bytes)),
+        })
+    })
+}
+
+fn append_to_key(
+    session: &Session,
+    request: AppendToKeyRequest,
+) -> BoxFuture<'_, Result<AppendToKeyResponse, BrokerError>> {
+    Box::pin(async move {
+        let allowed = session.plain().check_append_to_key(&request.topic);
+        allowed.map_err(|error| KeyAppend::outcome_of(request.first_attempt, error))?;
+        let append = KeyAppend {
+            condition: key_condition(request.condition)?,
+            records: records_to_append(request.records, session.now())?,
+            id: request.append_id,
+            is_first_attempt: request.first_attempt,
+        };
+        let key = TopicKey {
+            topic: &request.topic,
+            topic_id: convert::topic_id(&request.topic_id)?,
+            key: request.key,
+        };
+        let answer = session.plain().append_to_key(key, append).await?;
+        let throttle = session.records().throttle_time(Traffic::Produce);
+        Ok(AppendToKeyResponse {
+            partition: answer.partition.partition.get(),
+            offset: answer.result.offset.get(),
+            next_offset: answer.result.next_offset.get(),
+            duplicate: answer.result.is_duplicate,
+            topic_id: answer.partition.topic.to_string(),
+            forwarded: answer.is_forwarded,
+            throttle_time_ms: convert::throttle_ms(throttle),
+        })
+    })
 }
 
 fn records_to_append(

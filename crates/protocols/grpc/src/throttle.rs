@@ -25,24 +25,27 @@ fn traffic(path: &str) -> Option<Traffic> {
     match path {
         "/quipu.v1.Log/Produce" | "/quipu.v1.Log/ProduceStream" => Some(Traffic::Produce),
         "/quipu.v1.Log/Fetch" | "/quipu.v1.Log/FetchRecords" => Some(Traffic::Fetch),
-        "/quipu.v1.Records/ReadKey" => Some(Traffic::Fetch),
+        "/quipu.v1.Records/ReadKey" | "/quipu.v1.Records/ReadKeys" => Some(Traffic::Fetch),
+        "/quipu.v1.Records/AppendToKeys" => Some(Traffic::Produce),
         "/quipu.v1.Records/Append" | "/quipu.v1.Records/AppendToKey" => Some(Traffic::Produce),
         "/quipu.v1.Records/Read" | "/quipu.v1.Records/Poll" => Some(Traffic::Fetch),
         _ => None,
     }
 }
 
-/// The memory permit of a response, which is passed in the extensions of the response.
-#[derive(Clone, Debug)]
-pub(crate) struct ResponseMemory {
-    _permit: Arc<MemoryPermit>,
+/// The memory permits of a response, which are passed in the extensions of the response.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ResponseMemory(Arc<parking_lot::Mutex<Vec<MemoryPermit>>>);
+
+impl ResponseMemory {
+    pub(crate) fn add(&self, permit: MemoryPermit) {
+        self.0.lock().push(permit);
+    }
 }
 
 impl From<MemoryPermit> for ResponseMemory {
     fn from(permit: MemoryPermit) -> Self {
-        Self {
-            _permit: Arc::new(permit),
-        }
+        Self(Arc::new(vec![permit].into()))
     }
 }
 

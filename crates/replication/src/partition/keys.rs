@@ -5,10 +5,10 @@ use quipu_storage::{KeyBatches, KeyQuery, KeySearch, ReadError};
 use super::Partition;
 
 impl Partition {
-    /// Returns stored batches that can contain a key, and the offsets that are not searched yet.
+    /// Returns batches that can contain a key, and the offsets that are not searched yet.
     ///
-    /// Each batch that has a record of the key among the searched offsets is returned. Others can
-    /// be returned too, so the caller compares the keys and the offsets of the records. The search
+    /// Each record of the key among the searched offsets is returned. Other records can be
+    /// returned too, so the caller compares the keys and the offsets of the records. The search
     /// includes uncommitted entries and aborted transactions, but no markers.
     ///
     /// A call does bounded work and always makes progress, but it can end without a batch. Repeat

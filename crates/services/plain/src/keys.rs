@@ -4,7 +4,10 @@ mod append;
 mod read;
 mod search;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Outcome, Reason, Topic};
@@ -70,19 +73,28 @@ impl Plain {
         }
     }
 
-    /// Repeats a call while its leader changes.
-    async fn on_key_leader<C: LeaderCall + Clone + Send>(
+    /// Repeats a call while its leader changes. `call` gets the outcome of the earlier attempts.
+    async fn on_key_leader<C: LeaderCall + Send>(
         &self,
         partition: PartitionKey,
-        call: C,
+        call: impl Fn(Outcome) -> C,
     ) -> Result<Attempted<C::Reply>, BrokerError> {
-        // A leader has waited long enough before a definite timeout.
-        let may_repeat = |error: &BrokerError| match error.reason {
-            Reason::OffsetOutOfRange => false,
-            Reason::TimedOut => error.outcome == Outcome::Indefinite,
-            _ => is_transient(error),
+        let unknown = OnceLock::new();
+        let may_repeat = |error: &BrokerError| {
+            if error.outcome == Outcome::Indefinite {
+                unknown.get_or_init(|| error.outcome);
+            }
+            match error.reason {
+                Reason::OffsetOutOfRange => false,
+                // A leader has waited long enough before a definite timeout.
+                Reason::TimedOut => error.outcome == Outcome::Indefinite,
+                _ => is_transient(error),
+            }
         };
-        let attempt = || self.node.try_on_leader(partition, call.clone());
+        let attempt = || {
+            let earlier = unknown.get().copied().unwrap_or(Outcome::Definite);
+            self.node.try_on_leader(partition, call(earlier))
+        };
         let deadline = Instant::now() + LEADER_TIMEOUT;
         let (reply, earlier) = self.node.retry(deadline, may_repeat, attempt).await?;
         Ok(Attempted { reply, earlier })

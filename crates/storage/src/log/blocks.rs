@@ -122,6 +122,14 @@ impl Segment {
         Ok(self.read_range(position.get().min(end)..end, true)?.bytes)
     }
 
+    /// Like [`Self::read_unchecked`], if the page cache has the bytes. It does not block.
+    pub(super) fn read_cached(&self, position: Position, len: usize) -> Option<Bytes> {
+        let end = self.len().min(position.get() + len as u64);
+        let mut copy = vec![0; end.checked_sub(position.get())? as usize];
+        let is_written = self.tail.first_unwritten().is_none_or(|it| it >= end);
+        (is_written && self.file.read_cached(position, &mut copy)).then(|| copy.into())
+    }
+
     /// Adds the next bytes to the checksums. The tail or the file must have them already, because a
     /// reader needs all bytes that the last checksum covers.
     pub(super) fn extend_crcs(&self, parts: &[&[u8]]) {

@@ -105,7 +105,7 @@ pub use self::{
     epochs::TermEnd,
     error::{AppendError, ReadError, RepairError},
     eviction::DiskPressure,
-    key_index::query::{Direction, EvictedBlock, KeyBatches, KeyQuery, KeySearch},
+    key_index::query::{Direction, EvictedBlock, KeyBatch, KeyBatches, KeyQuery, KeySearch},
     manifest::{InvalidManifest, Manifest, ManifestSegment},
     producers::{MAX_PRODUCER_BATCHES, MAX_PRODUCERS},
     recollection::{GoneTimes, Tombstones},

@@ -224,6 +224,22 @@ impl SegmentTail {
         })
     }
 
+    /// Returns a range of the segment, if one batch of the tail has all of it.
+    pub(super) fn within_batch(&self, position: Position, len: usize) -> Option<Bytes> {
+        let tail = self.0.lock();
+        let batches = tail.as_ref()?;
+        let entry = batches.entries.get(batches.count_through(position.get()))?;
+        let start = position.get().checked_sub(entry.position)? as usize;
+        let [stamp, rest] = entry.batch.clone().into_parts();
+        drop(tail);
+        let end = (start + len).checked_sub(stamp.len());
+        let end = end.filter(|it| *it <= rest.len())?;
+        Some(match start.checked_sub(stamp.len()) {
+            Some(start) => rest.slice(start..end),
+            None => [&stamp[start..], &rest[..end]].concat().into(),
+        })
+    }
+
     /// See [`PartitionLog::read`](super::PartitionLog::read). Returns `None` if the tail starts
     /// after `from`. Several batches are copied, because readers expect consecutive bytes.
     pub(super) fn read(

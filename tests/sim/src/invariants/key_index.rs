@@ -54,7 +54,7 @@ async fn scan(partition: &Partition, query: &KeyQuery) -> Option<Vec<Offset>> {
 }
 
 async fn search(partition: &Partition, mut query: KeyQuery) -> Option<Vec<Offset>> {
-    let (asked, mut batches) = (query.offsets.clone(), Vec::new());
+    let mut batches = Vec::new();
     while !query.offsets.is_empty() {
         let found = partition.key_batches(query.clone()).await.ok()?;
         batches.extend(found.batches);
@@ -63,7 +63,9 @@ async fn search(partition: &Partition, mut query: KeyQuery) -> Option<Vec<Offset
     if query.direction == Direction::Backward {
         batches.reverse();
     }
-    let each = batches.iter().map(|it| offsets_in(it, &query.key, &asked));
+    let each = batches
+        .iter()
+        .map(|it| offsets_in(&it.batch, &query.key, &it.offsets));
     Some(each.collect::<Option<Vec<_>>>()?.concat())
 }
 

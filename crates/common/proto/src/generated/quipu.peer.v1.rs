@@ -4579,6 +4579,9 @@ pub struct AppendToKey {
     /// Unset if the partition must retain no record of the key.
     #[prost(uint64, optional, tag = "3")]
     pub unchanged_since: ::core::option::Option<u64>,
+    /// Whether an earlier attempt can have stored the batch.
+    #[prost(bool, tag = "4")]
+    pub is_repeated: bool,
 }
 /// A committed record that contradicts the condition of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -10767,7 +10767,8 @@ pub mod append_to_key_request {
         /// The key has had no record at this offset or after it. Pass the next_offset of a response.
         #[prost(uint64, tag = "5")]
         UnchangedSince(u64),
-        /// The topic holds no record of the key. Deleted records do not count. It must be true.
+        /// The topic holds no record of the key. Deleted records do not count. It must be true. Without
+        /// first_attempt, the call fails with OFFSET_OUT_OF_RANGE if deletions can hide an earlier one.
         #[prost(bool, tag = "6")]
         NoRecord(bool),
     }
@@ -10794,6 +10795,44 @@ pub struct AppendToKeyResponse {
     /// The time for which the node delays the client's next append, in milliseconds.
     #[prost(uint32, tag = "7")]
     pub throttle_time_ms: u32,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReadKeysRequest {
+    /// 1 to 64 calls.
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<ReadKeyRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AppendToKeysRequest {
+    /// 1 to 64 calls.
+    #[prost(message, repeated, tag = "1")]
+    pub calls: ::prost::alloc::vec::Vec<AppendToKeyRequest>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyResults {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<KeyResult>,
+}
+/// The result of one call of a request.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeyResult {
+    /// The position of the call in the request, from 0.
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(oneof = "key_result::Outcome", tags = "2, 3, 4")]
+    pub outcome: ::core::option::Option<key_result::Outcome>,
+}
+/// Nested message and enum types in `KeyResult`.
+pub mod key_result {
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Outcome {
+        #[prost(message, tag = "2")]
+        Error(super::Error),
+        #[prost(message, tag = "3")]
+        Read(super::ReadKeyResponse),
+        #[prost(message, tag = "4")]
+        Appended(super::AppendToKeyResponse),
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpenConsumerRequest {
@@ -11096,7 +11135,7 @@ pub mod records_client {
             self.inner.unary(req, path, codec).await
         }
         /// Appends records of one key if a condition holds: all of them, or none. A repetition returns the
-        /// first result while the topic holds the records.
+        /// first result while the topic holds the records, and never stores them again.
         ///
         /// Fails with KEY_CONFLICT, which has the status ABORTED, if the key has another record. The
         /// error's conflict_offset names it. Also fails like ReadKey.
@@ -11123,6 +11162,56 @@ pub mod records_client {
             req.extensions_mut()
                 .insert(GrpcMethod::new("quipu.v1.Records", "AppendToKey"));
             self.inner.unary(req, path, codec).await
+        }
+        /// Makes several calls of ReadKey, which cost less in one request. Each result is sent when it is
+        /// ready. If the request fails before its first response, no call has begun.
+        pub async fn read_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ReadKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::KeyResults>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/ReadKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut().insert(GrpcMethod::new("quipu.v1.Records", "ReadKeys"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+        /// Like ReadKeys, for AppendToKey. The calls are neither ordered nor atomic as a whole.
+        pub async fn append_to_keys(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AppendToKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::KeyResults>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quipu.v1.Records/AppendToKeys",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quipu.v1.Records", "AppendToKeys"));
+            self.inner.server_streaming(req, path, codec).await
         }
         /// Returns the first token of a consumer. The first Poll adds it to its group.
         pub async fn open_consumer(
@@ -11254,7 +11343,7 @@ pub mod records_server {
             request: tonic::Request<super::ReadKeyRequest>,
         ) -> std::result::Result<tonic::Response<super::ReadKeyResponse>, tonic::Status>;
         /// Appends records of one key if a condition holds: all of them, or none. A repetition returns the
-        /// first result while the topic holds the records.
+        /// first result while the topic holds the records, and never stores them again.
         ///
         /// Fails with KEY_CONFLICT, which has the status ABORTED, if the key has another record. The
         /// error's conflict_offset names it. Also fails like ReadKey.
@@ -11263,6 +11352,32 @@ pub mod records_server {
             request: tonic::Request<super::AppendToKeyRequest>,
         ) -> std::result::Result<
             tonic::Response<super::AppendToKeyResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the ReadKeys method.
+        type ReadKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::KeyResults, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Makes several calls of ReadKey, which cost less in one request. Each result is sent when it is
+        /// ready. If the request fails before its first response, no call has begun.
+        async fn read_keys(
+            &self,
+            request: tonic::Request<super::ReadKeysRequest>,
+        ) -> std::result::Result<tonic::Response<Self::ReadKeysStream>, tonic::Status>;
+        /// Server streaming response type for the AppendToKeys method.
+        type AppendToKeysStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::KeyResults, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Like ReadKeys, for AppendToKey. The calls are neither ordered nor atomic as a whole.
+        async fn append_to_keys(
+            &self,
+            request: tonic::Request<super::AppendToKeysRequest>,
+        ) -> std::result::Result<
+            tonic::Response<Self::AppendToKeysStream>,
             tonic::Status,
         >;
         /// Returns the first token of a consumer. The first Poll adds it to its group.
@@ -11410,6 +11525,98 @@ pub mod records_server {
                     crate::unary::serve!(self, req, |request| async move {
                         <T as Records>::append_to_key(&inner, request).await
                     })
+                }
+                "/quipu.v1.Records/ReadKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadKeysSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::ServerStreamingService<super::ReadKeysRequest>
+                    for ReadKeysSvc<T> {
+                        type Response = super::KeyResults;
+                        type ResponseStream = T::ReadKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ReadKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::read_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quipu.v1.Records/AppendToKeys" => {
+                    #[allow(non_camel_case_types)]
+                    struct AppendToKeysSvc<T: Records>(pub Arc<T>);
+                    impl<
+                        T: Records,
+                    > tonic::server::ServerStreamingService<super::AppendToKeysRequest>
+                    for AppendToKeysSvc<T> {
+                        type Response = super::KeyResults;
+                        type ResponseStream = T::AppendToKeysStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AppendToKeysRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Records>::append_to_keys(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AppendToKeysSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
                 }
                 "/quipu.v1.Records/OpenConsumer" => {
                     let inner = Arc::clone(&self.inner);

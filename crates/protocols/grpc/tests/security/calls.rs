@@ -163,6 +163,13 @@ impl Responses {
                 .refused
                 .pop()
                 .and_then(|it| it.error),
+            "ReadKeys" | "AppendToKeys" => {
+                let mut results = v1::KeyResults::decode(message).unwrap().results;
+                match results.pop().unwrap().outcome {
+                    Some(v1::key_result::Outcome::Error(error)) => Some(error),
+                    _ => None,
+                }
+            }
             "Session" => match v1::SessionResponse::decode(message).unwrap().response {
                 Some(Response::Error(error)) => Some(error),
                 _ => None,

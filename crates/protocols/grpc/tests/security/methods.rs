@@ -139,6 +139,26 @@ fn records_methods() -> Vec<Method> {
             named(TOPIC),
         ),
         method(
+            "Records/ReadKeys",
+            &[topic(Read)],
+            v1::ReadKeysRequest {
+                calls: vec![v1::ReadKeyRequest {
+                    topic: TOPIC.into(),
+                    ..Default::default()
+                }],
+            },
+        ),
+        method(
+            "Records/AppendToKeys",
+            &[topic(Write), topic(Read)],
+            v1::AppendToKeysRequest {
+                calls: vec![v1::AppendToKeyRequest {
+                    topic: TOPIC.into(),
+                    ..Default::default()
+                }],
+            },
+        ),
+        method(
             "Records/OpenConsumer",
             &member,
             v1::OpenConsumerRequest {

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::{
     ATTEMPT_TIMEOUT, Attempted, KeyAnswer, SEARCH_TIMEOUT, TopicKey,
-    search::{Found, KeyLog},
+    search::{Found, KeyLog, unpack},
 };
 use crate::{
     Plain,
@@ -69,7 +69,6 @@ enum Verdict {
     Conflict(KeyConflict),
 }
 
-#[derive(Clone)]
 struct Append<'a> {
     plain: &'a Plain,
     request: AppendToKey,
@@ -102,12 +101,10 @@ impl Append<'_> {
             }
             let searching = log.find(from..end, Direction::Forward);
             if let Some(first) = until_stop(node, searching).await? {
-                return self.judge(log, &first, found.topic.topic.closed_by().is_some());
+                let is_closed = found.topic.topic.closed_by().is_some();
+                return Box::pin(self.judge(log, &first, is_closed)).await;
             }
-            if let Some(since) = self.since() {
-                log.check_retained(since)?;
-                log.check_tombstones(since).await?;
-            }
+            self.check_deletions(log).await?;
             let (payload, admission) = ((self.payload)(batch.clone()), &*self.plain.admission);
             match appender.append_watched(watch, at, payload, admission).await {
                 // The other batch can still be lost or aborted.
@@ -129,14 +126,34 @@ impl Append<'_> {
         self.request.unchanged_since.map(Offset::new)
     }
 
-    /// Decides by the first batch that contradicts the condition.
-    fn judge(
+    /// For a key without records: fails if deleted ones can contradict the condition, or can be
+    /// those of an earlier attempt.
+    async fn check_deletions(&self, log: KeyLog<'_>) -> Result<(), BrokerError> {
+        let check = async |since| {
+            log.check_retained(since)?;
+            log.check_tombstones(since).await
+        };
+        match self.since() {
+            Some(since) => check(since).await,
+            None if self.request.is_repeated => check(Offset::ZERO).await.map_err(|error| {
+                let message = format!(
+                    "deletions in partition {} hide whether an earlier attempt of this append was stored: read the key, and append on the condition that it is unchanged since the next offset of that read",
+                    log.partition.key()
+                );
+                BrokerError { message, ..error }
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// Decides by the first record that contradicts the condition.
+    async fn judge(
         &self,
         log: KeyLog<'_>,
         first: &Found,
         is_closed: bool,
     ) -> Result<Verdict, BrokerError> {
-        if self.is_stored_as(&first.batch)? {
+        if self.has_stored(log, first).await? {
             // The records of a closed topic can be deleted with it.
             if is_closed {
                 return Err(indefinite(log.overtaken_error()));
@@ -146,39 +163,51 @@ impl Append<'_> {
                 is_duplicate: true,
             }));
         }
-        let has_room_before = first.first.offset > self.since().unwrap_or_default();
-        let has_lost = |since| log.check_retained(since).is_err();
+        let since = self.since().unwrap_or_default();
+        let can_have_lost =
+            log.partition.is_compacted_past(first.offset) || log.check_retained(since).is_err();
         Ok(Verdict::Conflict(KeyConflict {
-            offset: first.first.offset.get(),
-            hides_earlier_attempt: has_room_before
-                && (log.partition.is_compacted_past(first.first.offset)
-                    || self.since().is_some_and(has_lost)),
+            offset: first.offset.get(),
+            hides_earlier_attempt: first.offset > since && can_have_lost,
         }))
     }
 
-    /// Compares the records that compaction has left. The last one has the id. Timestamps do not
-    /// count, because each attempt can have its own.
-    fn is_stored_as(&self, stored: &RecordBatch) -> Result<bool, BrokerError> {
+    /// Returns whether an earlier attempt has stored the batch of a found record.
+    async fn has_stored(&self, log: KeyLog<'_>, found: &Found) -> Result<bool, BrokerError> {
         let sent = RecordBatch::from_bytes(self.request.batch.clone())?;
-        let header = stored.header();
-        if header.last_offset_delta != sent.header().last_offset_delta {
+        if found.batch.header().last_offset_delta != sent.header().last_offset_delta {
             return Ok(false);
         }
-        let sent = sent.records()?.collect::<Result<Vec<Record>, _>>()?;
-        let mut last = None;
-        for record in stored.clone().into_pieces(self.request.batch.len()) {
-            let record = record?;
-            let index = record.offset.get() - header.base_offset.get();
-            let is_equal = |it: &Record| {
-                (&it.key, &it.value, &it.headers) == (&record.key, &record.value, &record.headers)
-            };
-            if !sent.get(index as usize).is_some_and(is_equal) {
-                return Ok(false);
-            }
-            last = Some(record.offset);
+        let stored = log.stored_batch(found).await?;
+        match unpack(&stored, move |it| equal_offsets(&sent, it)).await? {
+            None => Ok(false),
+            Some(equal) if !equal.contains(&found.offset) => Err(log.overtaken_error()),
+            // The last record has the id.
+            Some(equal) => Ok(equal.last() == Some(&stored.header().last_offset())),
         }
-        Ok(last == Some(header.last_offset()))
     }
+}
+
+/// Returns the offsets of the records that compaction has left of a stored batch, if they are
+/// those of the sent one. Timestamps do not count, because each attempt can have its own.
+fn equal_offsets(
+    sent: &RecordBatch,
+    stored: RecordBatch,
+) -> Result<Option<Vec<Offset>>, BrokerError> {
+    let records = sent.records()?.collect::<Result<Vec<Record>, _>>()?;
+    let (base, mut offsets) = (stored.header().base_offset, Vec::new());
+    for record in stored.into_pieces(sent.bytes().len()) {
+        let record = record?;
+        let is_equal = |it: &Record| {
+            (&it.key, &it.value, &it.headers) == (&record.key, &record.value, &record.headers)
+        };
+        let index = record.offset.since(base) as usize;
+        if !records.get(index).is_some_and(is_equal) {
+            return Ok(None);
+        }
+        offsets.push(record.offset);
+    }
+    Ok(Some(offsets))
 }
 
 impl LeaderCall for Append<'_> {
@@ -316,10 +345,14 @@ impl Plain {
                 Condition::UnchangedSince(offset) => Some(offset.get()),
                 Condition::NoRecord => None,
             },
+            is_repeated: !append.is_first_attempt,
         };
-        let call = Append {
+        let call = |earlier| Append {
             plain: self,
-            request,
+            request: AppendToKey {
+                is_repeated: request.is_repeated || earlier == Outcome::Indefinite,
+                ..request.clone()
+            },
             payload: Payload::Reserved,
         };
         self.on_key_leader(home.partition, call).await

@@ -59,26 +59,23 @@ pub struct KeyRecords {
 }
 
 impl KeyRecords {
-    /// Copies the record, which would keep its whole batch in memory.
-    fn push(&mut self, partition: PartitionKey, record: &Record) {
-        let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
-        let header = |it: &RecordHeader| v1::Header {
+    fn push(&mut self, partition: PartitionKey, record: Record) {
+        let header = |it: RecordHeader| v1::Header {
             key: String::from_utf8_lossy(&it.key).into_owned(),
-            value: copy(&it.value),
+            value: it.value,
         };
         self.bytes += record.size();
         self.records.push(v1::StoredRecord {
             partition: partition.partition.get(),
             offset: record.offset.get(),
-            key: copy(&record.key),
-            value: copy(&record.value),
-            headers: record.headers.iter().map(header).collect(),
+            key: record.key,
+            value: record.value,
+            headers: record.headers.into_iter().map(header).collect(),
             timestamp_ms: Some(record.timestamp.get()).filter(|it| *it >= 0),
         });
     }
 }
 
-#[derive(Clone)]
 struct Read<'a> {
     plain: &'a Plain,
     key: Bytes,
@@ -140,14 +137,13 @@ impl Read<'_> {
                 Step::Unfinished(rest) if Instant::now() >= until => break rest.start,
                 Step::Unfinished(_) => {}
                 Step::Found(found) => {
-                    for record in found.into_records() {
-                        let record = record?;
+                    for record in found.records {
                         let is_full =
                             read.bytes + record.size() > max_bytes || Instant::now() >= until;
                         if is_full && !read.records.is_empty() {
                             break 'page record.offset;
                         }
-                        read.push(log.partition.key(), &record);
+                        read.push(log.partition.key(), record);
                     }
                 }
             }
@@ -163,9 +159,9 @@ async fn read_last(log: KeyLog<'_>, end: Offset) -> Result<KeyRecords, BrokerErr
         ..KeyRecords::default()
     };
     if let Some(found) = log.find(Offset::ZERO..end, Direction::Backward).await?
-        && let Some(record) = found.into_records().last()
+        && let Some(record) = found.records.into_iter().next()
     {
-        read.push(log.partition.key(), &record?);
+        read.push(log.partition.key(), record);
     }
     Ok(read)
 }
@@ -256,9 +252,9 @@ impl Plain {
                     .key(it),
                 None => self.home_of(&key).await?.partition,
             };
-            let call = Read {
+            let call = |_| Read {
                 plain: self,
-                key: key.key,
+                key: key.key.clone(),
                 request,
             };
             Ok(self.on_key_leader(partition, call).await?.reply)

@@ -1,16 +1,16 @@
 //! Finds the committed records of a key in a replica, and knows when deletions hide them.
 
-use std::{collections::VecDeque, iter::once, ops::Range};
+use std::{collections::VecDeque, ops::Range};
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
     Isolation, Offset, RecordBatch,
-    batch::{Record, RecordPieces},
+    batch::{BatchHeader, Compression, Record, RecordHeader, split_batches},
 };
-use quipu_node::{LogEnds, Node, read_visible};
+use quipu_node::{LogEnds, Node, Records as _, decompress, read_visible};
 use quipu_replication::Partition;
-use quipu_storage::{Direction, KeyQuery};
+use quipu_storage::{Direction, KeyBatch, KeyQuery};
 use tokio::{task::yield_now, time::Instant};
 
 use super::SEARCH_TIMEOUT;
@@ -26,32 +26,83 @@ pub(super) struct KeyLog<'a> {
     pub(super) deadline: Instant,
 }
 
-/// A batch that readers see, and its first record of the key among the searched offsets.
+/// Records of the key that one batch has, and that readers see.
 pub(super) struct Found {
+    /// The stored batch, or an excerpt of it.
     pub(super) batch: RecordBatch,
-    pub(super) first: Record,
-    later: RecordPieces,
-    end: Offset,
+    /// The offset of the first record.
+    pub(super) offset: Offset,
+    /// At least one, and exactly one in a backward search. They keep no batch in memory.
+    pub(super) records: Vec<Record>,
 }
 
-impl Found {
-    /// Returns the searched records of the key. Each one keeps a piece of the batch in memory.
-    pub(super) fn into_records(self) -> impl Iterator<Item = Result<Record, BrokerError>> {
-        let end = self.end;
-        let later = self.later.map(|it| Ok(it?));
-        once(Ok(self.first))
-            .chain(later)
-            .take_while(move |it| it.as_ref().map_or(true, |it| it.offset < end))
+/// Some records of a candidate.
+struct Selected {
+    records: Vec<Record>,
+    /// The offsets of the candidate that are left.
+    rest: Range<Offset>,
+}
+
+/// Runs work on the records of a batch, beside the serving threads if they are compressed.
+pub(super) async fn unpack<T: Send + 'static>(
+    batch: &RecordBatch,
+    work: impl FnOnce(RecordBatch) -> Result<T, BrokerError> + Send + 'static,
+) -> Result<T, BrokerError> {
+    let batch = batch.clone();
+    match batch.header().compression() {
+        Compression::None => work(batch),
+        _ => Box::pin(decompress(move || work(batch))).await,
+    }
+}
+
+/// Takes the last record of the key among the offsets of a query, or else the first ones until
+/// they exceed its size.
+fn select(batch: RecordBatch, query: &KeyQuery) -> Result<Selected, BrokerError> {
+    let mut pieces = batch.into_pieces(PIECE_BYTES).of_key(query.key.clone());
+    pieces.skip_to(query.offsets.start);
+    let end = query.offsets.end;
+    let own = pieces.take_while(|it| it.as_ref().map_or(true, |it| it.offset < end));
+    let (mut records, mut rest, mut bytes) = (Vec::new(), end..end, 0);
+    if query.direction == Direction::Backward {
+        if let Some(last) = own.last().transpose()? {
+            rest = query.offsets.start..last.offset;
+            records.push(copied(&last));
+        }
+        return Ok(Selected { records, rest });
+    }
+    for record in own {
+        let record = record?;
+        records.push(copied(&record));
+        bytes += record.size();
+        if bytes > query.max_bytes {
+            rest.start = record.offset.plus(1);
+            break;
+        }
+    }
+    Ok(Selected { records, rest })
+}
+
+/// Copies a record, which would keep its batch in memory.
+fn copied(record: &Record) -> Record {
+    let copy = |bytes: &Option<Bytes>| bytes.as_deref().map(Bytes::copy_from_slice);
+    let header = |it: &RecordHeader| RecordHeader {
+        key: Bytes::copy_from_slice(&it.key),
+        value: copy(&it.value),
+    };
+    Record {
+        key: copy(&record.key),
+        value: copy(&record.value),
+        headers: record.headers.iter().map(header).collect(),
+        ..*record
     }
 }
 
 /// A search of committed offsets.
 pub(super) struct Search<'a> {
     log: KeyLog<'a>,
-    offsets: Range<Offset>,
     /// Its offsets are those that are left.
     query: KeyQuery,
-    candidates: VecDeque<RecordBatch>,
+    candidates: VecDeque<KeyBatch>,
     steps: u64,
 }
 
@@ -75,17 +126,16 @@ impl<'a> KeyLog<'a> {
             log: self,
             query: KeyQuery {
                 key: self.key.clone(),
-                offsets: offsets.clone(),
+                offsets,
                 direction,
                 max_bytes,
             },
-            offsets,
             candidates: VecDeque::new(),
             steps: 0,
         }
     }
 
-    /// Returns the first batch in a direction among the offsets that the replica retains.
+    /// Returns the first record in a direction among the offsets that the replica retains.
     pub(super) async fn find(
         self,
         offsets: Range<Offset>,
@@ -172,9 +222,22 @@ impl<'a> KeyLog<'a> {
         }
     }
 
+    /// Returns the whole batch of found records.
+    pub(super) async fn stored_batch(self, found: &Found) -> Result<RecordBatch, BrokerError> {
+        let header = found.batch.header();
+        if !header.has_offset_gaps() {
+            return Ok(found.batch.clone());
+        }
+        let read = Box::pin(self.partition.read(found.offset, 1)).await;
+        let read = read.map_err(|it| self.read_error(it.into()))?;
+        let first = split_batches(read.bytes).next().transpose()?;
+        let same = first.filter(|it| it.header().base_offset == header.base_offset);
+        same.ok_or_else(|| self.overtaken_error())
+    }
+
     /// Waits for the end of a batch's transaction, and returns whether it was committed.
-    async fn is_committed(self, batch: &RecordBatch) -> Result<bool, BrokerError> {
-        let (partition, header) = (self.partition, batch.header());
+    async fn is_committed(self, header: &BatchHeader) -> Result<bool, BrokerError> {
+        let partition = self.partition;
         let (key, base) = (partition.key(), header.base_offset);
         let is_decided = partition.wait_decided(header, self.deadline).await;
         if !is_decided.map_err(|error| self.node.append_error(key, error))? {
@@ -205,21 +268,28 @@ impl Search<'_> {
             let found = found.map_err(|it| log.read_error(it.into()))?;
             (self.candidates, self.query.offsets) = (found.batches.into(), found.rest);
         }
-        while let Some(batch) = self.candidates.pop_front() {
-            let (pieces, end) = (batch.clone().into_pieces(PIECE_BYTES), self.offsets.end);
-            let mut later = pieces.of_key(log.key.clone());
-            later.skip_to(self.offsets.start);
-            let Some(first) = later.next().transpose()?.filter(|it| it.offset < end) else {
+        while let Some(KeyBatch { batch, offsets }) = self.candidates.pop_front() {
+            let query = KeyQuery {
+                offsets,
+                ..self.query.clone()
+            };
+            let Selected { records, rest } = unpack(&batch, move |it| select(it, &query)).await?;
+            let Some(offset) = records.first().map(|it| it.offset) else {
                 continue;
             };
-            if !batch.header().is_transactional() || Box::pin(log.is_committed(&batch)).await? {
-                return Ok(Step::Found(Box::new(Found {
-                    batch,
-                    first,
-                    later,
-                    end,
-                })));
+            let header = batch.header();
+            if header.is_transactional() && !Box::pin(log.is_committed(header)).await? {
+                continue;
             }
+            if !rest.is_empty() {
+                let (batch, offsets) = (batch.clone(), rest);
+                self.candidates.push_front(KeyBatch { batch, offsets });
+            }
+            return Ok(Step::Found(Box::new(Found {
+                batch,
+                offset,
+                records,
+            })));
         }
         Ok(match self.query.offsets.is_empty() {
             true => Step::Done,

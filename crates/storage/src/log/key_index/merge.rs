@@ -3,13 +3,15 @@
 use std::io;
 
 use super::{
+    entry::sort,
     parts::Part,
+    query::Reach,
     run::{PAGE_ENTRIES, Run, RunWriter},
     source::Source,
 };
 
 /// The entries that one step reads from all runs together.
-const STEP_ENTRIES: usize = 128 << 10;
+const STEP_ENTRIES: usize = 32 << 10;
 
 #[derive(Debug)]
 pub(in crate::log) struct Merge {
@@ -67,7 +69,7 @@ impl Merge {
             let end = input.done + input.left() * STEP_ENTRIES / all_left;
             let mut piece = Vec::new();
             let pages = input.done / PAGE_ENTRIES..end / PAGE_ENTRIES + 1;
-            input.part.run.read_pages(pages, &mut piece)?;
+            input.part.run.read_pages(pages, &mut piece, Reach::Disk)?;
             piece.drain(..input.done % PAGE_ENTRIES);
             pieces.push(piece);
         }
@@ -83,11 +85,10 @@ impl Merge {
             merged.extend(
                 piece[..taken]
                     .iter()
-                    .filter(|it| offsets.contains(&it.offset())),
+                    .filter(|it| offsets.contains(&it.offset)),
             );
         }
-        // The stable sort finds the sorted pieces, and only merges them.
-        merged.sort();
+        sort(&mut merged);
         self.writer.write(&merged).map(|()| read)
     }
 

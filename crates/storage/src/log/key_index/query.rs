@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use quipu_model::{Offset, RecordBatch};
 
-use super::entry::{is_compressed, visit_keys};
+use super::entry::is_compressed;
 
 /// The number of index entries that a search takes at a time.
 const MAX_HITS: usize = 256;
@@ -17,6 +17,14 @@ pub enum Direction {
     Forward,
     /// The newest batch comes first.
     Backward,
+}
+
+/// Where a search may read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::log) enum Reach {
+    /// The table, the tail and the page cache. The search does not block.
+    Memory,
+    Disk,
 }
 
 /// Asks for the batches that can contain a key.
@@ -32,12 +40,21 @@ pub struct KeyQuery {
     pub max_bytes: usize,
 }
 
+/// A batch that can contain a key.
+#[derive(Clone, Debug)]
+pub struct KeyBatch {
+    /// The stored batch, or an [excerpt](RecordBatch::excerpt) of it.
+    pub batch: RecordBatch,
+    /// The offsets that count. The batch has each record of the key among them. Its other records
+    /// are not searched, or come with another result.
+    pub offsets: Range<Offset>,
+}
+
 /// The result of one step of a search.
 #[derive(Clone, Debug)]
 pub struct KeyBatches {
-    /// The stored batches, in the order of the search. They can reach beyond the searched offsets,
-    /// and need not contain the key.
-    pub batches: Vec<RecordBatch>,
+    /// The batches, in the order of the search. They need not contain the key.
+    pub batches: Vec<KeyBatch>,
     /// The offsets that are not searched yet. The search is complete if this is empty.
     pub rest: Range<Offset>,
 }
@@ -57,7 +74,7 @@ pub struct KeySearch {
     /// Its offsets are those that are not searched yet.
     pub(in crate::log) query: KeyQuery,
     asked: Range<Offset>,
-    batches: Vec<RecordBatch>,
+    batches: Vec<KeyBatch>,
     found_bytes: usize,
     /// The bytes that the search has read, or their equivalent.
     pub(in crate::log) work_bytes: usize,
@@ -145,17 +162,23 @@ impl KeySearch {
             return batch.header().record_count > 0;
         }
         let mut has_key = false;
-        visit_keys(batch, |key, _| has_key |= *key == *self.query.key);
-        has_key
+        let _ = batch.visit(|record| has_key |= record.key == Some(&self.query.key[..]));
+        has_key && !batch.header().is_control()
     }
 
-    /// Adds the next batch, or stops the search before it.
+    /// Adds the next stored batch, or stops the search before it.
     pub(in crate::log) fn add(&mut self, batch: RecordBatch) {
+        self.add_for(offsets_of(&batch), batch);
+    }
+
+    /// Like [`Self::add`], for a batch that has only the records of some offsets.
+    pub(in crate::log) fn add_for(&mut self, offsets: Range<Offset>, batch: RecordBatch) {
         self.found_bytes += batch.bytes().len();
         self.is_stopped = self.found_bytes >= self.query.max_bytes;
         if self.found_bytes <= self.query.max_bytes || self.batches.is_empty() {
-            self.pass(offsets_of(&batch));
-            self.batches.push(batch);
+            let offsets = overlap(&offsets, &self.query.offsets);
+            self.pass(offsets.clone());
+            self.batches.push(KeyBatch { batch, offsets });
         }
     }
 

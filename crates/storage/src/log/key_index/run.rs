@@ -18,16 +18,16 @@ use quipu_model::{Offset, Position};
 
 use super::{
     entry::Entry,
-    query::Direction,
+    query::{Direction, Reach},
     source::{SegmentId, Source},
 };
 use crate::io::{Disk, DiskFile, OpenMode, is_unreadable};
 
 const EXTENSION: &str = "keys";
 const MAGIC: &[u8; 8] = b"QUIPUKEY";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 const PAGE_BYTES: usize = 1024;
-pub(in crate::log) const PAGE_ENTRIES: usize = 63;
+pub(in crate::log) const PAGE_ENTRIES: usize = 42;
 const FOOTER_BYTES: usize = 28;
 const CRC_BYTES: usize = 4;
 /// Hashes are uniform, so a few guesses find a page. A key with many records needs a bisection.
@@ -125,18 +125,20 @@ impl Run {
         self.is_damaged.load(Relaxed)
     }
 
-    /// Returns the first `limit` entries with a hash, in the order of the search. Blocks.
+    /// Returns the first `limit` entries with a hash, in the order of the search.
     pub(in crate::log) fn find(
         &self,
         hash: u32,
         offsets: &Range<Offset>,
         direction: Direction,
         limit: usize,
+        reach: Reach,
     ) -> io::Result<Vec<Entry>> {
-        let bound = |offset| Entry::new(hash, offset, Position::default());
+        let bound = |offset| Entry::bound(hash, offset);
         let wanted = bound(offsets.start)..bound(offsets.end);
         let mut cursor = Cursor {
             run: self,
+            reach,
             page: None,
             entries: Vec::new(),
         };
@@ -162,24 +164,35 @@ impl Run {
         Ok(found)
     }
 
-    /// Adds the entries of some pages to `out`. Pages beyond the end are ignored. Blocks.
+    /// Adds the entries of some pages to `out`. Pages beyond the end are ignored.
     pub(in crate::log) fn read_pages(
         &self,
         pages: Range<usize>,
         out: &mut Vec<Entry>,
+        reach: Reach,
     ) -> io::Result<()> {
-        self.read_checked(pages, out).inspect_err(|error| {
+        self.read_checked(pages, out, reach).inspect_err(|error| {
             if is_lost(error) && !self.is_damaged.swap(true, Relaxed) {
                 tracing::warn!(path = %self.path.display(), %error, "a file of the key index is damaged: deriving it again");
             }
         })
     }
 
-    fn read_checked(&self, pages: Range<usize>, out: &mut Vec<Entry>) -> io::Result<()> {
+    fn read_checked(
+        &self,
+        pages: Range<usize>,
+        out: &mut Vec<Entry>,
+        reach: Reach,
+    ) -> io::Result<()> {
         let pages = pages.start..pages.end.min(self.entries.div_ceil(PAGE_ENTRIES));
         let mut bytes = vec![0; pages.len() * PAGE_BYTES];
         let position = Position::new((pages.start * PAGE_BYTES) as u64);
-        self.file.read_into(position, &mut bytes)?;
+        match reach {
+            Reach::Disk => self.file.read_into(position, &mut bytes)?,
+            Reach::Memory if self.file.read_cached(position, &mut bytes) => {}
+            Reach::Memory => return Err(io::ErrorKind::WouldBlock.into()),
+        }
+        out.reserve(pages.len() * PAGE_ENTRIES);
         for (number, page) in pages.zip(bytes.chunks(PAGE_BYTES)) {
             let (entries, mut label) = page.split_at(PAGE_ENTRIES * Entry::LEN);
             let is_here = label.get_u64_le() == self.number && label.get_u32_le() == number as u32;
@@ -201,6 +214,7 @@ fn has_checksum(bytes: &[u8]) -> bool {
 /// Reads one page at a time, and keeps the last one.
 struct Cursor<'a> {
     run: &'a Run,
+    reach: Reach,
     page: Option<usize>,
     entries: Vec<Entry>,
 }
@@ -209,7 +223,8 @@ impl Cursor<'_> {
     fn page(&mut self, page: usize) -> io::Result<&[Entry]> {
         if self.page != Some(page) {
             self.entries.clear();
-            self.run.read_pages(page..page + 1, &mut self.entries)?;
+            self.run
+                .read_pages(page..page + 1, &mut self.entries, self.reach)?;
             self.page = Some(page);
         }
         Ok(&self.entries)
@@ -220,7 +235,7 @@ impl Cursor<'_> {
         let mut pages = 0..self.run.entries.div_ceil(PAGE_ENTRIES);
         let (mut hashes, mut guesses) = (0..1_u64 << 32, 0);
         while !pages.is_empty() {
-            let share = u64::from(bound.hash()) - hashes.start;
+            let share = u64::from(bound.hash) - hashes.start;
             let guess = pages.len() as u64 * share / (hashes.end - hashes.start);
             guesses += 1;
             let page = match guesses <= MAX_GUESSES {
@@ -229,9 +244,9 @@ impl Cursor<'_> {
             };
             let entries = self.page(page)?;
             match entries.partition_point(|it| *it < bound) {
-                0 => (pages.end, hashes.end) = (page, u64::from(entries[0].hash()) + 1),
+                0 => (pages.end, hashes.end) = (page, u64::from(entries[0].hash) + 1),
                 all if all == entries.len() => {
-                    (pages.start, hashes.start) = (page + 1, entries[all - 1].hash().into());
+                    (pages.start, hashes.start) = (page + 1, entries[all - 1].hash.into());
                 }
                 some => return Ok(page * PAGE_ENTRIES + some),
             }
@@ -275,8 +290,14 @@ impl RunWriter {
     /// Adds sorted entries, which are greater than the earlier ones. Blocks.
     pub(in crate::log) fn write(&mut self, entries: &[Entry]) -> io::Result<()> {
         let mut all = std::mem::take(&mut self.pending);
-        all.extend_from_slice(entries);
-        let (full, rest) = all.split_at(all.len() / PAGE_ENTRIES * PAGE_ENTRIES);
+        let entries = match all.is_empty() {
+            true => entries,
+            false => {
+                all.extend_from_slice(entries);
+                &all
+            }
+        };
+        let (full, rest) = entries.split_at(entries.len() / PAGE_ENTRIES * PAGE_ENTRIES);
         self.pending = rest.to_vec();
         self.write_pages(full, &[])
     }
@@ -302,7 +323,7 @@ impl RunWriter {
         for (number, (page, entries)) in (first..).zip(pages.zip(entries.chunks(PAGE_ENTRIES))) {
             let (slots, mut label) = page.split_at_mut(PAGE_ENTRIES * Entry::LEN);
             for (slot, entry) in slots.as_chunks_mut().0.iter_mut().zip(entries) {
-                *slot = entry.encode();
+                entry.encode(slot);
             }
             label.put_u64_le(self.run.number);
             label.put_u32_le(number as u32);

@@ -8,7 +8,7 @@ use std::ops::Range;
 use quipu_model::{Offset, Position, RecordBatch};
 
 use super::{
-    entry::{Entry, hash_of, visit_keys},
+    entry::{Entry, visit_entries},
     query::Direction,
 };
 
@@ -45,11 +45,10 @@ impl Table {
 
     /// Adds the next batch, which the log has at the offset `base` and at `position`.
     pub(in crate::log) fn push(&mut self, batch: &RecordBatch, base: Offset, position: Position) {
-        visit_keys(batch, |key, distance| {
-            let (hash, offset) = (hash_of(key), base.plus(distance));
-            if offset >= self.offsets.end {
-                self.entries.push(Entry::new(hash, offset, position));
-                self.hashes.push(hash);
+        visit_entries(batch, base, position, |entry| {
+            if entry.offset >= self.offsets.end {
+                self.entries.push(entry);
+                self.hashes.push(entry.hash);
             }
         });
         self.offsets.end = base.plus(u64::from(batch.header().last_offset_delta) + 1);
@@ -100,7 +99,7 @@ impl Table {
             .zip(self.entries[places].chunks(CHUNK_HASHES))
             .filter(|(hashes, _)| hashes.contains(&hash))
             .flat_map(|(_, entries)| entries)
-            .filter(|entry| entry.hash() == hash)
+            .filter(|entry| entry.hash == hash)
             .copied();
         match direction {
             Direction::Forward => found.take(limit).collect(),
@@ -114,6 +113,6 @@ impl Table {
     }
 
     fn count_before(&self, offset: Offset) -> usize {
-        self.entries.partition_point(|it| it.offset() < offset)
+        self.entries.partition_point(|it| it.offset < offset)
     }
 }

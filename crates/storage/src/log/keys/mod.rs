@@ -4,6 +4,7 @@
 //! upkeep has come.
 
 mod follow;
+mod hit;
 mod search;
 mod stretch;
 mod upkeep;

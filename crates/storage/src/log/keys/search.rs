@@ -2,17 +2,18 @@
 
 use std::{io, ops::Range, sync::Arc};
 
-use quipu_model::{Offset, RecordBatch, batch::split_batches};
+use quipu_model::{Offset, batch::split_batches};
 
-use super::stretch::Stretch;
+use super::{
+    hit::{Hit, HitBatch},
+    stretch::Stretch,
+};
 use crate::log::{
     PartitionLog, ReadError,
-    core::LogCore,
     key_index::{
-        entry::{Entry, hash_of},
-        query::{Direction, EvictedBlock, KeySearch, offsets_of, overlap},
+        entry::{RECORD_COST_BYTES, hash_of},
+        query::{Direction, EvictedBlock, KeySearch, Reach, offsets_of, overlap},
         run::Run,
-        source::SegmentId,
     },
     segment::{Segment, SegmentError},
 };
@@ -23,12 +24,6 @@ const MAX_WORK_BYTES: usize = 8 << 20;
 /// The work that a step counts beside its batches.
 const STEP_BYTES: usize = 4 << 10;
 const SCANNED_PIECE_BYTES: usize = 192 << 10;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Reach {
-    Memory,
-    Disk,
-}
 
 impl Reach {
     fn allows(self, search: &KeySearch) -> bool {
@@ -53,38 +48,8 @@ enum Method {
     Download,
 }
 
-/// A record whose key has the hash.
-struct Hit {
-    entry: Entry,
-    /// `None` if the record is evicted.
-    segment: Option<Arc<Segment>>,
-    /// Whether the position of the entry refers to this segment.
-    has_position: bool,
-}
-
-impl Hit {
-    /// `run` is `None` for the table, whose positions are always current.
-    fn all(core: &LogCore, entries: Vec<Entry>, run: Option<&Run>) -> Vec<Self> {
-        let hit = |entry: Entry| {
-            let offset = entry.offset();
-            let segment = match offset < core.local_start() {
-                true => None,
-                false => Some(core.segment_at(offset)?),
-            };
-            let is_source =
-                |run: &Run| run.segment_of(offset) == segment.map(|it| SegmentId::of(it));
-            Some(Self {
-                entry,
-                has_position: run.is_none_or(is_source),
-                segment: segment.cloned(),
-            })
-        };
-        entries.into_iter().filter_map(hit).collect()
-    }
-}
-
 impl PartitionLog {
-    /// Continues a search by key as far as it needs no disk.
+    /// Continues a search by key as far as it need not wait for the disk.
     ///
     /// # Errors
     /// Returns an error if the log is damaged, if the offsets end after the log, or if the first
@@ -135,8 +100,7 @@ impl PartitionLog {
             search.work_bytes += STEP_BYTES;
             match method {
                 Method::Hits(hits) => self.read_hits(search, offsets, &hits, reach)?,
-                Method::Run(_) if reach == Reach::Memory => {}
-                Method::Run(run) => self.search_run(search, hash, offsets, &run)?,
+                Method::Run(run) => self.search_run(search, hash, offsets, &run, reach)?,
                 Method::Scan(None) => search.pass(offsets),
                 Method::Scan(Some(segment)) => self
                     .scan(search, offsets, &segment, reach)
@@ -175,7 +139,7 @@ impl PartitionLog {
             if in_table.contains(&edge) {
                 let offsets = overlap(&offsets, &in_table);
                 let found = table.find(hash, &offsets, search.query.direction, search.max_hits());
-                let method = Method::Hits(Hit::all(core, found, None));
+                let method = Method::Hits(Hit::all(core, &found, None));
                 return Ok(Some(Step { offsets, method }));
             }
             match edge < in_table.start {
@@ -209,17 +173,20 @@ impl PartitionLog {
         }))
     }
 
-    /// Without a result, the next step finds that the run is damaged or that the log has changed.
+    /// Without a result, the run needs the disk, or the next step finds that it is damaged or that
+    /// the log has changed.
     fn search_run(
         &self,
         search: &mut KeySearch,
         hash: u32,
         offsets: Range<Offset>,
         run: &Arc<Run>,
+        reach: Reach,
     ) -> Result<(), ReadError> {
-        let found = match run.find(hash, &offsets, search.query.direction, search.max_hits()) {
+        let (direction, limit) = (search.query.direction, search.max_hits());
+        let found = match run.find(hash, &offsets, direction, limit, reach) {
             Ok(found) => found,
-            Err(_) if run.is_damaged() => return Ok(()),
+            Err(_) if run.is_damaged() || reach == Reach::Memory => return Ok(()),
             Err(error) => {
                 let path = run.path.clone();
                 return Err(ReadError::Io { path, error });
@@ -231,9 +198,9 @@ impl PartitionLog {
             if !is_used || offsets.start < core.log_start() {
                 return Ok(());
             }
-            Hit::all(core, found, Some(run))
+            Hit::all(core, &found, Some(run))
         };
-        self.read_hits(search, offsets, &hits, Reach::Disk)
+        self.read_hits(search, offsets, &hits, reach)
     }
 
     fn read_hits(
@@ -244,7 +211,7 @@ impl PartitionLog {
         reach: Reach,
     ) -> Result<(), ReadError> {
         for hit in hits {
-            let offset = hit.entry.offset();
+            let offset = hit.entry.offset;
             // The batch of an earlier hit can have this record too.
             if !search.query.offsets.contains(&offset) {
                 continue;
@@ -254,17 +221,18 @@ impl PartitionLog {
                 search.evicted = Some(offset..offset.plus(1));
                 return Ok(());
             };
-            let batch = match segment.tail.batch_with(offset) {
-                Some(found) => Some(found.batch),
+            let found = match hit.read(segment, reach) {
+                Some(found) => Some(found),
                 None if reach == Reach::Memory => return Ok(()),
                 None => self
-                    .read_hit(hit, segment)
+                    .read_checked(offset, segment)
                     .map_err(|error| self.read_error(segment, error))?,
             };
             segment.readers.consumers.renew(segment.len());
-            search.work_bytes += batch.as_ref().map_or(STEP_BYTES, |it| it.bytes().len());
-            match batch {
-                Some(batch) => search.add(batch),
+            let bytes = found.as_ref().map_or(0, |it| it.batch.bytes().len());
+            search.work_bytes += bytes.max(RECORD_COST_BYTES);
+            match found {
+                Some(HitBatch { batch, offsets }) => search.add_for(offsets, batch),
                 None => search.pass(offset..offset.plus(1)),
             }
             if !reach.allows(search) {
@@ -277,22 +245,19 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Returns `None` if compaction has removed the batch. Blocks.
-    fn read_hit(&self, hit: &Hit, segment: &Segment) -> Result<Option<RecordBatch>, SegmentError> {
-        let offset = hit.entry.offset();
-        let hinted = hit
-            .has_position
-            .then(|| segment.batch_at(hit.entry.position()));
-        let mut found = hinted
-            .flatten()
-            .filter(|it| offsets_of(it).contains(&offset));
-        if found.is_none() {
-            self.prepare_index(segment);
-            segment.visit_batches(offset..offset.plus(1), |batch, _| {
-                found = Some(batch);
-                false
-            })?;
-        }
+    /// Reads the batch with an offset like any other read, which reports damage. Returns `None` if
+    /// compaction has removed it. Blocks.
+    fn read_checked(
+        &self,
+        offset: Offset,
+        segment: &Segment,
+    ) -> Result<Option<HitBatch>, SegmentError> {
+        let mut found = None;
+        self.prepare_index(segment);
+        segment.visit_batches(offset..offset.plus(1), |batch, _| {
+            found = Some(batch.into());
+            false
+        })?;
         Ok(found)
     }
 

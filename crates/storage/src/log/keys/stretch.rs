@@ -2,7 +2,7 @@
 
 use std::{ops::Range, sync::Arc};
 
-use quipu_model::{Offset, Position, RecordBatch, batch::BatchHeader};
+use quipu_model::{Offset, Position, RecordBatch};
 
 use crate::log::{
     core::LogCore,
@@ -11,10 +11,6 @@ use crate::log::{
     scan::BatchScanner,
     segment::{Segment, SegmentError},
 };
-
-/// The first read of a batch of unknown size. Most batches of single records fit.
-const FIRST_READ_BYTES: usize = 512;
-const BASE_OFFSET_BYTES: usize = 8;
 
 /// The offsets from the start of a segment to the start of the next one.
 #[derive(Debug)]
@@ -100,26 +96,5 @@ impl Segment {
             }
         }
         Ok(offsets.end)
-    }
-
-    /// Reads only the batch at a position, instead of the blocks around it. The batch's checksum
-    /// does not cover its base offset, so the next batch must confirm that. Returns `None` if
-    /// anything is in doubt. Blocks.
-    pub(super) fn batch_at(&self, position: Position) -> Option<RecordBatch> {
-        let mut bytes = self.read_unchecked(position, FIRST_READ_BYTES).ok()?;
-        let header = BatchHeader::parse(&bytes).ok()?;
-        let len = header.total_len();
-        if position.get() + len as u64 > self.len() {
-            return None;
-        }
-        if bytes.len() < len + BASE_OFFSET_BYTES {
-            bytes = self
-                .read_unchecked(position, len + BASE_OFFSET_BYTES)
-                .ok()?;
-        }
-        let next = bytes[len..].first_chunk().copied().map(u64::from_be_bytes);
-        let next = next.map_or_else(|| self.next_offset(), Offset::new);
-        let batch = RecordBatch::from_bytes(bytes.slice(..len)).ok()?;
-        (next == header.next_offset()).then_some(batch)
     }
 }

@@ -16,7 +16,7 @@ use crate::log::{
     core::LogCore,
     key_index::{
         KeyIndex,
-        entry::Entry,
+        entry::{Entry, sort},
         merge::{Merge, merged_sources},
         query::overlap,
         run::{Run, RunWriter, is_lost, number_of, path_of},
@@ -339,7 +339,7 @@ impl Upkeep<'_> {
         if sources.is_empty() {
             return Ok(());
         }
-        entries.sort_unstable();
+        sort(&mut entries);
         let mut writer = self.create(sources)?;
         let path = path_of(&self.dir, writer.number());
         let run = writer.write(&entries).and_then(|()| writer.finish());

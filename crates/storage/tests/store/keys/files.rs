@@ -29,7 +29,7 @@ fn stored_offsets(log: &Harness) -> BTreeSet<Offset> {
         let count = u64::from_le_bytes(*bytes[bytes.len() - 16..].first_chunk().unwrap());
         let entries = bytes
             .chunks_exact(1024)
-            .flat_map(|it| it.chunks(16).take(63));
+            .flat_map(|it| it.chunks(24).take(42));
         let offset = |it: &[u8]| Offset::new(u64::from_le_bytes(*it[4..].first_chunk().unwrap()));
         offsets.extend(entries.take(count as usize).map(offset));
     }

@@ -16,7 +16,8 @@ use quipu_model::{
     batch::{BatchBuilder, Compression, Record, split_batches},
 };
 use quipu_storage::{
-    Direction, KeyQuery, KeySearch, PartitionLog, ReadError, Store, StoreConfig, UnrecoveredStore,
+    Direction, KeyBatch, KeyQuery, KeySearch, PartitionLog, ReadError, Store, StoreConfig,
+    UnrecoveredStore,
     io::{Clock, Disk, FaultyDisk, ManualClock, Schedule, Threads, Worker, WorkerHandle, Workers},
 };
 
@@ -259,11 +260,12 @@ impl Harness {
             }
             let found = search.finish();
             assert_ne!(found.rest, query.offsets, "the search makes no progress");
-            let bytes: usize = found.batches.iter().map(|it| it.bytes().len()).sum();
+            let bytes: usize = found.batches.iter().map(|it| it.batch.bytes().len()).sum();
             assert!(bytes <= query.max_bytes || found.batches.len() == 1);
-            for batch in found.batches {
+            for KeyBatch { batch, offsets } in found.batches {
+                assert!(asked.start <= offsets.start && offsets.end <= asked.end);
                 let mut own: Vec<_> = batch.records().unwrap().map(Result::unwrap).collect();
-                own.retain(|it| is_wanted(it, &query.key, &asked));
+                own.retain(|it| is_wanted(it, &query.key, &offsets));
                 if query.direction == Direction::Backward {
                     own.reverse();
                 }
@@ -287,12 +289,11 @@ impl Harness {
         let wanted = scanned
             .iter()
             .filter(|it| is_wanted(it, &query.key, &query.offsets));
-        let mut expected: Vec<_> = wanted.map(|it| it.offset).collect();
+        let mut expected: Vec<_> = wanted.cloned().collect();
         if query.direction == Direction::Backward {
             expected.reverse();
         }
         let found = self.search(query.clone(), usize::MAX).unwrap();
-        let found: Vec<_> = found.iter().map(|it| it.offset).collect();
         assert_eq!(found, expected, "{query:?}");
     }
 

@@ -4,3 +4,4 @@ mod costs;
 mod files;
 mod harness;
 mod random;
+mod records;

@@ -27,7 +27,11 @@ fn append(log: &Harness, dice: &mut Dice) {
             _ => Compression::None,
         };
         // The key 1 fills whole pages of a run.
-        let count = 1 + dice.below(4).pow(2) * dice.below(3);
+        let count = match dice.below(8) {
+            // The records of such a batch are read one by one.
+            0 => 25 + dice.below(25),
+            _ => 1 + dice.below(4).pow(2) * dice.below(3),
+        };
         batch(
             (0..count).map(|_| dice.below(30).checked_sub(9).unwrap_or(1) as u32),
             codec,

@@ -24,7 +24,12 @@ async fn offsets_of(partition: &Partition, mut query: KeyQuery) -> Vec<u64> {
     while !query.offsets.is_empty() {
         let found = partition.key_batches(query.clone()).await.unwrap();
         assert_ne!(found.rest, query.offsets);
-        offsets.extend(found.batches.iter().map(|it| it.header().base_offset.get()));
+        offsets.extend(
+            found
+                .batches
+                .iter()
+                .map(|it| it.batch.header().base_offset.get()),
+        );
         query.offsets = found.rest;
     }
     offsets
