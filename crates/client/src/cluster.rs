@@ -25,7 +25,7 @@ use crate::{
     dial::{CONNECTION_WINDOW_BYTES, Dial, Link, Patience, Silence},
     duration::bounded,
     error::{Error, ErrorKind, Result},
-    rpc::{self, log_streams::MAX_MESSAGE_BYTES},
+    rpc::{self, bundles::Bundles, log_streams::MAX_MESSAGE_BYTES},
     topics::CachedTopic,
 };
 
@@ -52,6 +52,7 @@ pub(crate) struct Cluster {
     cluster_id: ClusterId,
     pub(crate) reachability: Arc<Reachability>,
     channels: Mutex<HashMap<(String, Patience), SharedChannel>>,
+    pub(crate) bundles: Bundles,
     silences: Mutex<HashMap<String, Arc<Silence>>>,
     /// How long one of several brokers may take to describe a topic. It grows while all are slow.
     pub(crate) lookup_timeout: Mutex<Duration>,
@@ -102,6 +103,7 @@ impl Cluster {
             cluster_id: ClusterId::default(),
             reachability: Arc::new(Reachability::new()),
             channels: Mutex::default(),
+            bundles: Bundles::default(),
             silences: Mutex::default(),
             lookup_timeout: Mutex::new(LOOKUP_TIMEOUT),
             topics: Mutex::default(),

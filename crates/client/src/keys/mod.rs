@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_model::{Offset, TimestampMs, TopicId, batch::RecordHeader};
-use quipu_proto::v1::{self, append_to_key_request};
+use quipu_proto::v1;
 
 pub use self::types::{Condition, KeyAppended, KeyHistory, KeyStart, LastRecord};
 use crate::{Client, ConsumerRecord, Error, Payload, Record, Result, cluster::Cluster, rpc};
@@ -150,10 +150,19 @@ impl KeyStream {
     ) -> BoxFuture<'_, Result<KeyAppended>> {
         let id = format!("{:032x}", rand::random::<u128>());
         let request = self.append_request(id, &mut records.into_iter(), condition);
-        Box::pin(self.send_append(request.map(|it| v1::AppendToKeyRequest {
-            first_attempt: true,
-            ..it
-        })))
+        Box::pin(async move {
+            let mut request = request?;
+            request.first_attempt = true;
+            // With an offset, only a deletion after it can hide an attempt from the next one.
+            if condition == Condition::NoRecord {
+                let last = self.last().await?;
+                if last.record.is_none() {
+                    request.topic_id = self.topic_id_text();
+                    request.condition = Some(Condition::UnchangedSince(last.next_offset).encode());
+                }
+            }
+            self.send_append(Ok(request)).await
+        })
     }
 
     /// Like [`Self::append`], with an id of 1 to 128 bytes. A later call with the same id, records
@@ -161,7 +170,8 @@ impl KeyStream {
     ///
     /// # Errors
     /// Fails like [`Self::append`]. Except for a conflict, the outcome is indefinite, because an
-    /// earlier call can have stored the records.
+    /// earlier call can have stored the records. So [`Condition::NoRecord`] also fails, with
+    /// `OffsetOutOfRange`, once the partition has deleted any record or tombstone.
     pub fn append_with_id<'r>(
         &self,
         id: &str,
@@ -180,7 +190,8 @@ impl KeyStream {
                 ..request.clone()
             })
         };
-        let response = self.call_leader(None, &call).await.map_err(|error| {
+        let appending = self.call_leader(None, rpc::bundles::APPEND_TO_KEYS, &call);
+        let response = appending.await.map_err(|error| {
             match request.first_attempt || error.conflict().is_some() {
                 true => error,
                 false => error.into_indefinite(),
@@ -206,12 +217,7 @@ impl KeyStream {
             topic_id: self.topic_id_text(),
             key: self.key.clone(),
             records: records.map(|it| self.encode(it)).collect::<Result<_>>()?,
-            condition: Some(match condition {
-                Condition::UnchangedSince(offset) => {
-                    append_to_key_request::Condition::UnchangedSince(offset.get())
-                }
-                Condition::NoRecord => append_to_key_request::Condition::NoRecord(true),
-            }),
+            condition: Some(condition.encode()),
             append_id,
             first_attempt: false,
         })
@@ -260,7 +266,7 @@ impl KeyStream {
         Box::pin(async move {
             let call = |_| rpc::records::READ_KEY.with(&request);
             // A read has no effect, whatever has become of its attempts.
-            let reading = self.call_leader(request.partition, &call);
+            let reading = self.call_leader(request.partition, rpc::bundles::READ_KEYS, &call);
             let response = reading.await.map_err(Error::into_definite)?;
             self.note_answer(&response.topic_id, response.forwarded);
             let records = response.records.into_iter();

@@ -3,27 +3,36 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use quipu_model::partition_for_key;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::KeyStream;
 use crate::{
     Error, ErrorReason, Outcome, Result,
+    dial::Patience,
     leaders::LEADER_SILENCE_TIMEOUT,
     retry::{Attempt, is_transient, retry},
-    rpc::{Call, EncodedCall},
+    rpc::{
+        Call, EncodedCall,
+        bundles::{Envelope, Target},
+    },
 };
 
 impl KeyStream {
     /// Repeats a call until the request timeout. `call` is told whether it is certain that no
-    /// earlier attempt has taken effect. Without a partition, it goes to that of the key.
+    /// earlier attempt has taken effect. Without a partition, it goes to that of the key. `bundled`
+    /// is the method for several such calls.
     pub(super) async fn call_leader<R>(
         &self,
         partition: Option<u32>,
+        bundled: &'static str,
         call: &(dyn Fn(bool) -> Call<R> + Sync),
     ) -> Result<R> {
         let attempt = |attempt: Attempt| async move {
             let call = call(attempt.earlier_outcome() == Outcome::Definite);
-            match self.send(partition, &attempt, call.encoded()).await {
+            match self
+                .send(partition, bundled, &attempt, call.encoded())
+                .await
+            {
                 // The leader has decided about all attempts, so their outcomes no longer count.
                 Err(error) if error.is(ErrorReason::KeyConflict) => Ok(Err(error)),
                 response => call.decode(response?).map(Ok),
@@ -35,6 +44,7 @@ impl KeyStream {
     fn send<'a>(
         &'a self,
         partition: Option<u32>,
+        bundled: &'static str,
         attempt: &'a Attempt,
         call: &'a EncodedCall,
     ) -> BoxFuture<'a, Result<Bytes>> {
@@ -55,9 +65,23 @@ impl KeyStream {
                     cluster.await_newer_leader(topic, partition, &leader.address, leader.epoch);
                 Error::leader_replaced(&leader.address, newer.await.address)
             };
+            let (address, began) = (&*leader.address, Instant::now());
+            let target = Target {
+                address,
+                path: bundled,
+            };
+            let open = || {
+                Ok(Envelope {
+                    channel: cluster.channel(address, Patience::KeepAlive)?,
+                    metadata: cluster.with_client_id(()),
+                })
+            };
+            let sending = timeout_at(attempt.deadline, cluster.bundles.send(target, call, open));
             tokio::select! {
                 biased;
-                response = cluster.send_to(&leader.address, attempt.deadline, call) => response,
+                response = sending => {
+                    response.map_err(|_| Error::no_response(address, began.elapsed()))?
+                }
                 error = replaced => Err(error),
             }
         })

@@ -1,6 +1,7 @@
 //! The arguments and results of the calls for a key.
 
 use quipu_model::Offset;
+use quipu_proto::v1::append_to_key_request::Condition as Encoded;
 
 use crate::ConsumerRecord;
 
@@ -12,6 +13,15 @@ pub enum Condition {
     UnchangedSince(Offset),
     /// The topic holds no record of the key. Deleted records do not count.
     NoRecord,
+}
+
+impl Condition {
+    pub(super) fn encode(self) -> Encoded {
+        match self {
+            Self::UnchangedSince(offset) => Encoded::UnchangedSince(offset.get()),
+            Self::NoRecord => Encoded::NoRecord(true),
+        }
+    }
 }
 
 /// The place at which a page of a key's records starts.

@@ -4,6 +4,7 @@
 //! that awaits it. Here a request is encoded first, so all methods share one path and one set of
 //! retry loops. Streams without record batches use the generated clients.
 
+pub(crate) mod bundles;
 mod chunks;
 pub(crate) mod log_streams;
 mod methods;

@@ -24,6 +24,7 @@ use crate::{
 
 const TOPIC: &str = "wallets";
 const PATIENCE: Duration = Duration::from_secs(60);
+const INDEXED: (&str, &str) = ("quipu.key.index.enable", "true");
 const COMPACTED: [(&str, &str); 4] = [
     ("cleanup.policy", "compact"),
     ("segment.ms", "1000"),
@@ -235,6 +236,85 @@ async fn deleted_records_fail_an_offset_before_them_and_leave_new_keys_usable() 
     assert_eq!(conflict(put(&bob, "x", NoRecord).await), 1);
     put(&setup.key("cy"), "new", NoRecord).await.unwrap();
     put(&ada, "again", since(1)).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_repetition_for_a_new_key_does_not_store_deleted_records_again() {
+    let setup = Setup::new(&[]).await;
+    let ada = setup.key("ada");
+    let repeat = || ada.append_with_id("1", [ada.record().value("opened")], NoRecord);
+    repeat().await.unwrap();
+    delete_before(&setup.node, TOPIC, 1).await;
+    let hidden = repeat().await.unwrap_err();
+    assert!(hidden.is(ErrorReason::OffsetOutOfRange), "{hidden}");
+    assert_eq!(hidden.outcome(), Outcome::Indefinite);
+    // Another record of the key does not prove that no attempt was stored.
+    assert_eq!(put(&ada, "new", NoRecord).await.unwrap().offset.get(), 1);
+    let hidden = repeat().await.unwrap_err();
+    assert!(hidden.is(ErrorReason::KeyConflict), "{hidden}");
+    assert_eq!(hidden.outcome(), Outcome::Indefinite);
+}
+
+#[tokio::test]
+async fn a_repetition_is_compared_with_all_records_of_a_large_batch() {
+    for codec in ["producer", "zstd"] {
+        let setup = Setup::new(&[INDEXED, ("compression.type", codec)]).await;
+        let (ada, value) = (setup.key("ada"), "x".repeat(10_000));
+        let events = |last| [value.as_str(), &value, last].map(|it| ada.record().value(it));
+        for is_duplicate in [false, true] {
+            let appended = ada.append_with_id("1", events("a"), since(0)).await;
+            assert_eq!(appended.unwrap().is_duplicate, is_duplicate);
+        }
+        let other = ada.append_with_id("1", events("b"), since(0)).await;
+        assert_eq!(conflict(other), 0);
+        let history = ada.read_from(Offset::new(1)).await.unwrap();
+        assert_eq!(texts(&history.records), [&value, "a"]);
+        assert_eq!(texts(ada.last().await.unwrap().record.as_slice()), ["a"]);
+    }
+}
+
+#[tokio::test]
+async fn concurrent_calls_of_a_client_get_their_own_results() {
+    let setup = Setup::new(&[INDEXED]).await;
+    let names: Vec<_> = (0..200).map(|it| it.to_string()).collect();
+    let keys: Vec<_> = names.iter().map(|it| setup.key(it)).collect();
+    let taken = put(&keys[7], "7", NoRecord).await.unwrap();
+    let appends = keys.iter().zip(&names);
+    let appends = appends.map(|(key, name)| put(key, name, since(0)));
+    let mut appended = join_all(appends).await;
+    assert_eq!(conflict(std::mem::replace(&mut appended[7], Ok(taken))), 0);
+    let read = join_all(keys.iter().map(KeyStream::last)).await;
+    for ((name, appended), read) in names.iter().zip(appended).zip(read) {
+        let record = read.unwrap().record.unwrap();
+        assert_eq!(record.text().unwrap(), name);
+        assert_eq!(record.offset, appended.unwrap().offset);
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_waits_does_not_delay_the_others_of_its_request() {
+    let setup = Setup::new(&[]).await;
+    let config = TransactionalProducerConfig::default();
+    let producer = setup.client.transactional_producer("t", config).await;
+    let (mut producer, ada) = (producer.unwrap(), setup.key("ada"));
+    let transaction = producer.begin().await.unwrap();
+    transaction.send(ada.record().value("open")).await.unwrap();
+    let mut records = grpc::Client::of(&setup.node).await.0;
+    let calls = vec![last_request("ada"), last_request("bob")];
+    let reading = records.read_keys(v1::ReadKeysRequest { calls }).await;
+    let mut responses = reading.unwrap().into_inner();
+    let mut indexes = async || {
+        let results = responses.message().await.unwrap()?.results;
+        Some(results.iter().map(|it| it.index).collect::<Vec<_>>())
+    };
+    assert_eq!(indexes().await, Some(vec![1]));
+    transaction.commit().await.unwrap();
+    assert_eq!(indexes().await, Some(vec![0]));
+    assert_eq!(indexes().await, None);
+
+    let calls = vec![last_request("ada"); 65];
+    let refused = records.read_keys(v1::ReadKeysRequest { calls }).await;
+    assert_eq!(refused.unwrap_err().code(), Code::InvalidArgument);
 }
 
 #[tokio::test]
