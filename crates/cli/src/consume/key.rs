@@ -32,7 +32,7 @@ pub(crate) struct ReadKeyArgs {
     key: Bytes,
     /// Start at this offset or cursor, and fail if later records can have been deleted [default:
     /// the first record that the topic holds]
-    #[arg(long, value_name = "CURSOR")]
+    #[arg(long, value_name = "CURSOR", value_parser = key_json::parse_cursor)]
     from: Option<Cursor>,
     /// Continue if records after --from have been deleted
     #[arg(long, requires = "from")]

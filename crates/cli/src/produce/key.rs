@@ -29,7 +29,7 @@ pub(crate) struct AppendArgs {
     key: Bytes,
     /// Append only if the key has had no record since this cursor of a read or an append, or at
     /// this offset or after it
-    #[arg(long, value_name = "CURSOR", group = "condition")]
+    #[arg(long, value_name = "CURSOR", value_parser = key_json::parse_cursor, group = "condition")]
     unchanged_since: Option<Cursor>,
     /// Append only if the topic holds no record of the key
     #[arg(long, group = "condition")]

@@ -54,6 +54,14 @@ impl KeyPage {
     }
 }
 
+/// Parses a cursor, also in the quotes that it has as an `ETag`.
+///
+/// # Errors
+/// Returns an error if the text is no cursor.
+pub fn parse_cursor(text: &str) -> Result<Cursor, <Cursor as std::str::FromStr>::Err> {
+    text.trim_matches('"').parse()
+}
+
 /// Returns where a read starts. Without a cursor, it takes the records that the topic still holds.
 pub fn start(from: Option<Cursor>, skips_deleted: bool) -> KeyStart {
     match from {

@@ -122,6 +122,22 @@ fn http_appends_only_if_the_etag_still_holds() -> Result<()> {
 }
 
 #[test]
+fn the_command_line_takes_an_etag_as_http_prints_it() -> Result<()> {
+    let (shell, broker) = start()?;
+    shell.ok("topic create w --partitions 1")?;
+    await_api(&broker, "w");
+    let etag = get(&broker, "w/keys/ada")?.etag.context("no ETag")?;
+    assert!(etag.starts_with('"'), "{etag}");
+    broker.client_ok(
+        &["key", "append", "w", "ada", "--unchanged-since", &etag],
+        b"a\n",
+    )?;
+    let read = broker.client_ok(&["key", "read", "w", "ada", "--from", &etag], b"")?;
+    assert!(read.contains("ada\ta"), "{read}");
+    Ok(())
+}
+
+#[test]
 fn only_a_conflict_ends_an_append_with_status_3() -> Result<()> {
     let (shell, _broker) = start()?;
     shell.ok("topic create w --partitions 1")?;

@@ -66,11 +66,7 @@ fn precondition(headers: &HeaderMap) -> Result<Option<Cursor>> {
         )),
         (None, Some("*")) => Ok(None),
         // A shell easily loses the quotes.
-        (Some(tag), None) => tag
-            .trim_matches('"')
-            .parse()
-            .map(Some)
-            .map_err(|_| invalid()),
+        (Some(tag), None) => key_json::parse_cursor(tag).map(Some).map_err(|_| invalid()),
         _ => Err(invalid()),
     }
 }
