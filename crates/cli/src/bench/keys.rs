@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use quipu_client::{Client, Condition, KeyStream, NewTopic, ProducerConfig, Record};
-use quipu_notation::KEY_INDEX;
+use quipu_model::KEY_INDEX;
 use rand::Rng;
 use tokio::{task::JoinSet, time::Instant};
 

@@ -13,5 +13,5 @@ pub mod record_json;
 mod reset;
 
 pub use owners::Owners;
-pub use range_reader::{KEY_INDEX, RangeReader};
+pub use range_reader::RangeReader;
 pub use reset::time_of_reset;

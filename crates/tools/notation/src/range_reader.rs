@@ -7,12 +7,11 @@ use quipu_client::{
     Assignment, Client, Consumer, ConsumerBatch, ConsumerConfig, Cursor, EndOffset, Isolation,
     KeyStart, KeyStream, Offset, OffsetReset, Result, StartOffset, TopicId,
 };
+use quipu_model::KEY_INDEX;
 use tokio::time::timeout;
 
 use crate::key_json::stored;
 
-/// The topic setting that asks for the index.
-pub const KEY_INDEX: &str = "quipu.key.index.enable";
 /// A read by key waits for a quorum and for open transactions, which a search may not need.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(3);
 
