@@ -3,6 +3,7 @@
 use std::{fs, path::Path, thread};
 
 use anyhow::{Context, Result, ensure};
+use quipu_client::partition_for_key;
 use quipu_tests::{Launch, scratch};
 
 use super::{
@@ -105,4 +106,26 @@ fn a_node_of_0_5_opens_whole() -> Result<()> {
 #[test]
 fn a_node_of_0_6_opens_whole() -> Result<()> {
     nodes_open_whole(&["4bc64fd5", "4bc64fd5-bucket"])
+}
+
+/// That release has grown the topic from 2 to 3 partitions, and has kept no earlier number.
+#[test]
+fn partitions_that_0_6_has_added_fail_the_keys_that_have_moved() -> Result<()> {
+    let dir = scratch()?;
+    let checks = Checks::unpack("4bc64fd5-stopped", dir.path())?;
+    let launch = Launch::dev(&dir.path().join("data"));
+    let options = checks.options.iter();
+    let target = Target::start(
+        dir.path(),
+        vec![options.fold(launch, |all, it| all.argument(it))],
+    )?;
+    for key in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        let [before, after] = [2, 3].map(|it| partition_for_key(key.as_bytes(), it));
+        let read = target.nodes[0]
+            .broker
+            .client_ok(&["key", "read", "plain", key], b"");
+        let has_moved = read.is_err_and(|it| format!("{it:#}").contains("partitions were added"));
+        assert_eq!(has_moved, before != after, "{key}");
+    }
+    Ok(())
 }
