@@ -103,6 +103,10 @@ fn dev_with_bucket(dir: &Path, arguments: &str) -> (Broker, PathBuf) {
 /// Creates the tiered topic `orders` with 2,000 records, most of which leave the disk.
 fn fill_and_evict(broker: &Broker) {
     run(broker, &format!("topic create orders {TIERED}"));
+    fill_orders_and_evict(broker);
+}
+
+fn fill_orders_and_evict(broker: &Broker) {
     produce(broker, "orders", &lines(0..2000));
     eventually("an eviction", || {
         figure(&status(broker), "orders", "evicted_records") > 1800
@@ -479,7 +483,10 @@ fn a_drill_restores_records_groups_queues_and_settings_and_changes_no_object() {
 fn a_cluster_takes_over_the_bucket_and_a_new_replica_copies_only_the_tail() {
     let dir = scratch().unwrap();
     let (old, bucket) = dev_with_bucket(dir.path(), "");
-    fill_and_evict(&old);
+    // Without a chosen number, the topic would get its new replicas before the eviction below.
+    let creation = format!("topic create orders --replication-factor 1 {TIERED}");
+    run(&old, &creation);
+    fill_orders_and_evict(&old);
     run(&old, "remote save");
 
     let mut cluster = Cluster::start(dir.path().to_owned()).unwrap();
