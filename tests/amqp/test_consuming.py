@@ -172,6 +172,24 @@ def test_a_single_active_consumer_has_a_successor(each):
     assert bodies(each.receive(second, 4)) == list("3456")
 
 
+def test_a_single_active_consumer_of_a_quorum_queue_gives_way_to_a_higher_priority(client):
+    queue = client.queue(queue_type="quorum", single_active_consumer=True)
+    channels = [client.connection.channel() for _ in range(3)]
+    first = client.consume(queue, channels[0])
+    client.publish(queue, 0, 1)
+    client.receive(first, 2)
+    middle = client.consume(queue, channels[1], arguments={"x-priority": 1})
+    highest = client.consume(queue, channels[2], arguments={"x-priority": 5})
+    client.publish(queue, 2, 3)
+    client.receive_only(highest, 0)
+    channels[0].basic_ack(2, multiple=True)
+    assert bodies(client.receive(highest, 2)) == list("23")
+    channels[2].close()
+    assert bodies(client.receive(middle, 2)) == list("23")
+    channels[1].close()
+    assert bodies(client.receive(first, 4)) == list("0123")
+
+
 def test_higher_priorities_are_delivered_first(each):
     queue = each.queue(max_priority=5)
     priorities = [None, 1, 5, 3, 0, 9, 3, 1] * 3

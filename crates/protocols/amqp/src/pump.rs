@@ -216,6 +216,11 @@ impl Pump {
                 receiver.ready().await;
                 turns.waited(started.elapsed());
             }
+            if self.registration.is_displaced() {
+                *turn = None;
+                Box::pin(self.registration.hand_over()).await;
+                continue;
+            }
             if let Some(node) = self.registration.outranked_on().await {
                 *turn = None;
                 self.registration.give_way(node).await;

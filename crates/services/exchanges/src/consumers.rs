@@ -20,6 +20,7 @@ use crate::{
     entries::{cancel, consumer_key, new_id, put, remove},
     error::{ExchangeError, Refusal},
     names::is_reply_address,
+    options,
     queue::Queue,
     ranks::{MAX_WAIT, Rank, Ranks},
     sync::TopologyCopy,
@@ -279,7 +280,7 @@ impl Registration {
     }
 
     /// Returns a node on which a consumer with a higher priority has room. A single active consumer
-    /// gives way to none.
+    /// gives way only as in [`Self::hand_over`].
     pub async fn outranked_on(&self) -> Option<NodeId> {
         let topology = &self.consumers.topology;
         if self.queue.options.has_single_consumer {
@@ -347,6 +348,40 @@ impl Registration {
                 }
             }
             sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether this single active consumer has a rival with a higher priority. As in
+    /// RabbitMQ, only a quorum queue looks at it.
+    pub fn is_displaced(&self) -> bool {
+        let (queue, topology) = (&self.queue, &self.consumers.topology);
+        queue.options.has_single_consumer
+            && queue.options.kind == options::Kind::Quorum
+            && topology
+                .read()
+                .has_higher_consumer(queue, self.rank.priority)
+    }
+
+    /// Goes to the end of the line once the queue's messages are settled, and waits there. It ends
+    /// early if the consumer is no longer displaced. No request for messages may be in flight.
+    pub async fn hand_over(&self) {
+        while self.is_displaced() {
+            let length = self.consumers.count_locked(&self.queue).await;
+            if length.is_some_and(|it| it.locked == 0) && self.enter_again().await {
+                return self.activated().await;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stores the entry of the consumer again, which makes it the newest one.
+    async fn enter_again(&self) -> bool {
+        let (topology, vhost) = (&self.consumers.topology, &self.queue.vhost);
+        let key = consumer_key(vhost, self.id);
+        let entry = topology.read().entries.get(&key).cloned();
+        match entry.and_then(|it| Some(put(vhost, it.kind?, Some(it.number)))) {
+            Some(change) => matches!(topology.change(change).await, Ok(true)),
+            None => false,
         }
     }
 

@@ -116,6 +116,14 @@ impl Topology {
         all.map_or(0, BTreeMap::len)
     }
 
+    pub(crate) fn has_higher_consumer(&self, queue: &Queue, priority: i64) -> bool {
+        let all = self
+            .vhost(&queue.vhost)
+            .and_then(|it| it.ranked.get(queue.name()));
+        let highest = all.and_then(BTreeMap::last_key_value);
+        highest.is_some_and(|((it, _), _)| *it > priority)
+    }
+
     /// Returns the nodes on which a replicated queue has consumers with a higher priority.
     pub(crate) fn outranking_nodes(&self, queue: &Queue, priority: i64) -> Vec<u64> {
         let all = self
