@@ -66,16 +66,16 @@ impl Discards {
         } else {
             place
         };
-        if discard as usize >= Discard::Memory as usize {
-            tracing::warn!(
-                reason,
-                ?place,
-                total,
-                "AMQP messages are lost: consume volatile queues faster, raise --memory, or use replicated queues"
-            );
-        } else {
-            tracing::info!(reason, ?place, total, "AMQP messages are discarded");
-        }
+        let remedy = match discard {
+            Discard::Memory => {
+                "consume volatile queues faster, raise --memory, or use replicated queues"
+            }
+            Discard::Unreachable => {
+                "the node of their queue has stopped or does not answer, so check `quipu cluster status`, and use replicated queues with publisher confirms"
+            }
+            _ => return tracing::info!(reason, ?place, total, "AMQP messages are discarded"),
+        };
+        tracing::warn!(reason, ?place, total, "AMQP messages are lost: {remedy}");
     }
 
     /// Returns the name and the total of each reason.
