@@ -32,6 +32,14 @@ impl Error {
         Self("WRONGTYPE Operation against a key holding the wrong kind of value".into())
     }
 
+    pub(crate) fn renamed_stream() -> Self {
+        Self(
+            "WRONGTYPE a stream is a topic, which cannot be renamed or replaced: \
+             copy its entries to another key, or delete it with DEL"
+                .into(),
+        )
+    }
+
     /// Creates the error for a valid command that exceeds a limit. phpredis throws no exception for
     /// the code `ERR`, so Laravel would take the refusal for a success.
     pub fn limit(text: impl Display) -> Self {

@@ -83,10 +83,9 @@ pub(crate) fn expiry(event: &mut Event<'_>, call: Call<'_>) -> Answer {
 /// Writes all elements again, because a record cannot refer to another key.
 pub(crate) fn rename(event: &mut Event<'_>, call: Call<'_>) -> Answer {
     let (from, to, only_new) = (call.key(1), call.key(2), call.name == "renamenx");
-    let object = event
-        .object(&from)?
-        .ok_or_else(|| Error::new("no such key"))?;
-    let stays = event.object(&to)?.is_some() && only_new || from == to;
+    let find = |key| event.object(key).map_err(|_| Error::renamed_stream());
+    let object = find(&from)?.ok_or_else(|| Error::new("no such key"))?;
+    let stays = find(&to)?.is_some() && only_new || from == to;
     if !stays {
         let expires_ms = object.expires_ms;
         match &object.value {

@@ -495,6 +495,7 @@ fn stream_keeps_its_key_in_database_0() {
     {
         assert!(leader.run(line).starts_with("-WRONGTYPE"), "{line}");
     }
+    assert!(leader.run("rename stream l").contains("cannot be renamed"));
     assert!(
         leader
             .run("eval redis.call('xlen','stream') 0")
