@@ -148,7 +148,8 @@ impl<'a> OperationCalls<'a> {
         mut alter: AlterClusterConfigRequest,
     ) -> BoxFuture<'a, Result<Vec<TopicName>, BrokerError>> {
         Box::pin(async move {
-            let Services { node, health, .. } = self.authorize(Operation::AlterConfigs)?;
+            let services = self.authorize(Operation::AlterConfigs)?;
+            let Services { node, health, .. } = services;
             let image = node.metadata.image();
             let shortened = shortened_topics(&image, &alter)?;
             health.tiering.prepare_change(&alter).await?;
@@ -156,6 +157,14 @@ impl<'a> OperationCalls<'a> {
                 alter.confirm_deletion = true;
                 validate_change(&image, Change::AlterClusterConfig(alter))?;
             } else {
+                let AlterClusterConfigRequest { set, reset, .. } = &alter;
+                let changes =
+                    |it: &str| set.contains_key(it) || reset.iter().any(|name| name == it);
+                let author = self.session.author();
+                services
+                    .queues
+                    .keep_expired_by_default(changes, author)
+                    .await?;
                 self.change(Change::AlterClusterConfig(alter)).await?;
             }
             Ok(shortened)

@@ -4,7 +4,7 @@
 use futures::future::BoxFuture;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{Author, BrokerError, MetadataImage, Topic};
-use quipu_model::{Offset, TimestampMs, TopicName, batch::Record, headers};
+use quipu_model::{Offset, TimestampMs, batch::Record, headers};
 use quipu_proto::peer::v1::{AlterGroup, change_request::Change};
 use quipu_storage::io::Clock;
 
@@ -15,6 +15,8 @@ use crate::{led::LedQueue, queues::Queues};
 const EXPIRED_LABEL: &str = "quipu.label.sqs.ExpiredBeforeMs";
 /// The settings of a topic that can lengthen the period.
 const PERIOD_SETTINGS: [&str; 2] = ["retention.ms", "cleanup.policy"];
+/// The setting of the cluster that gives the period to topics without one.
+const DEFAULT_PERIOD: &str = "log.retention.ms";
 
 /// A producer of another protocol chooses its timestamps, so they prove no age.
 fn is_older(record: &Record, cutoff: TimestampMs) -> bool {
@@ -54,28 +56,57 @@ impl Queues {
     ) -> BoxFuture<'a, Result<(), BrokerError>> {
         let changes_period = PERIOD_SETTINGS.into_iter().any(changes);
         Box::pin(async move {
-            let (Ok(name), Ok(group)) = (TopicName::new(topic), GroupId::new(topic)) else {
-                return Ok(());
-            };
-            if !changes_period {
-                return Ok(());
+            let is_named = |it: &Topic| it.name.as_str() == topic;
+            match changes_period {
+                true => self.store_cutoffs(&is_named, author).await,
+                false => Ok(()),
             }
-            // A time from after the answer could belong to a longer period than the known one.
-            let (now, controller) = (self.node.clock.confirmed(), self.node.controller()?);
-            controller.catch_up().await?;
-            let image = self.node.metadata.image();
-            let topic = image.topic(&name);
-            let topic = topic.filter(|it| image.group_configs.is_queue(it.id, &group));
-            let Some(cutoff) = topic.and_then(|it| cutoff(&image, it, &group, || now)) else {
-                return Ok(());
-            };
-            let change = Change::AlterGroup(AlterGroup {
+        })
+    }
+
+    /// Like [`Self::keep_expired`], before some settings of the cluster change.
+    ///
+    /// # Errors
+    /// Returns an error if the cluster metadata cannot be changed now.
+    pub fn keep_expired_by_default<'a>(
+        &'a self,
+        changes: impl Fn(&str) -> bool,
+        author: Author<'a>,
+    ) -> BoxFuture<'a, Result<(), BrokerError>> {
+        let changes_period = changes(DEFAULT_PERIOD);
+        Box::pin(async move {
+            let has_default = |it: &Topic| !it.settings.contains_key("retention.ms");
+            match changes_period {
+                true => self.store_cutoffs(&has_default, author).await,
+                false => Ok(()),
+            }
+        })
+    }
+
+    async fn store_cutoffs(
+        &self,
+        select: &(dyn Fn(&Topic) -> bool + Sync),
+        author: Author<'_>,
+    ) -> Result<(), BrokerError> {
+        // A time from after the answer could belong to a longer period than the known one.
+        let (now, controller) = (self.node.clock.confirmed(), self.node.controller()?);
+        controller.catch_up().await?;
+        let image = self.node.metadata.image();
+        let change_of = |topic: &Topic| {
+            let group = GroupId::new(topic.name.as_str()).ok();
+            let group = group.filter(|it| image.group_configs.is_queue(topic.id, it))?;
+            let cutoff = cutoff(&image, topic, &group, || now)?;
+            Some(Change::AlterGroup(AlterGroup {
                 group: group.to_string(),
                 set: [(EXPIRED_LABEL.to_owned(), cutoff.get().to_string())].into(),
                 reset: Vec::new(),
-            });
-            controller.change_and_wait(change, author).await
-        })
+            }))
+        };
+        let selected = image.topics().filter(|it| select(it));
+        for change in Vec::from_iter(selected.filter_map(|it| change_of(it))) {
+            controller.change_and_wait(change, author).await?;
+        }
+        Ok(())
     }
 }
 

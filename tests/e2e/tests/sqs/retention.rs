@@ -1,21 +1,25 @@
 //! How long a queue keeps its messages.
 
-use quipu_broker::api::{OffsetRange, QueueName};
+use quipu_broker::api::{AlterClusterConfigRequest, NewTopic, OffsetRange, QueueName};
 use quipu_model::{Offset, PartitionId, TimestampMs, batch::Record, headers};
 use serde_json::json;
 
 use super::running::{Running, bodies, eventually};
 
-/// Appends a record as SQS or another protocol has done some seconds ago.
-async fn append(node: &Running, queue: &str, body: &str, age_seconds: i64, is_of_sqs: bool) {
+/// Returns a record as SQS or another protocol has sent it some seconds ago.
+fn record(node: &Running, body: &str, age_seconds: i64, is_of_sqs: bool) -> Record {
     let id = headers::new(headers::SQS_ID, "00000000-0000-0000-0000-000000000001");
-    let record = Record {
+    Record {
         offset: Offset::ZERO,
         timestamp: TimestampMs::new(node.session.now().get() - 1000 * age_seconds),
         key: None,
         value: Some(body.to_owned().into()),
         headers: Vec::from_iter(is_of_sqs.then_some(id)),
-    };
+    }
+}
+
+async fn append(node: &Running, queue: &str, body: &str, age_seconds: i64, is_of_sqs: bool) {
+    let record = record(node, body, age_seconds, is_of_sqs);
     let sent = node.session.queues().send(queue, &[record]).await.unwrap();
     assert!(sent[0].is_ok(), "{sent:?}");
 }
@@ -67,6 +71,38 @@ async fn a_longer_period_brings_no_expired_message_back() {
         let received = node.receive(queue, json!({})).await;
         assert_eq!(bodies(&received), ["fresh"], "{queue}");
     }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_longer_default_of_the_cluster_brings_no_expired_message_back() {
+    let node = Running::start().await;
+    let set_default = async |period_ms: &str| {
+        let alter = AlterClusterConfigRequest {
+            set: [("log.retention.ms".to_owned(), period_ms.to_owned())].into(),
+            confirm_deletion: true,
+            ..AlterClusterConfigRequest::default()
+        };
+        node.session.operations().alter_config(alter).await.unwrap();
+    };
+    set_default("600000").await;
+    let topic = NewTopic {
+        name: "q".to_owned(),
+        partitions: Some(1),
+        replication_factor: None,
+        placement: Vec::new(),
+        settings: [].into(),
+    };
+    node.session.topics().create_topic(topic).await.unwrap();
+    node.create("q", json!({})).await;
+    // One batch, so that retention cannot delete the first record alone.
+    let records = [
+        record(&node, "expired", 700, true),
+        record(&node, "fresh", 300, true),
+    ];
+    node.session.queues().send("q", &records).await.unwrap();
+    set_default("3600000").await;
+    assert_eq!(bodies(&node.receive("q", json!({})).await), ["fresh"]);
     node.stop().await;
 }
 
