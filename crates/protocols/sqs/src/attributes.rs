@@ -346,7 +346,7 @@ impl Queue {
                 if self.is_fifo() { "true" } else { "" }.to_owned(),
             ),
             ("MessageRetentionPeriod", retention_period(&self.topic)),
-            ("QueueArn", caller.arn(self.name())),
+            ("QueueArn", caller.arn_of(self)),
             (
                 "RedrivePolicy",
                 self.redrive_policy(caller).unwrap_or_default(),

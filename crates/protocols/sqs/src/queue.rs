@@ -44,8 +44,13 @@ impl Caller {
     }
 
     pub(crate) fn arn(&self, queue: &str) -> String {
-        let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
-        format!("arn:aws:sqs:{region}:{ACCOUNT}:{queue}")
+        arn_in(self.region.as_deref().unwrap_or(DEFAULT_REGION), queue)
+    }
+
+    /// Returns the ARN of a queue, with its own region if it has one.
+    pub(crate) fn arn_of(&self, queue: &Queue) -> String {
+        let own = queue.label(REGION).map(|it| arn_in(it, queue.name()));
+        own.unwrap_or_else(|| self.arn(queue.name()))
     }
 
     /// Returns the region of a queue, if the caller names another one. In AWS, the name would then
@@ -96,14 +101,22 @@ impl Caller {
     }
 
     pub(crate) fn queue_with_arn(&self, arn: &str, rights: Rights) -> Result<Queue> {
-        let ["arn", _, "sqs", _, _, name] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
+        let ["arn", _, "sqs", region, _, name] = arn.splitn(6, ':').collect::<Vec<_>>()[..] else {
             return Err(invalid(format!("{arn:.300} is not the ARN of a queue")));
         };
-        self.queue_named(name, rights)
+        let queue = self
+            .queue_named(name, rights)
             .map_err(|error| match error.code {
                 Code::QueueDoesNotExist => Code::ResourceNotFoundException.error(error.message),
                 _ => error,
-            })
+            })?;
+        match queue.label(REGION).is_some_and(|it| it != region) {
+            true => Err(Code::ResourceNotFoundException.error(format!(
+                "region {region:.50} has no queue {name}: use {} if you mean that queue",
+                self.arn_of(&queue)
+            ))),
+            false => Ok(queue),
+        }
     }
 
     /// Sets and resets settings of a queue's group.
@@ -156,6 +169,10 @@ impl Queue {
     pub(crate) fn is_fifo(&self) -> bool {
         self.name().ends_with(FIFO_SUFFIX) && self.config.order != DeliveryOrder::None
     }
+}
+
+fn arn_in(region: &str, queue: &str) -> String {
+    format!("arn:aws:sqs:{region}:{ACCOUNT}:{queue}")
 }
 
 /// Returns the name of the group setting that stores a label.

@@ -307,3 +307,26 @@ async fn no_other_region_finds_a_queue_by_its_name() {
         .await;
     node.stop().await;
 }
+
+#[tokio::test]
+async fn an_arn_with_another_region_names_no_queue() {
+    let node = Running::start().await;
+    let creation = signed("eu-west-1", "CreateQueue");
+    node.endpoint.post(&creation, r#"{"QueueName":"q"}"#).await;
+    let asking = json!({"AttributeNames": ["QueueArn"]});
+    let attributes = node.ok("q", "GetQueueAttributes", asking).await;
+    let own = "arn:aws:sqs:eu-west-1:123456789012:q";
+    assert_eq!(attributes["Attributes"]["QueueArn"], own);
+    let list = async |arn: &str| {
+        let headers = signed("us-east-1", "ListMessageMoveTasks");
+        let params = json!({"SourceArn": arn}).to_string();
+        node.endpoint.post(&headers, &params).await
+    };
+    assert!(list(own).await.contains("200 OK"));
+    let foreign = list(&own.replace("eu-west", "us-east")).await;
+    assert!(
+        foreign.contains("ResourceNotFoundException") && foreign.contains(own),
+        "{foreign}"
+    );
+    node.stop().await;
+}
