@@ -84,9 +84,9 @@ pub use quipu_coordinator::group::{
     Protocol, ShareHeartbeat, ShareHeartbeatResponse, Synced,
 };
 pub use quipu_coordinator::queue::{
-    AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, MoveId, OffsetRange,
-    PendingRecords, PendingState, QueueError, Receipt, Retries, SessionEnd, SettleAction,
-    Settlement, Stamp,
+    AcknowledgeKind, Acknowledgement, AcquireMode, Acquired, GroupSettings, MoveId, MovedCopy,
+    OffsetRange, PendingRecords, PendingState, QueueError, Receipt, Retries, SessionEnd,
+    SettleAction, Settlement, Stamp,
 };
 pub use quipu_coordinator::transaction::{
     MAX_TRANSACTION_TIMEOUT, TransactionState, TransactionVersion, TransactionView,

@@ -65,8 +65,8 @@ pub const REDRIVEN_FOR: &str = "quipu-redriven-for";
 /// The topic to which a record was redriven. [`REDRIVEN_FOR`] applies only in this topic, because
 /// applications copy headers to new records.
 pub const REDRIVEN_TO: &str = "quipu-redriven-to";
-/// Set by a move task of SQS. With [`REDRIVEN`], it identifies the message that was moved, so that
-/// a queue skips a second copy.
+/// Set by a move task of SQS, as `ORIGINAL;RUN REPLACED_RUN…`. With [`REDRIVEN`], it identifies the
+/// message that was moved, so that a queue skips a second copy.
 pub const MOVED: &str = "quipu-moved";
 
 /// Returns whether a header describes the failure of a dead letter.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_coordinator::{
     group::GroupId,
-    queue::{Attributes, KeyHash, MessageId, MoveId, ScanPlan, ScannedRecord},
+    queue::{Attributes, KeyHash, MessageId, MoveId, MovedCopy, ScanPlan, ScannedRecord},
 };
 use quipu_metadata::{DeliveryOrder, GroupConfig};
 use quipu_model::{
@@ -63,7 +63,7 @@ pub(crate) fn inspect(
         id,
         // The consumers of other protocols can send a record again with all its headers.
         moved: (is_redriven && config.is_sqs_queue)
-            .then(|| move_id(record))
+            .then(|| moved_copy(record))
             .flatten(),
     })
 }
@@ -90,14 +90,20 @@ fn buries_mistyped(config: &GroupConfig) -> bool {
 }
 
 /// Identifies the original of a record that a move task has copied.
-pub(crate) fn move_id(record: &Record) -> Option<MoveId> {
-    let mark = headers::value(&record.headers, headers::MOVED)?;
+pub(crate) fn moved_copy(record: &Record) -> Option<Box<MovedCopy>> {
+    let (original, runs) = headers::text(&record.headers, headers::MOVED)?.split_once(';')?;
     let position = headers::text(&record.headers, headers::REDRIVEN)?;
     let (source, _) = position.split_once('/')?;
-    Some(MoveId {
-        source: XxHash3_64::oneshot(source.as_bytes()),
-        message: XxHash3_64::oneshot(&[position.as_bytes(), b" ", mark].concat()),
-    })
+    let hash = |text: &str| XxHash3_64::oneshot(text.as_bytes());
+    let mut runs = runs.split(' ').take(MovedCopy::MAX_RUNS).map(hash);
+    Some(Box::new(MovedCopy {
+        id: MoveId {
+            source: hash(source),
+            message: hash(&format!("{position} {original}")),
+        },
+        run: runs.next()?,
+        replaced: runs.collect(),
+    }))
 }
 
 /// Returns the properties of a record that affect its delivery.

@@ -19,7 +19,7 @@ use quipu_node::Records;
 use quipu_proto::peer::v1::change_request::Change;
 
 use crate::{
-    inspect::{attributes, move_id},
+    inspect::{attributes, moved_copy},
     led::LedQueue,
     letter::Letter,
     messages::QueueName,
@@ -88,7 +88,7 @@ impl LedQueue<'_> {
         let redrives = letters.iter().map(|letter| {
             let record = detached(&letter.record, now);
             let attributes = attributes(&record, &config);
-            let moved = move_id(&record);
+            let moved = moved_copy(&record);
             Redrive {
                 record,
                 attributes,

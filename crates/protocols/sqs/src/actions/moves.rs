@@ -85,6 +85,7 @@ pub(super) async fn start(caller: &Caller, movers: &Movers, params: Params<'_>) 
         reported_at_ms: now.get(),
         runner: None,
         mandate: None,
+        runs: Vec::from_iter(earlier.iter().take(1).flat_map(MoveTask::replaced_runs)),
     };
     task.mandate = Some(caller.login.mandate(&task.purpose(&source.id.group)));
     let obsolete = earlier
@@ -108,7 +109,7 @@ pub(super) async fn list(caller: &Caller, params: Params<'_>) -> Result<Value> {
         json!({
             "TaskHandle": (task.status == Status::Running).then(|| handle(&source, task)),
             "Status": task.status,
-            "SourceArn": caller.arn(source.name()),
+            "SourceArn": caller.arn_of(&source),
             "DestinationArn": task.destination.as_ref().map(|it| caller.arn(it)),
             "MaxNumberOfMessagesPerSecond": task.max_per_second,
             "ApproximateNumberOfMessagesMoved": task.moved,

@@ -30,6 +30,7 @@ pub(super) async fn copy(
     source: &Queue,
     destination: Option<&str>,
     message: &QueueMessage,
+    runs: &str,
 ) -> Result<()> {
     let QueueMessage {
         record, receipt, ..
@@ -52,7 +53,7 @@ pub(super) async fn copy(
             })?,
     };
     // A position can be used again, by a later queue with this name or by a redriven message.
-    let original = format!("{} {}", source.topic.id, record.timestamp.get());
+    let original = format!("{} {};{runs}", source.topic.id, record.timestamp.get());
     let marks = [
         headers::new(headers::MOVED, original),
         headers::new(headers::REDRIVEN, position),

@@ -38,6 +38,9 @@ pub(super) struct Mover {
     pub(super) caller: Caller,
     /// Whether the task may hold messages that it has already copied.
     pub(super) is_interrupted: bool,
+    /// Whether it has moved the messages that the former run held. Only then may the destination
+    /// skip all copies of that run, which could otherwise accept a message that has no copy.
+    pub(super) has_caught_up: bool,
     /// The time at which the last stored report was made.
     pub(super) reported: Instant,
 }
@@ -76,6 +79,15 @@ impl Mover {
                     return false;
                 }
             }
+        }
+    }
+
+    /// Fails if this node was so slow that it has lost the task. The destination skips its copies
+    /// then, so it must neither make more nor accept their originals.
+    async fn check_own(&mut self, labels: &MoveLabels) -> Result<()> {
+        match self.report_if_due(labels).await {
+            true => Ok(()),
+            false => Err(invalid(TAKEN)),
         }
     }
 
@@ -143,15 +155,15 @@ impl Mover {
         self.is_interrupted = true;
         let taken = receiver.take(max).await?.unless_damaged()?;
         let (mut settlements, mut copied, mut result) = (Vec::new(), 0, Ok(()));
+        let runs = match self.has_caught_up {
+            true => self.task.runs.join(" "),
+            false => self.task.runs.first().cloned().unwrap_or_default(),
+        };
         // Single appends keep the order of each key, and fit the size limit of the destination.
         for message in &taken.messages {
             if result.is_ok() {
-                // A slow or paused node may have lost the task. Its late copies would come after
-                // so many of its successor that the destination has forgotten their ids.
-                if !self.report_if_due(labels).await {
-                    return Err(invalid(TAKEN));
-                }
-                result = copy(caller, source, destination.as_deref(), message).await;
+                self.check_own(labels).await?;
+                result = copy(caller, source, destination.as_deref(), message, &runs).await;
             }
             copied += usize::from(result.is_ok());
             let action = match result {
@@ -161,6 +173,7 @@ impl Mover {
             let receipt = message.receipt;
             settlements.push(Settlement { receipt, action });
         }
+        self.check_own(labels).await?;
         let settling = caller
             .session
             .queues()
@@ -176,6 +189,7 @@ impl Mover {
         // An empty result can also mean that the source has no leader.
         self.is_interrupted =
             taken.messages.is_empty() && self.holds_messages(source, &member).await?;
+        self.has_caught_up |= result.is_ok() && copied > 0;
         result.map(|()| copied as u64)
     }
 

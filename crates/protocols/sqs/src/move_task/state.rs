@@ -2,9 +2,10 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use quipu_broker::api::{GroupId, MOVE_LABEL_PREFIX, MoveLabel, QueueLength, Resource};
+use quipu_broker::api::{GroupId, MOVE_LABEL_PREFIX, MoveLabel, MovedCopy, QueueLength, Resource};
 use quipu_model::{TimestampMs, acl::Operation};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use crate::{
     login::Mandate,
@@ -53,6 +54,9 @@ pub(crate) struct MoveTask {
     /// Release 0.6 stores neither of these, so no node continues its tasks.
     pub(crate) runner: Option<Runner>,
     pub(crate) mandate: Option<Mandate>,
+    /// The id of the present run, and then those of the last runs that have lost their tasks.
+    #[serde(default)]
+    pub(crate) runs: Vec<String>,
 }
 
 impl MoveTask {
@@ -109,6 +113,18 @@ impl MoveTask {
     /// Returns the time since the last report.
     pub(super) fn silence(&self, now: TimestampMs) -> Duration {
         now.since(TimestampMs::new(self.reported_at_ms))
+    }
+
+    /// Gives the task to a node. Returns the former one.
+    pub(super) fn begin_run(&mut self, runner: Runner) -> Option<Runner> {
+        self.runs.insert(0, Uuid::new_v4().simple().to_string());
+        self.runs.truncate(MovedCopy::MAX_RUNS);
+        self.runner.replace(runner)
+    }
+
+    /// Returns the runs that may still send a copy, although they have lost their tasks.
+    pub(crate) fn replaced_runs(&self) -> Vec<String> {
+        self.runs.iter().skip(1).cloned().collect()
     }
 
     pub(super) fn is_run_by(&self, runner: Option<&Runner>) -> bool {

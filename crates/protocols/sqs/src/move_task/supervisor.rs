@@ -24,8 +24,7 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The time without a report after which another node continues a task. The last copy of the former
-/// node begins within one interval, and has ended by then.
+/// The time without a report after which another node continues a task.
 const TAKE_OVER_TIMEOUT: Duration = REPORT_INTERVAL.saturating_mul(4);
 
 /// The handle with which requests start tasks.
@@ -45,7 +44,7 @@ impl Movers {
         obsolete: Vec<String>,
     ) -> Result<()> {
         let (session, source) = (&caller.session, source.id.group.clone());
-        task.runner = Some(self.runner.clone());
+        task.begin_run(self.runner.clone());
         let (label, reported) = (task.report(&source, session.now()), Instant::now());
         session.queues().add_move_label(label, obsolete).await?;
         // If this node is stopping, another one continues the task.
@@ -54,6 +53,7 @@ impl Movers {
             source,
             caller: caller.clone(),
             is_interrupted: false,
+            has_caught_up: true,
             reported,
         });
         Ok(())
@@ -166,7 +166,7 @@ impl Unfinished {
                 "the task has lost its node, and no other can continue it without the access key that has started it: start a new task".to_owned(),
             ),
         }
-        let (reported_at_ms, former) = (task.reported_at_ms, task.runner.replace(runner));
+        let (reported_at_ms, former) = (task.reported_at_ms, task.begin_run(runner));
         let is_unchanged = |state: &str| {
             MoveTask::parse(state).is_some_and(|it| {
                 it.is_run_by(former.as_ref()) && it.reported_at_ms == reported_at_ms
@@ -181,6 +181,7 @@ impl Unfinished {
                 source,
                 caller,
                 is_interrupted: true,
+                has_caught_up: false,
                 reported,
             };
             mover.run(labels).await;

@@ -74,7 +74,7 @@ pub use self::{
     group::{DropReason, Outcomes},
     memory::{KeptState, QueueMemory},
     message_ids::MessageId,
-    moved::MoveId,
+    moved::{MoveId, MovedCopy},
     order::{Attributes, KeyHash},
     range::{OffsetRange, push_range, sort_ranges},
     records::QueueRecord,

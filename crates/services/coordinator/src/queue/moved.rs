@@ -2,6 +2,9 @@
 //!
 //! A task copies some messages, and then finishes their originals. After a crash between the two,
 //! it copies them again. The group skips these, however long the task was interrupted.
+//!
+//! A paused node can send its copy after so many of its successor that the id is forgotten. The
+//! successor's copies therefore name the runs that it has replaced, whose copies are skipped too.
 
 use std::collections::VecDeque;
 
@@ -16,6 +19,40 @@ pub struct MoveId {
 impl MoveId {
     /// The maximum number of messages that a task may copy before it finishes their originals.
     pub const MAX_UNSETTLED: usize = 100;
+
+    /// Replaced runs are stored like the messages of a further source.
+    fn of_run(run: u64) -> Self {
+        Self {
+            source: 0,
+            message: run,
+        }
+    }
+}
+
+/// What the copy of a message says about its move.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MovedCopy {
+    pub id: MoveId,
+    /// The run of the task that has made the copy. Each node that continues a task begins one.
+    pub run: u64,
+    /// The runs whose messages a later one has moved.
+    pub replaced: Vec<u64>,
+}
+
+impl MovedCopy {
+    /// The maximum number of runs that a copy names, with its own.
+    pub const MAX_RUNS: usize = 8;
+
+    /// Returns whether one of the known ids makes this a second copy.
+    pub(super) fn is_second(&self, is_known: impl Fn(MoveId) -> bool) -> bool {
+        is_known(self.id) || is_known(MoveId::of_run(self.run))
+    }
+
+    /// Returns the ids that a group remembers when it takes this copy.
+    pub(super) fn ids(&self) -> impl Iterator<Item = MoveId> {
+        let replaced = self.replaced.iter().copied().map(MoveId::of_run);
+        replaced.chain([self.id])
+    }
 }
 
 /// The ids in the order of their arrival.
@@ -25,7 +62,8 @@ pub(super) struct Moved(VecDeque<MoveId>);
 impl Moved {
     /// A task whose locks have expired can take other messages before the interrupted ones.
     const MAX_OF_SOURCE: usize = 2 * MoveId::MAX_UNSETTLED;
-    const MAX_IDS: usize = 10 * Self::MAX_OF_SOURCE;
+    /// SQS allows an account 100 tasks at once.
+    const MAX_IDS: usize = 100 * Self::MAX_OF_SOURCE;
 
     pub(super) fn contains(&self, id: MoveId) -> bool {
         self.0.contains(&id)

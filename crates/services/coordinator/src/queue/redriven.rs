@@ -13,7 +13,7 @@ use super::{
     coordinator::{Effects, QueueCoordinator},
     error::QueueError,
     group::Group,
-    moved::MoveId,
+    moved::MovedCopy,
     order::Attributes,
     range::{OffsetRange, push_range},
     redriven_records::size_of_record,
@@ -25,7 +25,7 @@ use crate::{Now, group::GroupId};
 pub struct Redrive {
     pub record: Record,
     pub attributes: Attributes,
-    pub moved: Option<MoveId>,
+    pub moved: Option<Box<MovedCopy>>,
 }
 
 /// What a group has done with a dead letter.
@@ -115,8 +115,10 @@ impl QueueCoordinator {
         for letter in letters {
             let offset = letter.record.offset;
             let earlier = added.get(&offset).map(|it| &it.record);
+            let moved = letter.moved.as_ref();
+            let is_second = moved.is_some_and(|it| it.is_second(|id| known.moved.contains(id)));
             results.push(match earlier.or(known.redriven.get(offset)) {
-                _ if letter.moved.is_some_and(|it| known.moved.contains(it)) => Redriven::Stored,
+                _ if is_second => Redriven::Stored,
                 Some(earlier) if is_same_letter(earlier, &letter.record) => Redriven::Stored,
                 _ if known.is_forwarding(offset) => break,
                 Some(_) => Redriven::Occupied,
@@ -182,7 +184,7 @@ fn changes_for(letters: impl Iterator<Item = Redrive>) -> Vec<Change> {
         moved,
     } in letters
     {
-        ids.extend(moved);
+        ids.extend(moved.iter().flat_map(|it| it.ids()));
         push_range(&mut waiting, record.offset.into());
         if attributes != Attributes::default() {
             details.attributes.push((record.offset, attributes));

@@ -13,7 +13,7 @@ use super::{
     error::QueueError,
     group::Group,
     message_ids::MessageId,
-    moved::MoveId,
+    moved::MovedCopy,
     order::Attributes,
     range::{OffsetRange, covers, push_range},
     window::{MAX_SCAN_RECORDS, Sorted, Window},
@@ -56,13 +56,13 @@ pub enum ScanKind {
 }
 
 /// A record that the group must deliver, unless it is a duplicate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScannedRecord {
     pub offset: Offset,
     pub attributes: Attributes,
     pub deliver_at: Option<TimestampMs>,
     pub id: Option<MessageId>,
-    pub moved: Option<MoveId>,
+    pub moved: Option<Box<MovedCopy>>,
 }
 
 impl QueueCoordinator {
@@ -316,11 +316,13 @@ fn classify(
     let mut moved = Vec::new();
     for record in records.iter().filter(|it| covers(&scanned, it.offset)) {
         let offset = record.offset;
-        if let Some(id) = record.moved.filter(|_| offset >= group.next) {
-            if group.moved.contains(id) || moved.contains(&id) {
+        if let Some(copy) = record.moved.as_ref().filter(|_| offset >= group.next) {
+            let is_known = |id| group.moved.contains(id) || moved.contains(&id);
+            if copy.is_second(is_known) {
                 continue;
             }
-            moved.push(id);
+            let new = Vec::from_iter(copy.ids().filter(|it| !is_known(*it)));
+            moved.extend(new);
         }
         if let Some(id) = record.id
             && offset >= group.next

@@ -6,13 +6,23 @@ use super::{
     harness::{Harness, group},
     scanning::{Queue, settings},
 };
-use crate::queue::{MoveId, QueueNotification};
+use crate::queue::{MoveId, MovedCopy, QueueNotification};
 
 /// Appends the copies of one step. Returns how many of them the group takes.
 fn copy(queue: &mut Queue, source: u64, step: u64) -> u64 {
+    copy_in_run(queue, source, step, &[1])
+}
+
+/// The last of `runs` makes the copies, and has replaced the others.
+fn copy_in_run(queue: &mut Queue, source: u64, step: u64, runs: &[u64]) -> u64 {
+    let (run, replaced) = runs.split_last().unwrap();
     let (before, count) = (queue.harness.view().waiting, MoveId::MAX_UNSETTLED as u64);
     for message in step * count..(step + 1) * count {
-        queue.append(0, 0).moved = Some(MoveId { source, message });
+        queue.append(0, 0).moved = Some(Box::new(MovedCopy {
+            id: MoveId { source, message },
+            run: *run,
+            replaced: replaced.to_vec(),
+        }));
     }
     queue.scan(32);
     queue.harness.view().waiting - before
@@ -36,4 +46,22 @@ fn the_last_step_of_a_move_is_skipped_after_snapshots_other_moves_and_a_long_out
     queue.harness.restart();
     assert_eq!(copy(&mut queue, 1, 4), 0);
     assert_eq!(copy(&mut queue, 1, 5), 100);
+}
+
+#[test]
+fn the_copies_of_a_paused_node_are_skipped_after_any_number_of_its_successors() {
+    let mut queue = Queue {
+        harness: Harness::adjusted(settings(), |it| it.snapshots.min_changed_bytes = 100),
+        log: Vec::new(),
+    };
+    queue.harness.create(&group(), 0);
+    assert_eq!(copy_in_run(&mut queue, 1, 0, &[3]), 100);
+    for step in 1..30 {
+        assert_eq!(copy_in_run(&mut queue, 1, step, &[1, 2, 3]), 100);
+    }
+    queue.harness.restart();
+    for paused in [1, 2] {
+        assert_eq!(copy_in_run(&mut queue, 1, 0, &[paused]), 0);
+    }
+    assert_eq!(copy_in_run(&mut queue, 1, 30, &[4]), 100);
 }

@@ -106,7 +106,7 @@ impl Driver {
             .queue
             .take_in(self.random.random_range(1..6), AcquireMode::Strict)
         {
-            let record = self.queue.log[offset as usize];
+            let record = self.queue.log[offset as usize].clone();
             assert!(!self.finished.contains(&offset));
             assert_eq!(
                 self.deliveries.insert(offset, delivery).unwrap_or(0) + 1,

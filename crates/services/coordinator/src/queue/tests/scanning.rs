@@ -85,7 +85,7 @@ impl Queue {
                 .event(|it, now, fx| it.plan_scan(now, group, end, fx));
             let Some(plan) = planned.unwrap() else { break };
             let offsets = plan.ranges.iter().flat_map(|it| it.offsets());
-            let records: Vec<_> = offsets.map(|it| log[it.get() as usize]).collect();
+            let records: Vec<_> = offsets.map(|it| log[it.get() as usize].clone()).collect();
             self.harness
                 .event(|it, now, fx| it.scan(now, group, &plan, &records, fx))
                 .unwrap();
