@@ -9,6 +9,7 @@ use std::{collections::HashMap, sync::Arc};
 use quipu_exchanges::{ExchangeError, Exchanges};
 use quipu_metadata::{BrokerError, MetadataImage, lacks_role, plan_roles};
 use quipu_node::Node;
+use quipu_proto::peer::v1::AlterGroup;
 
 use crate::owners::next_image;
 
@@ -44,8 +45,12 @@ impl Upgrade {
                 tracing::info!(%error, "could not store the names of AMQP queues yet");
                 false
             });
+            let has_limits = self.store_limits().await.unwrap_or_else(|error| {
+                tracing::info!(%error, "could not store the limits of AMQP queues yet");
+                false
+            });
             let has_keys = self.store_keys().await;
-            completed = versions.filter(|_| has_roles && has_names && has_keys);
+            completed = versions.filter(|_| has_roles && has_names && has_limits && has_keys);
         }
     }
 
@@ -70,15 +75,41 @@ impl Upgrade {
     /// protocols do not find them. Returns whether all are stored.
     async fn store_names(&self) -> Result<bool, BrokerError> {
         let image = self.node.metadata.image();
-        let missing = self.exchanges.missing_names().into_iter().take(MAX_RECORDS);
-        // The label is reserved, so the controller would refuse an ordinary change of the group.
-        let records = missing.filter_map(|it| image.group_configs.decide(it).transpose());
+        let missing = self.exchanges.missing_names();
+        let is_complete = missing.is_empty();
+        self.store_labels(&image, missing).await?;
+        Ok(is_complete)
+    }
+
+    /// Release 0.6 has stored no limit in bytes for the group of an AMQP queue. Returns whether all
+    /// are stored.
+    async fn store_limits(&self) -> Result<bool, BrokerError> {
+        let image = self.node.metadata.image();
+        let (unlimited, mut changes) = (self.exchanges.unlimited_queues(&image), Vec::new());
+        for queue in &unlimited {
+            changes.extend(self.exchanges.missing_limit(queue).await);
+        }
+        self.store_labels(&image, changes).await?;
+        Ok(unlimited.is_empty())
+    }
+
+    /// The labels are reserved, so the controller would refuse an ordinary change of the groups.
+    async fn store_labels(
+        &self,
+        image: &Arc<MetadataImage>,
+        changes: Vec<AlterGroup>,
+    ) -> Result<(), BrokerError> {
+        let changes = changes.into_iter().take(MAX_RECORDS);
+        let records = changes.filter_map(|it| image.group_configs.decide(it).transpose());
         let records: Vec<_> = records.collect::<Result<_, _>>()?;
         let count = records.len();
-        if count > 0 && self.node.controller()?.commit_plan(&image, records).await? {
-            tracing::info!(queues = count, "the controller stored the names of queues");
+        if count > 0 && self.node.controller()?.commit_plan(image, records).await? {
+            tracing::info!(
+                queues = count,
+                "the controller completed the settings of queues"
+            );
         }
-        Ok(count == 0)
+        Ok(())
     }
 
     /// Other protocols can forge user ids in an old AMQP queue, which has no signing key. Returns

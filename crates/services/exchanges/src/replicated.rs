@@ -32,21 +32,25 @@ fn settings<const N: usize>(pairs: [(&str, String); N]) -> HashMap<String, Strin
     pairs.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
+/// Returns the value of [`AMQP_BYTES_LABEL`] for a queue with a limit in bytes.
+pub(crate) fn byte_limit(queue: &Queue) -> Option<String> {
+    let options = &queue.options;
+    options.max_bytes.map(|it| match options.overflow {
+        Overflow::DropHead => it.to_string(),
+        _ => "reject".to_owned(),
+    })
+}
+
 /// Empty values replace those that an earlier queue with this name may have left.
 fn group_settings(queue: &Queue) -> HashMap<String, String> {
     let Options {
         ttl,
         max_length,
-        max_bytes,
         overflow,
         dead_letter_exchange,
         ..
     } = &queue.options;
     let max_length = max_length.filter(|_| *overflow == Overflow::DropHead);
-    let max_bytes = max_bytes.map(|it| match overflow {
-        Overflow::DropHead => it.to_string(),
-        _ => "reject".to_owned(),
-    });
     let max_failures = queue
         .options
         .delivery_limit()
@@ -82,7 +86,7 @@ fn group_settings(queue: &Queue) -> HashMap<String, String> {
             AMQP_EXCHANGE_LABEL,
             dead_letter_exchange.is_some().to_string(),
         ),
-        (AMQP_BYTES_LABEL, max_bytes.unwrap_or_default()),
+        (AMQP_BYTES_LABEL, byte_limit(queue).unwrap_or_default()),
         ("errors.deadletterqueue.topic.name", dead_letters.to_owned()),
     ]);
     if queue.delays_for().is_some() {

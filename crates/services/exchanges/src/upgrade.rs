@@ -2,12 +2,17 @@
 
 use std::{collections::HashMap, sync::Arc};
 
-use quipu_metadata::{AMQP_NAME_LABEL, BrokerError, Ownership};
+use quipu_metadata::{AMQP_BYTES_LABEL, AMQP_NAME_LABEL, BrokerError, MetadataImage, Ownership};
 use quipu_model::{Offset, PartitionId, TopicName};
 use quipu_proto::peer::v1::{AlterGroup, TopologyVersion};
 
 use crate::{
-    error::ExchangeError, exchanges::Exchanges, options::Kind, queue::Queue, signature::new_key,
+    error::ExchangeError,
+    exchanges::Exchanges,
+    options::{Kind, Overflow},
+    queue::Queue,
+    replicated::byte_limit,
+    signature::new_key,
 };
 
 impl Exchanges {
@@ -43,6 +48,32 @@ impl Exchanges {
             })
         });
         changes.collect()
+    }
+
+    /// Returns the queues whose limit in bytes is not in the metadata.
+    pub fn unlimited_queues(&self, image: &MetadataImage) -> Vec<Arc<Queue>> {
+        self.stored_queues(|it| {
+            let stored = image
+                .group_configs
+                .setting(&it.resource.group, AMQP_BYTES_LABEL);
+            it.options.max_bytes.is_some() && stored.is_none()
+        })
+    }
+
+    /// Returns the change that gives a queue its limit in bytes, unless that could drop messages
+    /// which were stored without it.
+    pub async fn missing_limit(&self, queue: &Queue) -> Option<AlterGroup> {
+        if queue.options.overflow == Overflow::DropHead {
+            let length = self.queues.queue_length(&queue.resource).await.ok()?;
+            if length.waiting + length.locked + length.delayed > 0 {
+                return None;
+            }
+        }
+        Some(AlterGroup {
+            group: queue.resource.group.as_str().to_owned(),
+            set: HashMap::from([(AMQP_BYTES_LABEL.to_owned(), byte_limit(queue)?)]),
+            reset: Vec::new(),
+        })
     }
 
     /// Returns the replicated queues without a signing key.
