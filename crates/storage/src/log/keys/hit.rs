@@ -20,6 +20,8 @@ use crate::log::{
 const FIRST_READ_BYTES: usize = 512;
 /// A larger copy from the page cache would hold up an async thread.
 const MAX_CACHED_READ_BYTES: usize = 256 << 10;
+/// A search takes only some hits at a time. A batch with so many of them probably has more.
+const MAX_EXCERPTS_PER_BATCH: usize = 127;
 const BASE_OFFSET_BYTES: usize = 8;
 
 /// A record whose key has the hash.
@@ -81,7 +83,9 @@ impl Hit {
         let place = self.entry.record_place().filter(|_| self.has_position)?;
         let head = reader.read(self.entry.position(), BatchHeader::LEN)?;
         let header = BatchHeader::parse(&head).ok()?;
-        if self.in_batch * RECORD_COST_BYTES >= header.total_len() {
+        if self.in_batch > MAX_EXCERPTS_PER_BATCH
+            || self.in_batch * RECORD_COST_BYTES >= header.total_len()
+        {
             return None;
         }
         let start = self.entry.position().plus(place.start as u64);
