@@ -326,7 +326,19 @@ impl Broker {
     /// # Errors
     /// Returns an error if the broker does not respond.
     pub fn get(&self, path: &str, login: Option<(&str, &str)>) -> Result<String> {
-        http::get(&self.http, self.ca.as_deref(), path, login)
+        self.send(http::HttpRequest::get(path), login)
+    }
+
+    /// Like [`Self::get`], for any request.
+    ///
+    /// # Errors
+    /// Returns an error if the broker does not respond.
+    pub fn send(
+        &self,
+        request: http::HttpRequest<'_>,
+        login: Option<(&str, &str)>,
+    ) -> Result<String> {
+        http::send(&self.http, self.ca.as_deref(), request, login)
     }
 
     fn is_ready(&self) -> bool {

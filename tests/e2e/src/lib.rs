@@ -14,6 +14,7 @@ mod tls;
 
 pub use broker::{Broker, Launch};
 pub use cluster::Cluster;
+pub use http::HttpRequest;
 pub use ports::free_address;
 pub use quipu_testing_light::GuardedChild;
 pub use tls::encrypt;

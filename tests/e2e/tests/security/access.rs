@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::Result;
+use quipu_tests::HttpRequest;
 
 use super::site::{ADMIN, NODES, Site, eventually, field, has_line};
 
@@ -12,7 +13,7 @@ const WRONG_PASSWORD: &str = "authentication failed";
 #[test]
 fn a_user_has_exactly_its_rights_on_every_node() -> Result<()> {
     let mut site = Site::new()?;
-    site.start(&NODES, "--log warn")?;
+    site.start(&NODES, "--log warn --console full")?;
     site.run("--certs-dir certs/nodes/n1", "cluster status --wait 2m")?;
     let billing = site.create_user("billing")?;
     the_least_rights_suffice(&site, &billing)?;
@@ -20,6 +21,7 @@ fn a_user_has_exactly_its_rights_on_every_node() -> Result<()> {
     changes_apply_when_the_command_returns(&site, &billing)?;
     metrics_need_describe_on_the_cluster(&mut site)?;
     decisions_and_changes_are_recorded(&mut site)?;
+    the_routes_of_keys_need_the_rights_of_their_calls(&mut site)?;
 
     for node in NODES {
         site.cluster.take(node)?.kill()?;
@@ -163,6 +165,40 @@ fn metrics_need_describe_on_the_cluster(site: &mut Site) -> Result<()> {
         &site.cluster.node(1)?.get("/metrics", billing)?,
         &["quipu_audit_events_total"],
     )
+}
+
+fn the_routes_of_keys_need_the_rights_of_their_calls(site: &mut Site) -> Result<()> {
+    let password = site.read("billing.password")?;
+    let billing = Some(("billing", &*password));
+    for (topic, rights, login, [read, appended]) in [
+        ("none", "--describe", billing, ["403", "403"]),
+        ("read", "--read", billing, ["200", "403"]),
+        ("write", "--write", billing, ["403", "403"]),
+        ("both", "--read --write", billing, ["200", "200"]),
+        ("anonymous", "--read --write", None, ["401", "401"]),
+    ] {
+        site.run(ADMIN, &format!("topic create {topic}"))?;
+        site.run(
+            ADMIN,
+            &format!("acl allow billing {rights} --topic {topic}"),
+        )?;
+        let path = format!("/api/v1/topics/{topic}/keys/ada");
+        let append = HttpRequest {
+            method: "POST",
+            path: &path,
+            headers: &["If-None-Match: *", "Content-Type: application/json"],
+            body: r#"{"value":"opened"}"#,
+        };
+        for (request, status) in [(HttpRequest::get(&path), read), (append, appended)] {
+            let response = site.cluster.node(1)?.send(request, login)?;
+            let expected = format!("HTTP/1.1 {status}");
+            assert!(response.starts_with(&expected), "{request:?}: {response}");
+            assert_eq!(response.contains(FORBIDDEN), status == "403", "{response}");
+        }
+        let stored = site.run(ADMIN, &format!("key read {topic} ada"))?;
+        assert_eq!(stored.contains("opened"), appended == "200", "{topic}");
+    }
+    Ok(())
 }
 
 fn decisions_and_changes_are_recorded(site: &mut Site) -> Result<()> {
