@@ -317,7 +317,7 @@ impl Transfer<'_> {
         let own = format!("{}/{}/", self.topic.name, self.key.partition);
         let (mut waiting, mut bytes, mut count) = (Vec::new(), 0, 0);
         for batch in batches {
-            for record in batch.records()? {
+            for record in batch.clone().into_pieces(MAX_FETCH_BYTES) {
                 let mut record = record?;
                 if !wanted.contains(&record.offset) || has_returned(&record, &own) {
                     continue;

@@ -175,9 +175,8 @@ fn compare(
         header if header.base_offset >= from => u64::from(header.record_count),
         // The first records of this batch are deleted.
         _ => batch
-            .records()
-            .into_iter()
-            .flatten()
+            .clone()
+            .into_pieces(MAX_BYTES)
             .map_while(Result::ok)
             .filter(|it| it.offset >= from)
             .count() as u64,
@@ -212,8 +211,8 @@ fn compare(
 
 /// Returns the number of offsets that both batches have, or `None` if one of them differs.
 fn common_records(ours: &RecordBatch, theirs: &RecordBatch) -> Result<Option<u64>, BatchError> {
-    let (mut theirs, mut count) = (theirs.records()?.peekable(), 0);
-    for record in ours.records()? {
+    let (mut theirs, mut count) = (theirs.clone().into_pieces(MAX_BYTES).peekable(), 0);
+    for record in ours.clone().into_pieces(MAX_BYTES) {
         let record = record?;
         while let Some(other) =
             theirs.next_if(|it| !it.as_ref().is_ok_and(|it| it.offset > record.offset))

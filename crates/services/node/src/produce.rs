@@ -228,13 +228,11 @@ impl Appender {
             request
                 .payload
                 .check(&topic.config, self.node.now(), schemas.as_deref_mut())?;
-        let converted = topic
-            .config
-            .compression
-            .map(|it| batch.clone().with_compression(it));
-        // The limit is for the batch as it was sent, and consumers size their fetches by it.
-        let fits = |it: &RecordBatch| it.bytes().len() <= max_bytes as usize;
-        let batch = converted.transpose()?.filter(fits).unwrap_or(batch);
+        let batch = match topic.config.compression {
+            // The limit is for the batch as it was sent, and consumers size their fetches by it.
+            Some(codec) => batch.with_compression(codec, max_bytes as usize)?,
+            None => batch,
+        };
         Ok(Prepared {
             appender: Arc::clone(self),
             producer: transactional_producer(&batch, transaction)?,
@@ -353,10 +351,9 @@ fn check_timestamps(
     if earliest <= times.oldest.get() && times.newest.get() <= latest {
         return Ok(());
     }
-    for (index, record) in (0..).zip(batch.records()?) {
-        let record = record?;
-        let timestamp = record.timestamp.get();
-        if record.timestamp != TimestampMs::NONE && !(earliest..=latest).contains(&timestamp) {
+    batch.visit_timestamps(|index, time| {
+        let timestamp = time.get();
+        if time != TimestampMs::NONE && !(earliest..=latest).contains(&timestamp) {
             let error = BrokerError::new(
                 Reason::InvalidTimestamp,
                 format!(
@@ -368,8 +365,8 @@ fn check_timestamps(
                 ..error
             });
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 impl Prepared {

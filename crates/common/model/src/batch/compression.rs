@@ -10,7 +10,7 @@ use bytes::Bytes;
 use flate2::{read::MultiGzDecoder, write::GzEncoder};
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
-use super::{BatchError, snappy};
+use super::{BatchError, MAX_UNCOMPRESSED_BYTES, snappy};
 
 /// The default level of zstd and of Kafka's clients.
 const ZSTD_LEVEL: i32 = 3;
@@ -20,6 +20,8 @@ const ZSTD_LEVEL: i32 = 3;
 const ZSTD_WINDOW_LOG_MAX: u32 = 23;
 /// The initial size of the buffer for decompressed bytes.
 const INITIAL_BUFFER_BYTES: usize = 4096;
+/// The number of bytes that a conversion decompresses at a time.
+const CONVERTED_BYTES: usize = 64 << 10;
 
 /// A compression codec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -84,14 +86,53 @@ impl Compression {
     /// # Errors
     /// Returns [`BatchError::Codec`] if the codec fails.
     pub fn compress(self, plain: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
-        match self {
-            Self::None => out.write_all(plain),
-            Self::Gzip => gzip(plain, out),
-            Self::Snappy => snappy::compress(plain, out),
-            Self::Lz4 => lz4(plain, out),
-            Self::Zstd => zstd(plain, out),
+        let compressed = Compressor::new(self, plain.len(), out).and_then(|mut compressor| {
+            compressor.write(plain)?;
+            compressor.finish()
+        });
+        compressed.map_err(|e| self.error(&e))
+    }
+
+    /// Converts `compressed` to another codec step by step, and appends the result to `out`. It
+    /// stops early once `out` exceeds `max_bytes`.
+    pub(super) fn convert(
+        self,
+        compressed: &[u8],
+        to: Self,
+        out: &mut Vec<u8>,
+        max_bytes: usize,
+    ) -> Result<(), BatchError> {
+        let open = || Decompressor::new(self, compressed, MAX_UNCOMPRESSED_BYTES);
+        let (mut buffer, mut plain_bytes) = (vec![0; CONVERTED_BYTES], 0);
+        if to == Self::Zstd {
+            let mut source = open()?;
+            while let read @ 1.. = source.read(&mut buffer)? {
+                plain_bytes += read;
+            }
         }
-        .map_err(|e| self.error(&e))
+        let (mut source, failed) = (open()?, |e| to.error(&e));
+        let mut compressor = Compressor::new(to, plain_bytes, out).map_err(failed)?;
+        while let read @ 1.. = source.read(&mut buffer)? {
+            if compressor.write(&buffer[..read]).map_err(failed)? > max_bytes {
+                return Ok(());
+            }
+        }
+        compressor.finish().map_err(failed)
+    }
+
+    /// Returns the most memory that the codec itself needs to decompress so many bytes.
+    pub fn window_bytes(self, compressed_bytes: usize) -> usize {
+        let usual = 1 << ZSTD_WINDOW_LOG_MAX;
+        match self {
+            Self::None => 0,
+            Self::Gzip | Self::Zstd => usual,
+            // Three blocks of the largest size.
+            Self::Lz4 => 12 << 20,
+            // One block can contain all records.
+            Self::Snappy => compressed_bytes
+                .saturating_mul(snappy::MAX_RATIO)
+                .clamp(usual, MAX_UNCOMPRESSED_BYTES),
+        }
     }
 
     /// Decompresses `compressed`. [`Self::None`] returns the input without a copy.
@@ -235,28 +276,60 @@ impl<'a> Decompressor<'a> {
     }
 }
 
-fn gzip(plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-    let mut encoder = GzEncoder::new(out, flate2::Compression::default());
-    encoder.write_all(plain)?;
-    encoder.finish().map(drop)
+/// Compresses a stream step by step, and appends it to a vector.
+enum Compressor<'a> {
+    None(&'a mut Vec<u8>),
+    Gzip(GzEncoder<&'a mut Vec<u8>>),
+    Snappy(&'a mut Vec<u8>),
+    Lz4(FrameEncoder<&'a mut Vec<u8>>),
+    Zstd(zstd::Encoder<'static, &'a mut Vec<u8>>),
 }
 
-/// Uses the same parameters as Kafka's Java client: independent blocks of 64 KiB without checksums.
-/// The batch has its own checksum.
-fn lz4(plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-    let info = FrameInfo::new()
-        .block_size(BlockSize::Max64KB)
-        .block_mode(BlockMode::Independent);
-    let mut encoder = FrameEncoder::with_frame_info(info, out);
-    encoder.write_all(plain)?;
-    encoder.finish().map(drop).map_err(io::Error::other)
-}
+impl<'a> Compressor<'a> {
+    /// Only zstd needs `plain_bytes`. Some clients cannot read a large frame without its size.
+    fn new(codec: Compression, plain_bytes: usize, out: &'a mut Vec<u8>) -> io::Result<Self> {
+        Ok(match codec {
+            Compression::None => Self::None(out),
+            Compression::Gzip => Self::Gzip(GzEncoder::new(out, flate2::Compression::default())),
+            Compression::Snappy => {
+                out.extend_from_slice(&snappy::STREAM_HEADER);
+                Self::Snappy(out)
+            }
+            // As in Kafka's Java client: independent blocks of 64 KiB without checksums. The batch
+            // has its own checksum.
+            Compression::Lz4 => {
+                let info = FrameInfo::new()
+                    .block_size(BlockSize::Max64KB)
+                    .block_mode(BlockMode::Independent);
+                Self::Lz4(FrameEncoder::with_frame_info(info, out))
+            }
+            Compression::Zstd => {
+                let mut encoder = zstd::Encoder::new(out, ZSTD_LEVEL)?;
+                encoder.set_pledged_src_size(Some(plain_bytes as u64))?;
+                Self::Zstd(encoder)
+            }
+        })
+    }
 
-fn zstd(plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
-    let mut encoder = zstd::Encoder::new(out, ZSTD_LEVEL)?;
-    encoder.set_pledged_src_size(Some(plain.len() as u64))?;
-    encoder.write_all(plain)?;
-    encoder.finish().map(drop)
+    /// Returns the length of the vector afterwards.
+    fn write(&mut self, plain: &[u8]) -> io::Result<usize> {
+        match self {
+            Self::None(out) => out.write_all(plain).map(|()| out.len()),
+            Self::Gzip(it) => it.write_all(plain).map(|()| it.get_ref().len()),
+            Self::Snappy(out) => snappy::compress(plain, out).map(|()| out.len()),
+            Self::Lz4(it) => it.write_all(plain).map(|()| it.get_ref().len()),
+            Self::Zstd(it) => it.write_all(plain).map(|()| it.get_ref().len()),
+        }
+    }
+
+    fn finish(self) -> io::Result<()> {
+        match self {
+            Self::None(_) | Self::Snappy(_) => Ok(()),
+            Self::Gzip(encoder) => encoder.finish().map(drop),
+            Self::Lz4(encoder) => encoder.finish().map(drop).map_err(io::Error::other),
+            Self::Zstd(encoder) => encoder.finish().map(drop),
+        }
+    }
 }
 
 #[cfg(test)]

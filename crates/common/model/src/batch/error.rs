@@ -73,6 +73,12 @@ pub enum BatchError {
         /// The maximum size in bytes.
         limit: usize,
     },
+    /// A record is valid as far as it was read, but exceeds the memory that its reader has.
+    #[error("a record of {bytes} bytes exceeds the memory of its reader")]
+    LargeRecord {
+        /// The size of the record after decompression.
+        bytes: usize,
+    },
     /// The compression or decompression failed.
     #[error("{codec}: {message}")]
     Codec {

@@ -18,6 +18,7 @@ mod retain;
 mod snappy;
 mod timestamps;
 mod varint;
+mod window;
 
 use bytes::Bytes;
 
@@ -34,6 +35,7 @@ use reader::{KeyRequirement, RecordValidator};
 pub use record::{Record, RecordHeader};
 pub use retain::{RecordView, RetainResult, RetainedCounts};
 pub use timestamps::Timestamps;
+use window::Window;
 
 /// The maximum size of a batch's records after decompression, in bytes.
 pub const MAX_UNCOMPRESSED_BYTES: usize = 64 << 20;
@@ -136,13 +138,28 @@ impl RecordBatch {
         let mut check = RecordValidator::new(&self.header, keys, schemas);
         match self.header.compression() {
             Compression::None => check.uncompressed(records)?,
-            codec => check.compressed(compression::Decompressor::new(
-                codec,
-                records,
-                MAX_UNCOMPRESSED_BYTES,
-            )?)?,
+            _ => check.compressed(Window::of(self)?)?,
         }
         Ok(check.timestamps())
+    }
+
+    /// Calls `visit` with the index of each record and the timestamp that its producer has set. It
+    /// keeps no record in memory.
+    ///
+    /// # Errors
+    /// Returns the first error of `visit`, or an error if a record is malformed.
+    pub fn visit_timestamps<E: From<BatchError>>(
+        &self,
+        mut visit: impl FnMut(u32, TimestampMs) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut window, base) = (Window::of(self)?, self.header.base_timestamp.get());
+        for index in 0..self.header.record_count {
+            let bytes = window.begin(index)?;
+            let delta = window.head()?.timestamp_delta;
+            visit(index, TimestampMs::new(base.wrapping_add(delta)))?;
+            window.pass(bytes, None)?;
+        }
+        Ok(())
     }
 
     /// Decompresses the records and returns an iterator that parses them.
@@ -257,19 +274,31 @@ impl RecordBatch {
         batch.with_oldest(Some(times.oldest))
     }
 
-    /// Converts the records to another codec. A batch that has this codec is not copied.
+    /// Converts the records to another codec, without having all of them decompressed at once.
+    /// Returns the batch unchanged if it has this codec, or would exceed `max_bytes` in it.
     ///
     /// # Errors
     /// Returns the errors of [`Self::records`], and an error if the compression fails.
-    pub fn with_compression(self, codec: Compression) -> Result<Self, BatchError> {
+    pub fn with_compression(
+        self,
+        codec: Compression,
+        max_bytes: usize,
+    ) -> Result<Self, BatchError> {
         let current = self.header.compression();
         if current == codec {
             return Ok(self);
         }
         let limit = MAX_UNCOMPRESSED_BYTES;
-        let records = current.decompress(&self.bytes.slice(BatchHeader::LEN..), limit)?;
         let mut bytes = vec![0; BatchHeader::LEN];
-        codec.compress(&records, &mut bytes)?;
+        current.convert(
+            &self.bytes[BatchHeader::LEN..],
+            codec,
+            &mut bytes,
+            max_bytes,
+        )?;
+        if bytes.len() > max_bytes {
+            return Ok(self);
+        }
         let header = BatchHeader {
             batch_length: BatchHeader::length_field(bytes.len())
                 .ok_or(BatchError::TooLarge { limit })?,

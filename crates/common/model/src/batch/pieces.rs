@@ -14,6 +14,7 @@ pub struct RecordPieces {
     batch: RecordBatch,
     piece: Option<RecordIter>,
     piece_bytes: usize,
+    max_record_bytes: Option<usize>,
     /// No record before this offset is returned.
     next: Offset,
     /// If there is one, only its records are returned.
@@ -30,6 +31,7 @@ impl RecordBatch {
             batch: self,
             piece: None,
             piece_bytes,
+            max_record_bytes: None,
             key: None,
             has_failed: false,
         }
@@ -37,11 +39,25 @@ impl RecordBatch {
 }
 
 impl RecordPieces {
+    /// The limit with which a reader should first try [`Self::with_max_record`].
+    pub const USUAL_RECORD_BYTES: usize = 1 << 20;
+
     /// Returns only the records of a key, and does not decode the others.
     #[must_use]
     pub fn of_key(self, key: Bytes) -> Self {
         let key = Some(key);
         Self { key, ..self }
+    }
+
+    /// Fails with [`BatchError::LargeRecord`] instead of decompressing a larger record. Records
+    /// before the offset of [`Self::skip_to`] can have any size.
+    #[must_use]
+    pub fn with_max_record(self, bytes: usize) -> Self {
+        let max_record_bytes = Some(bytes);
+        Self {
+            max_record_bytes,
+            ..self
+        }
     }
 
     /// Passes over the records before an offset.
@@ -71,7 +87,12 @@ impl RecordPieces {
     fn next_piece(&self) -> Result<RecordIter, BatchError> {
         let mut piece = match self.batch.header().compression() {
             Compression::None => self.batch.records()?,
-            _ => RecordIter::piece_of(&self.batch, self.next, self.piece_bytes)?,
+            _ => RecordIter::piece_of(
+                &self.batch,
+                self.next,
+                self.piece_bytes,
+                self.max_record_bytes,
+            )?,
         };
         piece.skip_to(self.next);
         Ok(piece)
@@ -145,5 +166,25 @@ mod tests {
         let value = pieces.next().unwrap().unwrap().value.unwrap();
         drop(pieces);
         assert!(value.try_into_mut().unwrap().capacity() < 3 * 5000);
+    }
+
+    #[test]
+    fn a_reader_learns_the_size_of_a_record_before_it_needs_the_memory() {
+        let pieces = |max| {
+            batch(Compression::Zstd)
+                .into_pieces(30_000)
+                .with_max_record(max)
+        };
+        let mut read = Vec::from_iter(pieces(5050));
+        let Some(Err(BatchError::LargeRecord { bytes })) = read.pop() else {
+            panic!("record 51 has 5,100 bytes");
+        };
+        assert_eq!(read.len(), 51);
+        let mut again = pieces(bytes);
+        again.skip_to(Offset::new(1051));
+        assert_eq!(again.next().unwrap().unwrap().offset, Offset::new(1051));
+        let mut past_all = pieces(0);
+        past_all.skip_to(Offset::new(1100));
+        assert_eq!(past_all.next(), None);
     }
 }

@@ -5,15 +5,12 @@ use bytes::{Buf, Bytes};
 use super::{
     BatchError, BatchHeader, MAX_UNCOMPRESSED_BYTES, Record, RecordBatch, RecordHeader,
     RecordProblem,
-    compression::Decompressor,
     record::{RawRecord, take_body},
     timestamps::Timestamps,
     varint,
+    window::Window,
 };
 use crate::{Offset, SchemaUses, TimestampMs};
-
-/// The size of the window in which compressed records are validated.
-const WINDOW_BYTES: usize = 64 << 10;
 
 /// An iterator over the records of a batch. It ends after the first error.
 #[derive(Clone, Debug)]
@@ -42,35 +39,42 @@ impl RecordIter {
         }
     }
 
-    /// Decompresses the records from an offset on, until they have `max_bytes`. The piece has at
-    /// least one record, if the batch has such a one.
+    /// Decompresses the records from an offset on, until they have `max_bytes` or the next one
+    /// exceeds `max_record_bytes`. The piece has at least one record, if the batch has such a one.
     pub(super) fn piece_of(
         batch: &RecordBatch,
         from: Offset,
         max_bytes: usize,
+        max_record_bytes: Option<usize>,
     ) -> Result<Self, BatchError> {
-        let (header, records) = (*batch.header(), &batch.bytes()[BatchHeader::LEN..]);
-        let source = Decompressor::new(header.compression(), records, MAX_UNCOMPRESSED_BYTES)?;
-        let (mut window, mut kept) = (Window::new(source), Vec::new());
+        let (header, mut window, mut kept) = (*batch.header(), Window::of(batch)?, Vec::new());
+        let (last, has_gaps) = (header.last_offset_delta, header.has_offset_gaps());
         let mut piece = Self::new(header, Bytes::new());
         piece.end = 0;
         while piece.end < header.record_count && (kept.is_empty() || kept.len() < max_bytes) {
-            let index = piece.end;
-            let (record, last) = (window.next_record(index)?, header.last_offset_delta);
-            piece.end += 1;
+            let bytes = window.begin(piece.end)?;
             if kept.is_empty() {
-                let delta = take_body(&mut &*record)
-                    .and_then(RawRecord::parse)
-                    .and_then(|it| {
-                        it.check_offset_delta(piece.expected_delta, last, header.has_offset_gaps())
-                    })
-                    .map_err(|problem| BatchError::BadRecord { index, problem })?;
+                let delta = window
+                    .head()?
+                    .check_offset_delta(piece.expected_delta, last, has_gaps);
+                let delta = delta.map_err(|it| window.error(it))?;
                 if header.base_offset.plus(delta.into()) < from {
+                    window.pass(bytes, None)?;
+                    piece.end += 1;
                     (piece.next, piece.expected_delta) = (piece.end, delta + 1);
                     continue;
                 }
             }
-            kept.extend_from_slice(record);
+            match max_record_bytes {
+                // The caller has this memory, so the length can be trusted.
+                Some(max) if bytes <= max => kept.reserve(varint::MAX_LEN_32 + bytes),
+                Some(_) if kept.is_empty() => return Err(BatchError::LargeRecord { bytes }),
+                Some(_) => break,
+                None => {}
+            }
+            varint::put(&mut kept, bytes as i64);
+            window.pass(bytes, Some(&mut kept))?;
+            piece.end += 1;
         }
         piece.rest = kept.into();
         Ok(piece)
@@ -234,18 +238,14 @@ impl<'a> RecordValidator<'a> {
         }
     }
 
-    /// Decompresses and validates records. The memory is limited to the window or, if it is larger,
-    /// the largest record.
-    pub(super) fn compressed(&mut self, source: Decompressor<'_>) -> Result<(), BatchError> {
-        let mut window = Window::new(source);
+    /// Decompresses and validates records. It keeps only the window and the headers of a record.
+    pub(super) fn compressed(&mut self, mut window: Window<'_>) -> Result<(), BatchError> {
         let count = self.count;
         for index in 0..count {
-            take_body(&mut window.next_record(index)?)
-                .and_then(|body| self.body(body, index))
+            self.body(window.next_shortened(index)?, index)
                 .map_err(|problem| BatchError::BadRecord { index, problem })?;
         }
-        window.fill(1)?;
-        if window.bytes().is_empty() {
+        if window.is_at_end()? {
             Ok(())
         } else {
             Err(BatchError::BytesAfterRecords { count })
@@ -267,78 +267,6 @@ impl<'a> RecordValidator<'a> {
         let (key, value) = (raw.key, raw.value);
         raw.visit_headers(|name, value| schemas.add_header(name, value))?;
         schemas.add_record(index, key, value);
-        Ok(())
-    }
-}
-
-/// A window of a decompressed stream.
-struct Window<'a> {
-    source: Decompressor<'a>,
-    buffer: Vec<u8>,
-    start: usize,
-    end: usize,
-}
-
-impl<'a> Window<'a> {
-    fn new(source: Decompressor<'a>) -> Self {
-        Self {
-            source,
-            buffer: vec![0; WINDOW_BYTES],
-            start: 0,
-            end: 0,
-        }
-    }
-
-    fn bytes(&self) -> &[u8] {
-        &self.buffer[self.start..self.end]
-    }
-
-    /// Takes the next record with its length, or what the stream has of it.
-    #[inline]
-    fn next_record(&mut self, index: u32) -> Result<&[u8], BatchError> {
-        self.fill(varint::MAX_LEN_32)?;
-        let mut ahead = self.bytes();
-        let length = varint::take_i32(&mut ahead)
-            .map_err(|problem| BatchError::BadRecord { index, problem })?;
-        let prefix = self.bytes().len() - ahead.len();
-        // A negative length requests no bytes. `take_body` rejects it.
-        let needed = prefix + usize::try_from(length).unwrap_or(0);
-        if needed > MAX_UNCOMPRESSED_BYTES {
-            let limit = MAX_UNCOMPRESSED_BYTES;
-            return Err(BatchError::TooLarge { limit });
-        }
-        self.fill(needed)?;
-        let start = self.start;
-        self.start = self.end.min(start + needed);
-        Ok(&self.buffer[start..self.start])
-    }
-
-    /// Reads until the window contains `count` bytes or the stream ends. The buffer grows only as
-    /// bytes arrive.
-    #[inline]
-    fn fill(&mut self, count: usize) -> Result<(), BatchError> {
-        if self.end - self.start < count {
-            self.read_up_to(count)?;
-        }
-        Ok(())
-    }
-
-    fn read_up_to(&mut self, count: usize) -> Result<(), BatchError> {
-        self.buffer.copy_within(self.start..self.end, 0);
-        self.end -= self.start;
-        self.start = 0;
-        while self.end < count {
-            if self.end == self.buffer.len() {
-                let room = count.min(self.end * 2);
-                self.buffer.reserve_exact(room - self.end);
-                self.buffer.resize(room, 0);
-            }
-            let read = self.source.read(&mut self.buffer[self.end..])?;
-            if read == 0 {
-                break;
-            }
-            self.end += read;
-        }
         Ok(())
     }
 }

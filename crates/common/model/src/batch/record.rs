@@ -63,9 +63,7 @@ impl<'a> RawRecord<'a> {
     /// Parses the body of a record. The caller must check the offset delta.
     #[inline(always)]
     pub(super) fn parse(mut body: &'a [u8]) -> Result<Self, RecordProblem> {
-        body.split_off_first().ok_or(RecordProblem::Truncated)?;
-        let timestamp_delta = varint::take_i64(&mut body)?;
-        let offset_delta = varint::take_i32(&mut body)?;
+        let head = Self::take_head(&mut body)?;
         let key = take_optional(&mut body, "key length")?;
         let value = take_optional(&mut body, "value length")?;
         let header_count = varint::take_i32(&mut body)?;
@@ -76,12 +74,25 @@ impl<'a> RawRecord<'a> {
             });
         }
         Ok(Self {
-            timestamp_delta,
-            offset_delta,
             key,
             value,
             header_count,
             headers: body,
+            ..head
+        })
+    }
+
+    /// Takes the fields before the key from a body. The result has no contents.
+    #[inline(always)]
+    pub(super) fn take_head(body: &mut &[u8]) -> Result<Self, RecordProblem> {
+        body.split_off_first().ok_or(RecordProblem::Truncated)?;
+        Ok(Self {
+            timestamp_delta: varint::take_i64(body)?,
+            offset_delta: varint::take_i32(body)?,
+            key: None,
+            value: None,
+            header_count: 0,
+            headers: &[],
         })
     }
 

@@ -7,7 +7,7 @@ use std::io;
 
 /// 0x82, "SNAPPY", 0; then version 1 of the format and the minimum version that can read it, also
 /// 1.
-const STREAM_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
+pub(super) const STREAM_HEADER: [u8; 16] = *b"\x82SNAPPY\0\0\0\0\x01\0\0\0\x01";
 /// The length of the part that identifies a stream. It excludes the versions, because some writers
 /// encode them in little-endian.
 const MAGIC_LEN: usize = 8;
@@ -15,12 +15,11 @@ const MAGIC_LEN: usize = 8;
 const BLOCK_LEN: usize = 32 << 10;
 /// The maximum compression ratio of a block. The best case is a copy of 64 bytes that takes 3
 /// bytes.
-const MAX_RATIO: usize = 22;
+pub(super) const MAX_RATIO: usize = 22;
 
-/// Compresses `plain` and appends the stream to `out`.
+/// Compresses `plain` and appends the blocks to the stream in `out`.
 pub(super) fn compress(plain: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     let mut encoder = snap::raw::Encoder::new();
-    out.extend_from_slice(&STREAM_HEADER);
     for chunk in plain.chunks(BLOCK_LEN) {
         let length_at = out.len();
         let block_at = length_at + 4;
