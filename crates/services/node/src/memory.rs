@@ -15,7 +15,7 @@ use quipu_metadata::{BrokerError, Reason};
 use quipu_transport::Lease;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::Instant,
+    time::{Instant, timeout},
 };
 
 pub use self::client::ClientMemory;
@@ -134,6 +134,9 @@ impl MemoryBudget {
     /// The status reports a problem if all attempts to take memory fail for this long.
     const STARVATION_TIMEOUT: Duration = Duration::from_secs(10);
 
+    /// It is longer than the time after which stalled requests lose their memory.
+    const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
+
     /// The part of a budget that is reserved for tiny requests: a sixteenth.
     const RESERVE_DIVISOR: usize = 16;
 
@@ -237,6 +240,26 @@ impl MemoryBudget {
         let permit = waiting.await.map_err(|_| BrokerError::shutting_down())?;
         self.shortage.end();
         Ok(permit.into())
+    }
+
+    /// Returns whether half of the budget is free, or as many bytes again remain after these.
+    pub fn has_ample_room(&self, bytes: usize) -> bool {
+        let reserve = self
+            .may_use_reserve(bytes)
+            .then(|| self.reserve.available_permits());
+        self.used() <= self.total / 2 || 2 * bytes <= self.free().max(reserve.unwrap_or(0))
+    }
+
+    /// Waits briefly for [`Self::has_ample_room`]. A large request does not wait, because all
+    /// others would wait behind it.
+    async fn wait_for_room(&self, bytes: usize) {
+        if bytes <= MAX_SMALL_REQUEST_BYTES && !self.has_ample_room(bytes) {
+            drop(Box::pin(timeout(Self::ROOM_TIMEOUT, self.wait(2 * bytes))).await);
+        }
+    }
+
+    fn free(&self) -> usize {
+        self.semaphore.available_permits()
     }
 
     fn exceeds_budget_error(&self, bytes: usize) -> BrokerError {

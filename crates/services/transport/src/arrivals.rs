@@ -26,7 +26,8 @@ use tower::Service;
 
 use crate::{
     connections::ConnectionPermit,
-    shares::{Lease, Shares},
+    progress::Progress,
+    shares::{HolderShare, Lease, Shares},
     status::overloaded,
 };
 
@@ -40,7 +41,8 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The memory of a message.
 struct MemoryPermit {
-    _share: Lease,
+    share: HolderShare,
+    _lease: Lease,
     _memory: Option<OwnedSemaphorePermit>,
 }
 
@@ -61,11 +63,16 @@ impl ArrivalLimits {
     /// it.
     async fn reserve(self: Arc<Self>, holder: Holder, bytes: usize) -> MemoryPermit {
         let bytes = bytes.min(self.shares.total());
-        let _share = self.shares.of(holder).take(bytes).await;
+        let share = self.shares.of(holder);
+        let _lease = share.take(bytes).await;
         // The length of a gRPC message has 32 bits, and the semaphore is never closed.
         let taking = Arc::clone(&self.budget).acquire_many_owned(bytes as u32);
         let _memory = taking.await.ok();
-        MemoryPermit { _share, _memory }
+        MemoryPermit {
+            share,
+            _lease,
+            _memory,
+        }
     }
 }
 
@@ -113,6 +120,7 @@ struct ArrivingBody<H> {
     message: Message,
     /// The memory of the current message.
     held: Option<MemoryPermit>,
+    progress: Progress,
     /// A part that waits for memory.
     waiting: Option<(Frame<Bytes>, Reservation)>,
 }
@@ -125,8 +133,22 @@ impl<H> ArrivingBody<H> {
             holder,
             message: Message::default(),
             held: None,
+            progress: Progress::default(),
             waiting: None,
         }
+    }
+
+    /// Returns the next part from the client, or an error if its message must give up its memory.
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let part = http_body::Body::poll_frame(Pin::new(&mut self.body), cx);
+        let Some(held) = self.held.as_ref().filter(|_| part.is_pending()) else {
+            return part;
+        };
+        ready!(self.progress.poll_stalled(cx, || held.share.is_exceeded()));
+        self.held = None;
+        let message =
+            "the message has stopped arriving, and other clients need its memory: send it again";
+        Poll::Ready(Some(Err(overloaded(message.to_owned()))))
     }
 }
 
@@ -140,13 +162,14 @@ impl<H: Fn() -> Holder + Unpin> http_body::Body for ArrivingBody<H> {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         if this.waiting.is_none() {
-            let frame = match ready!(Pin::new(&mut this.body).poll_frame(cx)) {
+            let frame = match ready!(this.poll_part(cx)) {
                 Some(Ok(frame)) => frame,
                 end => return Poll::Ready(end),
             };
             let before = this.message.number;
             if let Some(data) = frame.data_ref() {
                 this.message.advance(data);
+                this.progress.note_received(data.len());
             }
             if this.message.number != before || this.message.missing == 0 {
                 this.held = None;
@@ -162,6 +185,7 @@ impl<H: Fn() -> Holder + Unpin> http_body::Body for ArrivingBody<H> {
         }
         if let Some((_, reserving)) = &mut this.waiting {
             this.held = ready!(reserving.as_mut().poll(cx)).ok();
+            this.progress.restart();
         }
         let has_memory = this.held.is_some();
         let delivered = this.waiting.take().map(|(frame, _)| match has_memory {
@@ -276,6 +300,32 @@ mod tests {
         stalled.unbounded_send(vec![1; 78].into()).unwrap();
         assert_eq!(delivered(&mut stalled_body), Some(78));
         assert_eq!(delivered(&mut waiting_body), Some(7));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_stalled_message_beyond_its_share_loses_its_memory() {
+        let limits = Arc::new(ArrivalLimits::new(Shares::new(3 << 20)));
+        let begin = |host: u8| {
+            let (sender, mut body) = body(&limits, [10, 0, 0, host]);
+            let start_of_1_mib = Bytes::from_static(&[0, 0, 0x10, 0, 0]);
+            sender.unbounded_send(start_of_1_mib).unwrap();
+            assert_eq!(delivered(&mut body), Some(5));
+            (sender, body)
+        };
+        let (_stalled, mut stalled_body) = begin(1);
+        let within_share = timeout(Duration::from_secs(60), stalled_body.frame());
+        assert!(within_share.await.is_err());
+
+        let ((slow, mut slow_body), _third) = (begin(2), begin(3));
+        for _ in 0..10 {
+            let pause = timeout(Duration::from_millis(900), slow_body.frame());
+            assert!(pause.await.is_err());
+            slow.unbounded_send(vec![0; 16 << 10].into()).unwrap();
+            assert_eq!(delivered(&mut slow_body), Some(16 << 10));
+        }
+        let error = stalled_body.frame().await.unwrap().unwrap_err();
+        assert!(error.message().contains("stopped arriving"), "{error}");
+        begin(4);
     }
 
     #[test]

@@ -90,6 +90,16 @@ impl HolderShare {
         self.empty.room(MULTIPLE)
     }
 
+    /// Returns the amount that the holder has.
+    pub fn held(&self) -> usize {
+        self.empty.held()
+    }
+
+    /// Returns whether the holder has more than it leaves free, as it can after others have come.
+    pub fn is_exceeded(&self) -> bool {
+        self.held() > self.total().saturating_sub(self.all.0.budget.used_bytes())
+    }
+
     /// Returns whether the holder could take an amount now, unless it is waiting for another one.
     pub fn fits(&self, amount: usize) -> bool {
         let (held, budget) = (self.empty.held(), &self.all.0.budget);

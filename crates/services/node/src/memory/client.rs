@@ -22,6 +22,19 @@ struct Budgets {
     responses: MemoryBudget,
 }
 
+impl Budgets {
+    fn check_response(&self, bytes: usize) -> Result<(), BrokerError> {
+        let total = self.responses.total();
+        if bytes <= total {
+            return Ok(());
+        }
+        let message = format!(
+            "the response needs {bytes} bytes, and all responses of the node together may hold {total}: give the broker more --memory"
+        );
+        Err(BrokerError::new(Reason::BatchTooLarge, message))
+    }
+}
+
 /// The shares of each holder in the memory budgets of a node.
 #[derive(Debug)]
 pub struct ClientShares {
@@ -87,6 +100,7 @@ impl ResponseTurn {
         if bytes == 0 {
             return Ok(MemoryPermit::default());
         }
+        self.budgets.check_response(bytes)?;
         self.lease.set(bytes);
         Ok(self.budgets.responses.wait(bytes).await?.with(self.lease))
     }
@@ -114,6 +128,29 @@ impl ClientMemory {
     /// Returns a retryable error if the client's holder has no room.
     pub fn admit_arrived_request(&self, bytes: usize) -> Result<Lease, BrokerError> {
         take_now(&self.0.requests, bytes, "requests")
+    }
+
+    /// Gives stalled requests of other holders the time to lose their memory, before a request that
+    /// has arrived takes its own. The lease keeps these holders from taking it again.
+    pub async fn wait_for_room(&self, bytes: usize) {
+        let budget = &self.0.budgets.requests;
+        if !budget.has_ample_room(bytes) && self.0.requests.fits(bytes) {
+            let _lease = self.0.requests.count(bytes.min(MAX_SMALL_REQUEST_BYTES));
+            budget.wait_for_room(bytes).await;
+        }
+    }
+
+    /// Returns whether the requests of the client's holder have more memory than they leave free.
+    pub fn exceeds_request_share(&self) -> bool {
+        let Own {
+            budgets,
+            requests,
+            large_requests,
+            ..
+        } = &*self.0;
+        requests.is_exceeded()
+            || large_requests.is_exceeded()
+            || requests.held() + large_requests.held() > budgets.requests.free()
     }
 
     /// Returns the share for a stream, which reads its next request only while that has room.
@@ -165,6 +202,7 @@ impl ClientMemory {
         if bytes == 0 {
             return Ok(MemoryPermit::default());
         }
+        self.0.budgets.check_response(bytes)?;
         let lease = self.0.responses.take(bytes).await;
         Ok(self.0.budgets.responses.wait(bytes).await?.with(lease))
     }
@@ -174,6 +212,7 @@ impl ClientMemory {
     /// # Errors
     /// Returns an error if the memory is not available now.
     pub fn take_for_response(&self, bytes: usize) -> Result<MemoryPermit, BrokerError> {
+        self.0.budgets.check_response(bytes)?;
         let memory = self.0.budgets.responses.take(bytes)?;
         Ok(memory.with(take_now(&self.0.responses, bytes, "responses")?))
     }
@@ -220,5 +259,32 @@ mod tests {
         let usage = &listed.fullest()[&ClientBudget::Responses];
         assert_eq!(usage.largest, Some((greedy, 32 << 20)));
         reading.take_for_response(8 << 20).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn holders_that_fill_the_requests_in_a_row_exceed_their_shares_until_a_call_fits() {
+        const MB: usize = 1_000_000;
+        let (budget, listed) = (
+            MemoryBudget::with_reserve(24 << 20),
+            ClientBudgets::default(),
+        );
+        let shares = ClientShares::new(&budget, &MemoryBudget::new(0), &listed);
+        let of = |host: u8| shares.of(&Holder::at([10, 0, 0, host].into()));
+        let mut stalled = Vec::new();
+        for host in 1..=6 {
+            while let Some(mut permit) = of(host).admit_request(MB).now_or_never() {
+                permit.merge(budget.take(MB).unwrap());
+                stalled.push((of(host), permit));
+            }
+        }
+        assert!(!budget.has_ample_room(MB) && budget.has_ample_room(1000));
+        let neighbour = of(7);
+        let mut waiting = Box::pin(neighbour.wait_for_room(MB));
+        assert!((&mut waiting).now_or_never().is_none());
+        while let Some(at) = stalled.iter().position(|it| it.0.exceeds_request_share()) {
+            stalled.remove(at);
+        }
+        assert!(waiting.now_or_never().is_some());
+        assert!(budget.has_ample_room(MB) && !stalled.is_empty());
     }
 }
