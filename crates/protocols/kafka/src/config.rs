@@ -5,8 +5,8 @@ use std::time::Duration;
 /// The configuration of the Kafka listener.
 #[derive(Clone, Debug)]
 pub struct KafkaConfig {
-    /// The maximum number of connections. Further ones are closed immediately. One client address
-    /// may use half of them.
+    /// The maximum number of connections. Further ones are refused. One user or address may use
+    /// half of them.
     pub max_connections: usize,
     /// The maximum size of a request in bytes: Kafka's `socket.request.max.bytes`.
     pub max_request_bytes: usize,

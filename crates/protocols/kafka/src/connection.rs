@@ -3,7 +3,8 @@
 //! Produce requests are processed concurrently, so that consecutive ones share a sync. Any other
 //! request starts after all previous ones are answered, and is answered before the next one starts,
 //! as in Kafka. If the client exceeds its quota, the connection reads nothing until the throttle
-//! time has passed. It also reads nothing while a produce request waits for an overloaded node.
+//! time has passed. A new connection begins with the debt that the client's other ones have left.
+//! It also reads nothing while a produce request waits for an overloaded node.
 
 use std::{collections::VecDeque, io, sync::Arc, time::Duration};
 
@@ -26,7 +27,7 @@ use crate::{
     client::Client,
     config::KafkaConfig,
     dispatch::{Request, RequestError},
-    frame::{Frame, FrameError, FrameReader},
+    frame::{Frame, FrameError, FrameReader, Next},
     gather::Gather,
     pipeline::Pipeline,
     reply::{Reply, write_all},
@@ -165,23 +166,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             self.reading = can_read;
             if can_read
-                && let Some(frame) = self
+                && let Some(next) = self
                     .frames
                     .next_buffered(&self.client.memory, &self.config)?
             {
                 // The batches of these requests can share a round if the task does not yield.
-                self.accept_frame(frame).await?;
+                self.accept(next).await?;
                 continue;
             }
+            // A throttled connection must not keep its slot after its client has left.
+            let is_watched = can_read || (muted_until.is_some() && !self.closing);
+            let next = async {
+                match can_read {
+                    true => self.frames.next(&self.client.memory, &self.config).await,
+                    false => self.frames.end().await,
+                }
+            };
             tokio::select! {
                 Some(first) = self.in_flight.next() => self.send_responses(first).await?,
                 Some(accepted) = OptionFuture::from(self.queued.as_mut()) => {
                     self.queued = None;
                     self.schedule(accepted);
                 }
-                frame = self.frames.next(&self.client.memory, &self.config), if can_read => match frame {
-                    Ok(Some(frame)) => self.accept_frame(frame).await?,
-                    Ok(None) => self.closing = true,
+                next = next, if is_watched => match next {
+                    Ok(next) => self.accept(next).await?,
                     // The client is waiting for responses, so it is not idle.
                     Err(FrameError::Idle(_)) if !self.in_flight.is_empty() => self.frames.touch(),
                     Err(error) => return Err(error.into()),
@@ -190,6 +198,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 _ = ending.next(), if !self.closing => self.closing = true,
             }
         }
+    }
+
+    async fn accept(&mut self, next: Next) -> Result<(), ConnectionError> {
+        match next {
+            Next::Request(frame) => self.accept_frame(frame).await?,
+            Next::First { traffic, client_id } => {
+                let session = &self.client.session;
+                if let Some(client_id) = client_id {
+                    session.set_client_id(&client_id);
+                }
+                self.client
+                    .throttle(session.records().throttle_time(traffic));
+            }
+            Next::End => self.closing = true,
+        }
+        Ok(())
     }
 
     async fn accept_frame(&mut self, frame: Frame) -> Result<(), ConnectionError> {

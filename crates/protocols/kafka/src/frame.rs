@@ -1,13 +1,20 @@
 //! Reading of requests from a connection.
 
-use std::{io, pin::Pin, time::Duration};
+use std::{
+    future::{pending, poll_fn},
+    io,
+    mem::replace,
+    pin::Pin,
+    time::Duration,
+};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::FutureExt;
 use quipu_broker::{
     BrokerError,
-    api::{ClientMemory, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit},
+    api::{ClientMemory, MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, Traffic},
 };
+use quipu_transport::Progress;
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     time::{Instant, Sleep, sleep},
@@ -16,7 +23,8 @@ use tokio::{
 use crate::{
     config::KafkaConfig,
     wire::messages::{
-        produce_request::ProduceRequest, sasl_authenticate_request::SaslAuthenticateRequest,
+        fetch_request::FetchRequest, produce_request::ProduceRequest,
+        sasl_authenticate_request::SaslAuthenticateRequest, share_fetch_request::ShareFetchRequest,
     },
 };
 
@@ -26,6 +34,19 @@ pub(crate) struct Frame {
     pub(crate) bytes: Bytes,
     /// The memory of the node that the request holds while it is processed.
     pub(crate) memory: MemoryPermit,
+}
+
+/// What a connection brings next.
+#[derive(Debug)]
+pub(crate) enum Next {
+    Request(Frame),
+    /// The first request of the connection that counts against this quota follows. It holds no
+    /// memory yet. The client id is missing if it has not arrived with the start of the request.
+    First {
+        traffic: Traffic,
+        client_id: Option<String>,
+    },
+    End,
 }
 
 /// The reason why no more requests are read from a connection.
@@ -43,6 +64,8 @@ pub(crate) enum FrameError {
     BadLength { length: i32, max: usize },
     #[error("the request was incomplete after {0:?}")]
     Timeout(Duration),
+    #[error("the request has stopped arriving, and other clients need its memory")]
+    Stalled,
     #[error("the client sent no request for {0:?}")]
     Idle(Duration),
     #[error(transparent)]
@@ -61,7 +84,10 @@ pub(crate) struct FrameReader<S> {
     timer: Pin<Box<Sleep>>,
     /// Whether a request has arrived. Until then, `request_timeout` also limits the idle time.
     has_received: bool,
+    has_produced: bool,
+    has_fetched: bool,
     incoming: Option<IncomingFrame>,
+    progress: Progress,
 }
 
 /// A request whose length is known, but which is not complete yet.
@@ -171,7 +197,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             waiting_since: Instant::now(),
             timer: Box::pin(sleep(Duration::ZERO)),
             has_received: false,
+            has_produced: false,
+            has_fetched: false,
             incoming: None,
+            progress: Progress::default(),
         }
     }
 
@@ -206,28 +235,56 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
         &mut self,
         memory: &ClientMemory,
         config: &KafkaConfig,
-    ) -> Result<Option<Frame>, FrameError> {
+    ) -> Result<Option<Next>, FrameError> {
         match self.buffer.split_first_chunk::<4>() {
             Some((length, rest)) if rest.len() >= u32::from_be_bytes(*length) as usize => {
-                self.next(memory, config).now_or_never().unwrap_or(Ok(None))
+                self.next(memory, config).now_or_never().transpose()
             }
             _ => Ok(None),
         }
     }
 
-    /// Returns the next request, or `None` at the end of the connection. Cancel safe.
+    /// Resolves only if the client closes the connection without a further request. Cancel safe.
+    pub(crate) async fn end(&mut self) -> Result<Next, FrameError> {
+        if self.buffer.is_empty() {
+            self.buffer.reserve(READ_AHEAD_BYTES);
+            if self.stream.read_buf(&mut self.buffer).await? == 0 {
+                return Ok(Next::End);
+            }
+        }
+        pending().await
+    }
+
+    /// Announces the request at the start of the buffer if it is the first one of its quota.
+    fn first_of_quota(&mut self) -> Option<Next> {
+        let (traffic, is_known) = match (&self.buffer[4..]).get_i16() {
+            ProduceRequest::KEY => (Traffic::Produce, &mut self.has_produced),
+            FetchRequest::KEY | ShareFetchRequest::KEY => (Traffic::Fetch, &mut self.has_fetched),
+            _ => return None,
+        };
+        (!replace(is_known, true)).then(|| Next::First {
+            traffic,
+            client_id: client_id(&self.buffer),
+        })
+    }
+
+    /// Cancel safe.
     pub(crate) async fn next(
         &mut self,
         memory: &ClientMemory,
         config: &KafkaConfig,
-    ) -> Result<Option<Frame>, FrameError> {
+    ) -> Result<Next, FrameError> {
         loop {
             if self.incoming.is_none() && self.buffer.len() >= HEADER_BYTES {
                 let length = check_length(&self.buffer, config.max_request_bytes)?;
+                if let Some(first) = self.first_of_quota() {
+                    return Ok(first);
+                }
                 self.incoming = Some(IncomingFrame::begin(length, memory).await?);
                 if length > MAX_TINY_REQUEST_BYTES {
                     // Time spent waiting for memory does not count towards the client's timeout.
                     self.resume();
+                    self.progress.restart();
                 }
             }
             if let Some(incoming) = &mut self.incoming
@@ -250,10 +307,10 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
                 }
                 self.waiting_since = Instant::now();
                 self.has_received = true;
-                return Ok(Some(Frame { bytes, memory }));
+                return Ok(Next::Request(Frame { bytes, memory }));
             }
-            if !self.read_more(needed_bytes, config).await? {
-                return Ok(None);
+            if !self.read_more(needed_bytes, memory, config).await? {
+                return Ok(Next::End);
             }
         }
     }
@@ -262,6 +319,7 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
     async fn read_more(
         &mut self,
         needed_bytes: usize,
+        memory: &ClientMemory,
         config: &KafkaConfig,
     ) -> Result<bool, FrameError> {
         let is_idle = self.buffer.is_empty();
@@ -290,15 +348,22 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             timer.as_mut().reset(deadline);
             timer.as_mut().await;
         };
+        let has_memory = incoming.is_some_and(|it| it.reserved > 0);
+        let stalled = poll_fn(|cx| {
+            self.progress
+                .poll_stalled(cx, || memory.exceeds_request_share())
+        });
         let read = tokio::select! {
             biased;
             read = self.stream.read_buf(&mut unfilled) => Some(read?),
             () = expiry => None,
+            () = stalled, if has_memory => return Err(FrameError::Stalled),
         };
         match read {
             Some(0) if is_idle => Ok(false),
             Some(0) => Err(FrameError::Truncated),
-            Some(_) => {
+            Some(bytes) => {
+                self.progress.note_received(bytes);
                 if is_idle {
                     self.waiting_since = Instant::now();
                 }
@@ -308,6 +373,13 @@ impl<S: AsyncRead + Unpin> FrameReader<S> {
             None => Err(FrameError::Timeout(timeout)),
         }
     }
+}
+
+/// Returns the client id in the first bytes of a request, where it follows the correlation id.
+fn client_id(head: &[u8]) -> Option<String> {
+    let (length, rest) = head.get(HEADER_BYTES + 4..)?.split_first_chunk()?;
+    let length = usize::try_from(i16::from_be_bytes(*length)).unwrap_or(0);
+    Some(str::from_utf8(rest.get(..length)?).ok()?.to_owned())
 }
 
 /// Returns the length of a request from its first bytes. Fails if the length is invalid or the

@@ -18,6 +18,7 @@ mod fetch_sessions;
 mod frame;
 mod gather;
 mod pipeline;
+mod refusal;
 mod reply;
 mod sasl;
 mod server;

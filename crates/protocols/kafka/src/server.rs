@@ -13,6 +13,7 @@ use crate::{
     config::KafkaConfig,
     connection::{Connection, ConnectionError},
     frame::FrameReader,
+    refusal,
     sasl::Sasl,
     share_sessions::ShareSessions,
     unauthenticated::Unauthenticated,
@@ -98,11 +99,12 @@ impl Shared {
         // A client with a certificate may stay idle after ApiVersions, before it is clear whether
         // it also uses SASL.
         if let Some(certified) = &origin.certificate {
-            slot = Some(self.take_slot(Holder::of(&certified.principal, peer.ip()))?);
+            let holder = Holder::of(&certified.principal, peer.ip());
+            slot = Some(self.take_slot(holder, &mut stream, peer).await?);
             pending.authenticated();
         }
         let mut sasl = Sasl::new(api.authenticator(origin));
-        let (caller, frames) = if api.is_secure() {
+        let (caller, mut frames) = if api.is_secure() {
             let connection = Unauthenticated {
                 stream: &mut stream,
                 sasl: &mut sasl,
@@ -115,18 +117,37 @@ impl Shared {
         } else {
             (sasl.skip()?, FrameReader::new(stream))
         };
-        let slot = slot.map_or_else(|| self.take_slot(caller.holder()), Ok)?;
+        let slot = match slot {
+            Some(slot) => slot,
+            None => {
+                self.take_slot(caller.holder(), frames.stream(), peer)
+                    .await?
+            }
+        };
         pending.authenticated();
         let (config, share_sessions) = (Arc::clone(config), Arc::clone(&self.share_sessions));
         let client = Client::new(peer, api.clone(), caller, sasl, config, share_sessions);
         Ok((frames, Arc::new(client), slot))
     }
 
-    fn take_slot(&self, holder: Holder) -> Result<ConnectionSlot, ConnectionError> {
-        self.slots.take(holder).ok_or(ConnectionError::NoSlot)
+    async fn take_slot(
+        &self,
+        holder: Holder,
+        stream: &mut Stream,
+        peer: SocketAddr,
+    ) -> Result<ConnectionSlot, ConnectionError> {
+        let Some(slot) = self.slots.take(holder) else {
+            refusal::explain(stream, peer).await;
+            return Err(ConnectionError::NoSlot);
+        };
+        Ok(slot)
     }
 
     fn log_refusal(&self, peer: SocketAddr, error: &ConnectionError) {
+        // The port of an insecure node has looked for a slot first, and has logged its absence.
+        if matches!(error, ConnectionError::NoSlot) && !self.api.is_secure() {
+            return;
+        }
         match !error.is_expected() && self.refusals.allows(Instant::now()) {
             true => tracing::warn!(%peer, %error, "a Kafka connection was refused"),
             false => tracing::debug!(%peer, %error, "a Kafka connection ended without a session"),

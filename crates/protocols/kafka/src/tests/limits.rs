@@ -83,6 +83,17 @@ impl Client {
         (answer.throttle_time_ms, error)
     }
 
+    /// Begins as libraries do, and returns the error code.
+    async fn greeted(&mut self) -> i16 {
+        let request = ApiVersionsRequest::default();
+        self.send((ApiVersionsRequest::KEY, 0), 1, |w| request.encode(w, 0))
+            .await;
+        let (_, body) = self.receive().await;
+        ApiVersionsResponse::decode(&mut Reader::new(body), 0)
+            .unwrap()
+            .error_code
+    }
+
     async fn fetched(&mut self, offset: i64) -> FetchResponse {
         let request = fetch_at(offset, 10_000);
         let key_and_version = (FetchRequest::KEY, FETCH_VERSION);
@@ -94,7 +105,7 @@ impl Client {
 }
 
 #[test]
-fn connections_over_limit_are_closed_until_one_ends() {
+fn connections_over_limit_get_an_error_until_one_ends() {
     let config = KafkaConfig {
         max_connections: 1,
         ..KafkaConfig::default()
@@ -103,19 +114,62 @@ fn connections_over_limit_are_closed_until_one_ends() {
         let mut first = connect(address).await;
         first.create("orders").await;
         assert!(connect(address).await.is_closed().await);
+        let refusal = connect(address).await.greeted().await;
+        assert_eq!(refusal, ErrorCode::ThrottlingQuotaExceeded.code());
         drop(first);
-        // The permit is released when the node notices that the connection has ended.
-        loop {
-            let mut next = connect(address).await;
-            let key_and_version = (ApiVersionsRequest::KEY, 0);
-            next.send(key_and_version, 1, |w| {
-                ApiVersionsRequest::default().encode(w, 0)
-            })
-            .await;
-            if !next.is_closed().await {
-                return;
-            }
+        await_slot(address).await;
+    });
+}
+
+/// A slot is released when the node notices that its connection has ended.
+async fn await_slot(address: SocketAddr) {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    while connect(address).await.greeted().await != 0 {
+        assert!(Instant::now() < deadline, "the slot is still in use");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+#[test]
+fn throttled_connection_loses_its_slot_when_its_client_leaves() {
+    let config = KafkaConfig {
+        max_connections: 1,
+        ..KafkaConfig::default()
+    };
+    with_node(config, |address| async move {
+        let mut client = connect(address).await;
+        client.create("orders").await;
+        assert_eq!(client.set_rate(None, "producer_byte_rate", 100.0).await, 0);
+        assert_eq!(
+            client.produced(batch(&"x".repeat(20_000))).await,
+            (30_000, 0)
+        );
+        drop(client);
+        await_slot(address).await;
+    });
+}
+
+#[test]
+fn new_connections_wait_for_the_debt_of_earlier_ones() {
+    with_node(KafkaConfig::default(), |address| async move {
+        let mut admin = connect(address).await;
+        admin.create("orders").await;
+        for key in ["producer_byte_rate", "consumer_byte_rate"] {
+            assert_eq!(admin.set_rate(Some("test"), key, 10_000.0).await, 0);
         }
+        // The burst pays for two of them, and the last one is served on credit.
+        let (count, least) = (5, Duration::from_secs(1));
+        let began = Instant::now();
+        for _ in 0..count {
+            let records = batch(&"x".repeat(5_000));
+            assert_eq!(connect(address).await.produced(records).await.1, 0);
+        }
+        assert!(began.elapsed() >= least, "{:?}", began.elapsed());
+        let began = Instant::now();
+        for offset in 0..count {
+            connect(address).await.fetched(offset).await;
+        }
+        assert!(began.elapsed() >= least, "{:?}", began.elapsed());
     });
 }
 
@@ -359,6 +413,33 @@ fn stalled_requests_of_one_address_do_not_block_others() {
             }
         });
         served.await.expect("no memory is left");
+    });
+}
+
+#[test]
+fn stalled_requests_of_many_addresses_do_not_block_others() {
+    // Requests may use 12 MiB, so these addresses fill them even with one request each.
+    let broker = |config: &mut BrokerConfig| config.memory_bytes = 32 << 20;
+    let config = KafkaConfig {
+        request_timeout: 10 * TEST_TIMEOUT,
+        ..KafkaConfig::default()
+    };
+    with_broker(broker, config, |address| async move {
+        let mut client = connect(address).await;
+        client.create("orders").await;
+        let mut stalled = Vec::new();
+        for host in (2..18).flat_map(|it| [it; 4]) {
+            let mut client = connect_from(&format!("127.0.0.{host}:0"), address).await;
+            assert_eq!(client.greeted().await, 0);
+            let head = [0, 0x10, 0, 0, 0, 0, 0, 8];
+            client.stream.write_all(&head).await.unwrap();
+            stalled.push(client);
+        }
+        for _ in 0..5 {
+            let producing = client.produced(batch(&"x".repeat(900_000)));
+            let produced = tokio::time::timeout(3 * TEST_TIMEOUT, producing).await;
+            assert_eq!(produced.expect("no memory is left"), (0, 0));
+        }
     });
 }
 
