@@ -397,6 +397,7 @@ fn services(
     let fetcher = Arc::new(Fetcher {
         node: node(),
         fetch_memory: fetch_memory.clone(),
+        decompression: quipu_node::Decompression::new(config.memory_bytes / 4),
         quotas: Quotas::new(metadata(), registry),
         metrics: Arc::clone(&metrics),
     });

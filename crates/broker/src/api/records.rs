@@ -156,6 +156,21 @@ impl<'a> RecordCalls<'a> {
         self.session.memory().take_for_response(bytes)
     }
 
+    /// Runs the decompression for a response. See [`quipu_node::Decompression::run`].
+    ///
+    /// # Errors
+    /// Returns an error if the node stops.
+    pub async fn decompress<T: Send + 'static>(
+        self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, BrokerError> {
+        let decompression = &self.session.unrestricted().fetcher.decompression;
+        decompression
+            .run(self.session.caller().holder(), bytes, work)
+            .await
+    }
+
     /// Takes memory for batches that a client may ask for soon, unless responses may need it.
     pub fn take_spare_memory(self, bytes: usize) -> Option<MemoryPermit> {
         self.session.memory().take_spare(bytes)

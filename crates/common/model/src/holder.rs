@@ -14,8 +14,10 @@ pub enum Holder {
     User(Principal),
     /// The [network](client_network) of a client without a user.
     Address(IpAddr),
-    /// Any node can continue their calls, so a leader does not learn who they are.
+    /// The clients of the service `Records` whose calls a node has forwarded without their names.
     RecordsClients,
+    /// The queues of a node, which decode a batch once for all their consumers.
+    Queues,
 }
 
 impl Holder {
@@ -39,6 +41,7 @@ impl fmt::Display for Holder {
             Self::User(user) => write!(f, "{user}"),
             Self::Address(address) => write!(f, "the address {address}"),
             Self::RecordsClients => f.write_str("the service Records"),
+            Self::Queues => f.write_str("the queues"),
         }
     }
 }

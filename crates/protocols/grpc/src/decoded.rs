@@ -5,11 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use quipu_broker::{
     BrokerError,
-    api::{decompress, encode_record},
+    api::{RecordCalls, encode_record},
 };
 use quipu_model::{
     Offset, PartitionId,
-    batch::{BatchHeader, Compression, Record, split_batches},
+    batch::{BatchError, BatchHeader, Record, RecordPieces, split_batches},
 };
 use quipu_proto::v1::{FetchedRecord, StoredRecord};
 
@@ -23,49 +23,70 @@ pub(crate) struct DecodedRecords {
     pub(crate) bytes: usize,
 }
 
-impl DecodedRecords {
+/// The records at `offsets`, until they reach one of the limits. The first record may exceed
+/// `max_bytes`.
+#[derive(Clone, Debug)]
+pub(crate) struct Decoding {
+    pub(crate) batches: Bytes,
+    pub(crate) offsets: Range<Offset>,
+    pub(crate) max_bytes: usize,
+    pub(crate) max_records: usize,
+}
+
+impl Decoding {
     /// The size of a record without its key, value and headers, in bytes.
     const RECORD_OVERHEAD: usize = 32;
 
-    /// Decodes the records at `offsets`, one batch at a time, until they reach one of the limits.
-    /// The first record may exceed `max_bytes`.
+    /// Decodes the records, one batch at a time.
     ///
     /// # Errors
-    /// Returns an error if a batch is corrupt.
-    pub(crate) async fn new(
-        batches: Bytes,
-        offsets: Range<Offset>,
-        max_bytes: usize,
-        max_records: usize,
-    ) -> Result<Self, BrokerError> {
-        let has_compressed = has_compressed(&batches);
-        let decode = move || Self::decode(batches, offsets, max_bytes, max_records);
-        match has_compressed {
-            true => decompress(decode).await,
-            false => decode(),
+    /// Returns an error if a batch is corrupt, or if a response has no memory for the first record.
+    pub(crate) async fn run(self, calls: RecordCalls<'_>) -> Result<DecodedRecords, BrokerError> {
+        let usual = self.max_bytes.max(RecordPieces::USUAL_RECORD_BYTES);
+        let window_bytes = window_bytes(&self.batches);
+        if window_bytes == 0 {
+            return Ok(self.decode(usual)?);
+        }
+        let attempt = |max_record: usize| {
+            // The records of the response, and the piece that ends it.
+            let (bytes, decoding) = (
+                window_bytes + 2 * (self.max_bytes + max_record),
+                self.clone(),
+            );
+            Box::pin(calls.decompress(bytes, move || decoding.decode(max_record)))
+        };
+        match attempt(usual).await? {
+            Err(BatchError::LargeRecord { bytes }) => {
+                // A record that no response can take is not worth its decompression.
+                let _memory = calls.take_response_memory(bytes)?;
+                Ok(attempt(bytes).await??)
+            }
+            decoded => Ok(decoded?),
         }
     }
 
-    fn decode(
-        batches: Bytes,
-        offsets: Range<Offset>,
-        max_bytes: usize,
-        max_records: usize,
-    ) -> Result<Self, BrokerError> {
-        let mut decoded = Self {
+    fn decode(self, max_record: usize) -> Result<DecodedRecords, BatchError> {
+        let mut decoded = DecodedRecords {
             records: Vec::new(),
-            next: offsets.end,
+            next: self.offsets.end,
             bytes: 0,
         };
-        for batch in split_batches(batches) {
+        for batch in split_batches(self.batches) {
             // Each record keeps its piece in memory, and the last piece can exceed the limit.
-            let mut records = batch?.into_pieces(max_bytes.saturating_sub(decoded.bytes));
-            records.skip_to(offsets.start);
+            let pieces = batch?.into_pieces(self.max_bytes.saturating_sub(decoded.bytes));
+            let mut records = pieces.with_max_record(max_record);
+            records.skip_to(self.offsets.start);
             for record in records {
+                if let (Err(BatchError::LargeRecord { .. }), Some(last)) =
+                    (&record, decoded.records.last())
+                {
+                    decoded.next = Offset::new(last.offset).plus(1);
+                    return Ok(decoded);
+                }
                 let record = record?;
                 let size = Self::RECORD_OVERHEAD + size(&record);
-                let is_full =
-                    decoded.bytes + size > max_bytes || decoded.records.len() >= max_records;
+                let is_full = decoded.bytes + size > self.max_bytes
+                    || decoded.records.len() >= self.max_records;
                 if is_full && !decoded.records.is_empty() {
                     decoded.next = record.offset;
                     return Ok(decoded);
@@ -81,15 +102,15 @@ impl DecodedRecords {
     }
 }
 
-/// Reads only the headers. The decoding reports a damaged batch.
-fn has_compressed(mut batches: &[u8]) -> bool {
+/// Returns the memory of the codecs, which is 0 if no batch is compressed. It reads only the
+/// headers. The decoding reports a damaged batch.
+fn window_bytes(mut batches: &[u8]) -> usize {
+    let mut most = 0;
     while let Ok(header) = BatchHeader::parse(batches) {
-        if header.compression() != Compression::None {
-            return true;
-        }
+        most = most.max(header.compression().window_bytes(header.total_len()));
         batches = batches.get(header.total_len()..).unwrap_or_default();
     }
-    false
+    most
 }
 
 fn size(record: &Record) -> usize {

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
+use prost::Message;
 use quipu_broker::{
     BrokerError,
     api::{
@@ -21,7 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::{
     convert,
-    decoded::DecodedRecords,
+    decoded::Decoding,
     fetch_body::{self, Outgoing, Placeholder},
     handover, produce,
     produce_stream::ProduceStream,
@@ -54,6 +55,7 @@ impl Log for LogService {
     ) -> Result<Response<ProduceResponse>, Status> {
         let (session, request) = accept(request)?;
         let correlation_id = request.correlation_id;
+        session.memory().wait_for_room(request.encoded_len()).await;
         let (throttle, prepared) = produce::prepare(&session, request);
         let prepared = prepared?;
         let _share = session.memory().admit_arrived_request(prepared.size())?;
@@ -120,9 +122,13 @@ impl Log for LogService {
     ) -> Result<Response<FetchRecordsResponse>, Status> {
         let (session, request) = accept(request)?;
         let fetched = read(&session, &request).await?;
-        let offsets = Offset::new(request.offset)..fetched.next_offset;
-        let max_bytes = convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES);
-        let decoded = DecodedRecords::new(fetched.batches, offsets, max_bytes, usize::MAX).await?;
+        let decoding = Decoding {
+            batches: fetched.batches,
+            offsets: Offset::new(request.offset)..fetched.next_offset,
+            max_bytes: convert::max_bytes(request.max_bytes).min(Fetch::MAX_BYTES),
+            max_records: usize::MAX,
+        };
+        let decoded = decoding.run(session.records()).await?;
         let held = ResponseMemory::from(session.records().take_response_memory(decoded.bytes)?);
         let throttle = session.records().charge_fetch(decoded.bytes);
         let mut response = Response::new(FetchRecordsResponse {

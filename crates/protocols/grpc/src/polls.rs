@@ -25,7 +25,7 @@ use tonic::{Response, Status};
 
 use crate::{
     convert,
-    decoded::{DecodedRecords, stored_records},
+    decoded::{Decoding, stored_records},
     throttle::ResponseMemory,
     tokens,
 };
@@ -129,7 +129,9 @@ impl Polls {
             Some(rest) => rest.unreturned.that_continue(&reads),
             None => Unreturned(reads.into()),
         };
-        let returned = unreturned.take(&mut token, max_bytes, max_records).await?;
+        let returned = unreturned
+            .take(session, &mut token, max_bytes, max_records)
+            .await?;
         let held = ResponseMemory::from(log.take_response_memory(returned.bytes)?);
         let consumer = tokens::encode_consumer(&token);
         self.keep(session, &consumer, unreturned);
@@ -195,6 +197,7 @@ impl Unreturned {
     /// Decodes the records of a response, and moves the token past them.
     async fn take(
         &mut self,
+        session: &Session,
         token: &mut ConsumerToken,
         max_bytes: usize,
         max_records: usize,
@@ -204,9 +207,13 @@ impl Unreturned {
             && taken.records.len() < max_records
             && let Some((partition, mut read)) = self.0.pop_front()
         {
-            let (bytes, records) = (max_bytes - taken.bytes, max_records - taken.records.len());
-            let (batches, offsets) = (read.batches.clone(), read.offsets.clone());
-            let decoded = DecodedRecords::new(batches, offsets, bytes, records).await?;
+            let decoding = Decoding {
+                batches: read.batches.clone(),
+                offsets: read.offsets.clone(),
+                max_bytes: max_bytes - taken.bytes,
+                max_records: max_records - taken.records.len(),
+            };
+            let decoded = decoding.run(session.records()).await?;
             let next = Cursor::with_baseline(decoded.next, read.baseline);
             token.advance(partition, next);
             taken.bytes += decoded.bytes;

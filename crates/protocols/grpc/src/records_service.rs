@@ -26,7 +26,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     bundle::{self, Results},
     convert::{self, invalid_request_error},
-    decoded::{DecodedRecords, stored_records},
+    decoded::{Decoding, stored_records},
     polls::{self, Polls},
     produce,
     session::accept,
@@ -97,8 +97,13 @@ impl Records for RecordsService {
         let topic = (request.topic.as_str(), start.cursor.topic_id);
         let read = session.plain().read(topic, partition, read).await;
         let (topic, read) = read.map_err(|error| with_advice(error, &request))?;
-        let decoded =
-            DecodedRecords::new(read.batches, read.offsets, max_bytes, usize::MAX).await?;
+        let decoding = Decoding {
+            batches: read.batches,
+            offsets: read.offsets,
+            max_bytes,
+            max_records: usize::MAX,
+        };
+        let decoded = decoding.run(records).await?;
         let held = ResponseMemory::from(records.take_response_memory(decoded.bytes)?);
         let next = Cursor {
             offset: decoded.next,

@@ -19,6 +19,7 @@ pub use self::{
     stream::{FetchStream, Streamed},
 };
 use crate::{
+    decompression::Decompression,
     isolation::{LogEnds, visible_batches},
     memory::MemoryBudget,
     metrics::Metrics,
@@ -173,6 +174,7 @@ pub struct Fetcher {
     pub node: Arc<Node>,
     /// Limits the memory of fetch responses that the clients have not received yet.
     pub fetch_memory: MemoryBudget,
+    pub decompression: Decompression,
     pub quotas: Quotas,
     pub metrics: Arc<Metrics>,
 }

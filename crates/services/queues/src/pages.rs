@@ -14,6 +14,7 @@ use quipu_coordinator::{
 };
 use quipu_metadata::BrokerError;
 use quipu_model::{Isolation, Offset, PartitionKey, batch::Record};
+use quipu_node::Decompression;
 use quipu_replication::Partition;
 use tokio::time::Instant;
 
@@ -43,6 +44,7 @@ pub struct DecodedRecords {
 pub struct PageCache {
     max_bytes: usize,
     pages: Mutex<Pages>,
+    decompression: Decompression,
 }
 
 /// A partition as the readers with one isolation level see it.
@@ -113,10 +115,11 @@ impl Pages {
 }
 
 impl PageCache {
-    pub fn new(max_bytes: usize) -> Self {
+    pub fn new(max_bytes: usize, decompression: Decompression) -> Self {
         Self {
             max_bytes,
             pages: Mutex::default(),
+            decompression,
         }
     }
 
@@ -156,7 +159,8 @@ impl PageCache {
                         let batches = Batches::read(partition, isolation, rest.first).await?;
                         let later = &wanted[index + 1..];
                         let kept = self.kept(reader, &batches, rest, later).await;
-                        self.add(view, batches.decode(kept).await?, rest.first)
+                        let decoded = batches.decode(kept, &self.decompression).await?;
+                        self.add(view, decoded, rest.first)
                     }
                 };
                 let mut part = page.range.intersection(rest);

@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use quipu_model::{
+    TimestampMs,
+    batch::{BatchBuilder, Compression},
+};
 use quipu_proto::v1::{self, ErrorReason, list_offsets_request::Latest, read_request::Start};
 use tokio::time::Instant;
 
 use super::client::{Client, delete_before, plain, read_request, reason, values};
-use crate::support::Node;
+use crate::support::{Node, batch_request};
 
 fn from(start: Start) -> v1::ReadRequest {
     v1::ReadRequest {
@@ -111,5 +115,40 @@ async fn quotas_delay_the_next_append_read_and_poll() {
     client.poll(&polled.consumer, 0).await.unwrap();
     // The first second is the burst.
     assert!(began.elapsed() >= Duration::from_millis(1500));
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_compressed_record_is_read_if_a_response_has_the_memory() {
+    // Responses may use 4 MiB, and the decompression 2 MiB.
+    let node = Node::start_with(|config| config.memory_bytes = 8 << 20).await;
+    node.create("orders", 1).await;
+    let (mut builder, sizes) = (
+        BatchBuilder::new(Compression::Zstd),
+        [10, 3 << 20, 5 << 20, 20],
+    );
+    for size in sizes {
+        builder.append(TimestampMs::new(1), None, Some(&vec![b'x'; size]), &[]);
+    }
+    let request = batch_request("orders", 0, builder.build().unwrap().into_bytes());
+    node.log().await.produce(request).await.unwrap();
+    let client = Client::of(&node).await;
+    for (offset, size) in (0..).zip(sizes) {
+        let request = v1::ReadRequest {
+            max_bytes: 1000,
+            ..from(Start::Offset(offset))
+        };
+        match client.read(request).await {
+            Ok(read) => {
+                let found = Vec::from_iter(read.records.iter().map(|it| it.value().len()));
+                assert_eq!((found, read.next_offset), (vec![size], offset + 1));
+                assert_ne!(offset, 2);
+            }
+            Err(error) => {
+                assert_eq!((offset, error.reason()), (2, ErrorReason::BatchTooLarge));
+                assert!(error.message.contains("the response needs"), "{error:?}");
+            }
+        }
+    }
     node.stop().await;
 }

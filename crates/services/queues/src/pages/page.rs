@@ -1,13 +1,15 @@
 //! Decodes records from the log into pages.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use quipu_coordinator::queue::OffsetRange;
 use quipu_metadata::BrokerError;
 use quipu_model::{
-    Isolation, Offset,
-    batch::{Compression, Record, RecordBatch, RecordHeader, RecordPieces, split_batches},
+    Holder, Isolation, Offset,
+    batch::{BatchError, Record, RecordBatch, RecordHeader, RecordPieces, split_batches},
 };
-use quipu_node::{LogEnds, decompress, read_visible};
+use quipu_node::{Decompression, LogEnds, read_visible};
 use quipu_replication::Partition;
 
 /// The size of a read from the log. The first batch is read whatever its size.
@@ -123,19 +125,35 @@ impl Batches {
 
     /// Returns a page for each of some ascending ranges, as far as the limit allows. If one of them
     /// contains the requested offset, a page begins there.
-    pub(super) async fn decode(self, kept: Vec<OffsetRange>) -> Result<Vec<Page>, BrokerError> {
-        let mut headers = self.batches.iter().map(RecordBatch::header);
-        if headers.all(|it| it.compression() == Compression::None) {
-            return self.pages(&kept);
+    pub(super) async fn decode(
+        self,
+        kept: Vec<OffsetRange>,
+        decompression: &Decompression,
+    ) -> Result<Vec<Page>, BrokerError> {
+        let window = |it: &RecordBatch| it.header().compression().window_bytes(it.bytes().len());
+        let window_bytes = self.batches.iter().map(window).max().unwrap_or(0);
+        let mut max_record = RecordPieces::USUAL_RECORD_BYTES;
+        if window_bytes == 0 {
+            return Ok(self.pages(&kept, max_record)?);
         }
-        decompress(move || self.pages(&kept)).await
+        let shared = Arc::new((self, kept));
+        loop {
+            // The pages of both parts, the piece that is being copied into one, and the next piece.
+            let bytes = window_bytes + 4 * (MAX_DECODED_BYTES + max_record);
+            let shared = Arc::clone(&shared);
+            let work = move || shared.0.pages(&shared.1, max_record);
+            match Box::pin(decompression.run(Holder::Queues, bytes, work)).await? {
+                Err(BatchError::LargeRecord { bytes }) => max_record = bytes.max(2 * max_record),
+                pages => return Ok(pages?),
+            }
+        }
     }
 
-    fn pages(&self, kept: &[OffsetRange]) -> Result<Vec<Page>, BrokerError> {
+    fn pages(&self, kept: &[OffsetRange], max_record: usize) -> Result<Vec<Page>, BatchError> {
         let (mut pages, mut batches) = (Vec::new(), self.batches.iter());
         let (mut records, mut held) = (None, None);
         // Returns the next record at or after an offset.
-        let mut next_from = |from: Offset, held: Option<Record>| -> Result<_, BrokerError> {
+        let mut next_from = |from: Offset, held: Option<Record>| -> Result<_, BatchError> {
             if let Some(record) = held.filter(|it| it.offset >= from) {
                 return Ok(Some(record));
             }
@@ -147,7 +165,10 @@ impl Batches {
                     }
                 }
                 match batches.find(|it| it.header().next_offset() > from) {
-                    Some(batch) => records = Some(batch.clone().into_pieces(MAX_DECODED_BYTES)),
+                    Some(batch) => {
+                        let pieces = batch.clone().into_pieces(MAX_DECODED_BYTES);
+                        records = Some(pieces.with_max_record(max_record));
+                    }
                     None => return Ok(None),
                 }
             }
@@ -182,7 +203,10 @@ impl Batches {
 
 #[cfg(test)]
 mod tests {
-    use quipu_model::{TimestampMs, batch::BatchBuilder};
+    use quipu_model::{
+        TimestampMs,
+        batch::{BatchBuilder, Compression},
+    };
 
     use super::*;
 
@@ -205,7 +229,7 @@ mod tests {
             range: range(0, 100),
             batches: vec![builder.build().unwrap()],
         };
-        let pages = batches.pages(kept).unwrap();
+        let pages = batches.pages(kept, usize::MAX).unwrap();
         for page in &pages {
             let numbers = page.records.iter().map(|it| it.value.as_ref().unwrap()[0]);
             assert!(numbers.eq(page.range.offsets().map(|it| it.get() as u8)));
@@ -230,5 +254,19 @@ mod tests {
     fn earlier_records_leave_room_for_the_requested_one() {
         let expected = [range(0, 16), range(50, 66)];
         assert_eq!(decode(128 << 10, 50, &[OffsetRange::ALL]), expected);
+    }
+
+    #[tokio::test]
+    async fn a_record_beyond_the_whole_budget_is_decoded() {
+        let (mut builder, value) = (BatchBuilder::new(Compression::Zstd), vec![1; 3 << 20]);
+        builder.append(TimestampMs::new(1), None, Some(&value), &[]);
+        let batches = Batches {
+            from: Offset::ZERO,
+            range: range(0, 1),
+            batches: vec![builder.build().unwrap()],
+        };
+        let decompression = Decompression::new(1 << 20);
+        let pages = batches.decode(vec![OffsetRange::ALL], &decompression).await;
+        assert_eq!(pages.unwrap()[0].records[0].value, Some(value.into()));
     }
 }
