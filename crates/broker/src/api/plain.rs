@@ -51,11 +51,13 @@ impl<'a> PlainCalls<'a> {
             let plain = self.authorize(Operation::Write, token.topic.as_str());
             let plain = plain.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
             let (count, bytes) = (records.len(), records.size());
+            self.session.memory().wait_for_room(bytes).await;
             let admitted = self.session.memory().admit_arrived_request(bytes);
             let _share = admitted.map_err(|it| BrokerError::indefinite(it.reason, it.message))?;
             self.session.records().charge_produce(bytes);
             let on_accepted = || self.session.traffic().produced(count as u64, bytes as u64);
-            plain.append(token, records, &on_accepted).await
+            let holder = self.session.caller().holder();
+            plain.append(token, records, &holder, &on_accepted).await
         })
     }
 
@@ -118,6 +120,7 @@ impl<'a> PlainCalls<'a> {
                 .map_err(refused)?;
             let count = append.records.len();
             let bytes = append.records.size() + count * key.key.len();
+            self.session.memory().wait_for_room(bytes).await;
             let admitted = self.session.memory().admit_arrived_request(bytes);
             let _share = admitted.map_err(refused)?;
             self.session.records().charge_produce(bytes);
@@ -182,6 +185,7 @@ impl<'a> PlainCalls<'a> {
         Client {
             id: self.session.client_id().to_string(),
             host: self.session.caller().address().to_string(),
+            holder: self.session.caller().holder(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::{cmp::Ordering, time::Duration};
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Outcome, Reason};
 use quipu_model::{
-    Offset, PartitionKey, ProducerId, RecordBatch, Sequence, TimestampMs,
+    Holder, Offset, PartitionKey, ProducerId, RecordBatch, Sequence, TimestampMs,
     batch::{BatchHeader, Record, split_batches},
 };
 use quipu_node::{LeaderCall, Payload, PeerChannel, PeerReply};
@@ -27,6 +27,7 @@ pub(crate) struct Append<'a> {
     pub(crate) batch: RecordBatch,
     /// The time of the batch's token. No attempt is older.
     pub(crate) issued_at: TimestampMs,
+    pub(crate) holder: &'a Holder,
 }
 
 /// The place of a batch.
@@ -41,12 +42,26 @@ impl LeaderCall for Append<'_> {
 
     async fn perform(&self, key: PartitionKey) -> Result<Stored, BrokerError> {
         let (batch, issued_at) = (self.batch.bytes().clone(), Some(self.issued_at));
-        append_here(self.plain, key, batch, issued_at, Payload::Reserved).await
+        append_here(
+            self.plain,
+            key,
+            batch,
+            issued_at,
+            self.holder,
+            Payload::Reserved,
+        )
+        .await
     }
 
     async fn send(&self, key: PartitionKey, channel: PeerChannel) -> PeerReply<Stored> {
-        let reply =
-            peer::send_append(key, self.batch.bytes().clone(), self.issued_at, channel).await?;
+        let reply = peer::send_append(
+            key,
+            self.batch.bytes().clone(),
+            self.issued_at,
+            self.holder,
+            channel,
+        )
+        .await?;
         Ok(reply.map(|it| Stored {
             base: Offset::new(it.offset),
             is_duplicate: it.duplicate,
@@ -76,6 +91,7 @@ pub(crate) async fn append_here(
     key: PartitionKey,
     batch: Bytes,
     issued_at: Option<TimestampMs>,
+    holder: &Holder,
     payload: fn(Bytes) -> Payload,
 ) -> Result<Stored, BrokerError> {
     let (appender, admission) = (&plain.appender, &*plain.admission);
@@ -84,7 +100,6 @@ pub(crate) async fn append_here(
         check_remembered(plain, key, header.producer_id, issued_at)?;
     }
     let found = appender.node.find_by_id(key)?;
-    let holder = &quipu_model::Holder::RecordsClients;
     let (topic, newcomers) = (&found.topic.topic.name, &appender.node.newcomers);
     newcomers.admit(topic, &found.running.partition, &header, holder)?;
     let appended = match header.base_sequence == LOOK_UP {
@@ -221,12 +236,13 @@ async fn is_stored_at(
     let Some(stored) = split_batches(read.bytes).next().transpose()? else {
         return Ok(true);
     };
+    let sent_bytes = batch.len();
     let sent = RecordBatch::from_bytes(batch)?.records()?;
     let sent = sent.collect::<Result<Vec<Record>, _>>()?;
     if stored.header().base_offset >= base.plus(sent.len() as u64) {
         return Ok(true);
     }
-    for stored in stored.records()? {
+    for stored in stored.into_pieces(sent_bytes) {
         let stored = stored?;
         let index = stored.offset.get().checked_sub(base.get());
         if let Some(sent) = index.and_then(|it| sent.get(it as usize))

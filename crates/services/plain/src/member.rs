@@ -22,7 +22,7 @@ use quipu_model::{
     Baseline, Cursor, Holder, Offset, PartitionId, PartitionKey, TimestampMs, TopicId, TopicName,
 };
 use quipu_node::{LeaderCall, PeerChannel, PeerReply, decode_baseline, encode_baseline};
-use quipu_proto::peer::v1::{self as wire, records_call::Operation};
+use quipu_proto::peer::v1 as wire;
 
 use crate::{Plain, peer};
 
@@ -67,16 +67,23 @@ pub(crate) struct Step {
 pub struct Client {
     pub id: String,
     pub host: String,
+    /// A new group counts to it.
+    pub holder: Holder,
 }
 
 impl<'a> SyncMember<'a> {
-    pub(crate) fn decode(plain: &'a Plain, sync: wire::SyncMember) -> Result<Self, BrokerError> {
+    pub(crate) fn decode(
+        plain: &'a Plain,
+        sync: wire::SyncMember,
+        holder: Holder,
+    ) -> Result<Self, BrokerError> {
         let step = Step {
             member: sync.member.unwrap_or_default().try_into()?,
             leaves: sync.leaves,
             client: Client {
                 id: sync.client_id,
                 host: sync.client_host,
+                holder,
             },
         };
         Ok(Self(plain, step))
@@ -93,7 +100,7 @@ impl LeaderCall for SyncMember<'_> {
         };
         // A deposed coordinator would refuse a member that its successor knows.
         let step = self.1.clone();
-        let applicant = self.0.node.newcomers.applicant(Holder::RecordsClients);
+        let applicant = self.0.node.newcomers.applicant(step.client.holder.clone());
         let calling = coordinator.call_confirmed(move |groups, now, effects| {
             if !step.leaves {
                 applicant.admit_group(groups, &step.member.group)?;
@@ -110,7 +117,7 @@ impl LeaderCall for SyncMember<'_> {
             client_id: self.1.client.id.clone(),
             client_host: self.1.client.host.clone(),
         };
-        let reply = peer::send(key, Operation::Sync(sync), channel).await?;
+        let reply = peer::send_sync(key, sync, &self.1.client.holder, channel).await?;
         Ok(reply.and_then(|it| it.member.unwrap_or_default().try_into()))
     }
 }

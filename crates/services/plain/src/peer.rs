@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{PartitionKey, TimestampMs, TopicId};
+use quipu_model::{Holder, PartitionKey, TimestampMs, TopicId};
 use quipu_node::{PeerChannel, PeerReply};
 use quipu_proto::peer::v1::{
-    RecordsCall, RecordsReply, records_call::Operation, records_client::RecordsClient,
+    RecordsCall, RecordsReply, SyncMember, records_call::Operation, records_client::RecordsClient,
 };
 
 pub(crate) async fn send(
@@ -20,13 +20,41 @@ pub(crate) async fn send_append(
     key: PartitionKey,
     batch: Bytes,
     issued_at: TimestampMs,
+    holder: &Holder,
     channel: PeerChannel,
 ) -> PeerReply<RecordsReply> {
     let request = RecordsCall {
         issued_at_ms: Some(issued_at.get()),
+        holder: encode_holder(holder),
         ..request(key, Operation::Append(batch))
     };
     call(request, channel).await
+}
+
+pub(crate) async fn send_sync(
+    key: PartitionKey,
+    sync: SyncMember,
+    holder: &Holder,
+    channel: PeerChannel,
+) -> PeerReply<RecordsReply> {
+    let request = RecordsCall {
+        holder: encode_holder(holder),
+        ..request(key, Operation::Sync(sync))
+    };
+    call(request, channel).await
+}
+
+fn encode_holder(holder: &Holder) -> String {
+    match holder {
+        Holder::User(user) => user.as_str().to_owned(),
+        Holder::Address(address) => address.to_string(),
+        Holder::RecordsClients | Holder::Queues => String::new(),
+    }
+}
+
+pub(crate) fn decode_holder(text: &str) -> Holder {
+    let address = || text.parse().map_or(Holder::RecordsClients, Holder::at);
+    text.parse().map_or_else(|_| address(), Holder::User)
 }
 
 fn request(key: PartitionKey, operation: Operation) -> RecordsCall {
@@ -35,6 +63,7 @@ fn request(key: PartitionKey, operation: Operation) -> RecordsCall {
         partition: key.partition.get(),
         operation: Some(operation),
         issued_at_ms: None,
+        holder: String::new(),
     }
 }
 

@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, num::NonZeroU32, time::Duration};
 use futures::future::{BoxFuture, join_all};
 use quipu_metadata::{BrokerError, Reason, Topic, internal_topic_error};
 use quipu_model::{
-    Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TimestampType,
-    TopicId, TopicName,
+    Holder, Offset, PartitionId, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs,
+    TimestampType, TopicId, TopicName,
     batch::{BatchBuilder, BatchHeader, Compression, Record},
     headers::MESSAGE_ID,
     partition_for_key,
@@ -136,6 +136,7 @@ impl Plain {
         &'a self,
         token: &'a ProducerToken,
         records: Vec<Record>,
+        holder: &'a Holder,
         on_accepted: &'a (dyn Fn() + Sync),
     ) -> BoxFuture<'a, Result<(ProducerToken, Vec<AppendedRecord>), BrokerError>> {
         Box::pin(async move {
@@ -184,6 +185,7 @@ impl Plain {
                     plain: self,
                     batch,
                     issued_at: token.issued_at,
+                    holder,
                 };
                 appends.push(writer.append(to, batch, call, deadline));
             }
@@ -200,11 +202,11 @@ impl Plain {
     }
 }
 
-/// Takes the memory of a call. Calls leave half of the budget to the batches from other nodes, or
-/// two nodes could fill their budgets with calls that wait for each other.
+/// Takes the memory of a call. It leaves room for a batch of its size from another node, or two
+/// nodes could fill their budgets with calls that wait for each other.
 pub(crate) fn reserve(budget: &MemoryBudget, bytes: usize) -> Result<MemoryPermit, BrokerError> {
     let (used, total) = (budget.used(), budget.total());
-    if used > total / 2 {
+    if !budget.has_ample_room(bytes) {
         let message = format!(
             "requests in flight hold {used} of {total} bytes: retry shortly, or give the broker more --memory"
         );

@@ -14,7 +14,7 @@ use crate::{
     append::append_here,
     keys::{append_for_peer, read_for_peer},
     member::SyncMember,
-    peer::topic_id,
+    peer::{decode_holder, topic_id},
     read::Read,
     until_stop,
 };
@@ -34,7 +34,9 @@ impl RecordsService {
         let mut reply = RecordsReply::default();
         match call.operation {
             Some(Operation::Append(batch)) => {
-                let stored = append_here(plain, key, batch, issued_at, Payload::Encoded).await?;
+                let holder = &decode_holder(&call.holder);
+                let stored =
+                    append_here(plain, key, batch, issued_at, holder, Payload::Encoded).await?;
                 (reply.offset, reply.duplicate) = (stored.base.get(), stored.is_duplicate);
             }
             Some(Operation::Read(read)) => {
@@ -46,7 +48,8 @@ impl RecordsService {
                 reply.batches = read.batches;
             }
             Some(Operation::Sync(sync)) => {
-                let member = SyncMember::decode(plain, sync)?.perform(key).await?;
+                let sync = SyncMember::decode(plain, sync, decode_holder(&call.holder))?;
+                let member = sync.perform(key).await?;
                 reply.member = Some((&member).into());
             }
             Some(Operation::ReadKey(read)) => return read_for_peer(plain, key, read).await,

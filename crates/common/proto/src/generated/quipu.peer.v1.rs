@@ -4501,6 +4501,10 @@ pub struct RecordsCall {
     /// For an append: the time at which its token was issued. A node of release 0.6 sends none.
     #[prost(int64, optional, tag = "6")]
     pub issued_at_ms: ::core::option::Option<i64>,
+    /// For an append or a sync: the client's principal, or its address without one. A node of release
+    /// 0.6 sends none.
+    #[prost(string, tag = "7")]
+    pub holder: ::prost::alloc::string::String,
     #[prost(oneof = "records_call::Operation", tags = "3, 4, 5, 20, 21")]
     pub operation: ::core::option::Option<records_call::Operation>,
 }
