@@ -4,7 +4,11 @@
 //! that opens one for each record would fill them all. A new leader does not know who has them.
 //! The rule of budgets therefore applies to the new places of each hour, in the last tenth.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use quipu_coordinator::group::{GroupCoordinator, GroupError, GroupId};
@@ -30,6 +34,16 @@ pub enum Table {
     TransactionalIds,
 }
 
+impl std::fmt::Display for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Producers(key) => write!(f, "producers of partition {key}"),
+            Self::Groups => f.write_str("groups"),
+            Self::TransactionalIds => f.write_str("transactional ids"),
+        }
+    }
+}
+
 /// The new entries of the crowded tables that a node leads. Clones refer to the same counts.
 #[derive(Clone, Debug, Default)]
 pub struct Newcomers(Arc<Mutex<BTreeMap<Table, Counts>>>);
@@ -39,6 +53,8 @@ struct Counts {
     since: Instant,
     places: Places,
     by_holder: BTreeMap<Holder, usize>,
+    /// The holders in the map whose first refusal is in the log.
+    refused: BTreeSet<Holder>,
 }
 
 /// A table that has used at least 80 % of its places, and still gets new entries.
@@ -141,6 +157,11 @@ impl Newcomers {
         // Each holder in the map has taken a place, which bounds its size.
         if is_admitted {
             counts.by_holder.insert(holder.clone(), held + 1);
+        } else if held > 0 && counts.refused.insert(holder.clone()) {
+            tracing::warn!(
+                %holder, used = places.used, limit = places.total,
+                "further new {table} are refused to this user or address for up to an hour: let its application reuse them"
+            );
         }
         is_admitted
     }
@@ -169,6 +190,7 @@ impl Counts {
             since: Instant::now(),
             places,
             by_holder: BTreeMap::new(),
+            refused: BTreeSet::new(),
         }
     }
 }
@@ -214,6 +236,7 @@ mod tests {
             let crowded = &newcomers.crowded()[0];
             assert_eq!(crowded.largest, address(1));
             assert!(crowded.places.ratio() >= 0.9);
+            assert_eq!(newcomers.0.lock()[&TABLE].refused, [address(1)].into());
             tokio::time::advance(COUNT_INTERVAL).await;
         }
         assert!(places.free() > RESERVE / 4, "{places:?}");
