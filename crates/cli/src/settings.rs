@@ -124,8 +124,9 @@ pub(crate) struct NodeSettings {
     /// [default: 10000]
     #[arg(long, env = "QUIPU_MAX_CONNECTIONS", value_name = "N")]
     pub(crate) max_connections: Option<usize>,
-    /// The maximum memory for client requests in flight and for members of groups. Under the memory
-    /// limit of a container, the default is a share of that limit [default: 512MiB]
+    /// The size from which all memory budgets follow. Together, they take up to 1.9 times as much
+    /// for logs, and 3.4 times with all protocols. Under the memory limit of a container, the
+    /// default is a share of that limit [default: 512MiB]
     #[arg(long, env = "QUIPU_MEMORY", value_name = "BYTES")]
     pub(crate) memory: Option<String>,
     /// The maximum number of bytes per second that this node sends to replicas that catch up. New
