@@ -6,6 +6,7 @@ source tests/deploy/chart_certificates.sh
 source tests/deploy/chart_options.sh
 source tests/deploy/chart_placement.sh
 source tests/deploy/chart_upgrades.sh
+source tests/deploy/chart_upkeep.sh
 source tests/deploy/chart_values.sh
 
 chart=deploy/helm/quipu
@@ -25,7 +26,8 @@ try_chart() {
   check "two voters are refused" refuses_with voters template x --set voters=2
   check "a ServiceMonitor is rendered" render monitored --set serviceMonitor.enabled=true --set serviceMonitor.credentialsSecret=scraper
   check "it expects the name in the brokers' certificate" file_contains "serverName: monitored" "$scratch/monitored.yaml"
-  check "it needs credentials" refuses_with credentialsSecret template x --set serviceMonitor.enabled=true
+  check "without credentials, the chart creates them" render own --set serviceMonitor.enabled=true
+  check "and uses them" file_contains 'password: {name: "own-metrics", key: password}' "$scratch/own.yaml"
   check_rendered
   check_schemas
   check_options
@@ -34,6 +36,7 @@ try_chart() {
   check_bucket
   check_certificates
   check_upgrades
+  check_upkeep
 }
 
 # The package kubernetes-validate contains the schemas of Kubernetes. It also brings PyYAML.

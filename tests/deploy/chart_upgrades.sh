@@ -9,7 +9,9 @@ check_upgrades() {
   check "an upgrade is rendered without Kubernetes" render live --is-upgrade \
     --set 'nodeSelector.pool=brokers,tolerations[0].key=dedicated,hookResources=null'
   check "and is valid" quietly validate live
-  check "it waits for a healthy cluster" field_is '["cluster", "status", "--broker", "live:9093", "--wait", "2m"]' live "$hook" spec containers status args
+  local staying=(live-{1,2,3}.live-nodes.logs.svc.cluster.local:9093)
+  local arguments="[\"cluster\", \"status\", \"--broker\", \"${staying[0]},${staying[1]},${staying[2]}\", \"--wait\", \"2m\"]"
+  check "it waits for a healthy cluster" field_is "$arguments" live "$hook" spec containers status args
   check "whose bucket may fail" field_is true live "$hook" spec containers status env QUIPU_IGNORE_BUCKET value
   check "in a hook before it" field_is pre-upgrade live "$hook" metadata annotations helm.sh/hook
   check "on the brokers' machines" field_is brokers live "$hook" spec nodeSelector pool

@@ -38,6 +38,28 @@ peers: []
 # old id + 1000) and takes over the replicas of the old id. If false, the cluster refuses the pod.
 rejoin: true
 
+# If true, all brokers of the release stop. Their volumes stay.
+stopped: false
+
+# Runs `quipu ARGS…` once on the volumes of some pods, while their brokers are stopped: see
+# docs/operations/kubernetes.md.
+offline:
+  # The numbers of the pods, such as [2].
+  pods: []
+  args: []
+
+# What a hook creates or changes after each installation and upgrade. It deletes nothing. The
+# entries of topics, queues, acls and quotas have the keys of docs/apply.md.
+apply:
+  # Such as [{name: orders, partitions: 6, config: {retention.ms: 30d}}].
+  topics: []
+  queues: []
+  # Each has a name and a passwordSecret, and can have roles. The Secret's key is `password`, or
+  # passwordKey.
+  users: []
+  acls: []
+  quotas: []
+
 # Access from outside Kubernetes, through one Service for each pod: NAME-1-external, …
 external:
   kafka:
@@ -174,15 +196,37 @@ resources:
     memory: 1Gi
   limits:
     memory: 2Gi
-# The resources of the pods of `helm test` and of the check before an upgrade. If empty, they
-# request 50m and 64Mi, with limits of 500m and 256Mi.
+# The resources of the pods of `helm test`, of `apply` and of the checks before an upgrade. If
+# empty, they request 50m and 64Mi, with limits of 500m and 256Mi.
 hookResources: {}
+
+# Containers that run before each broker, in the format of a pod's `initContainers`.
+initContainers: []
+
+# The timing of the probes, such as {liveness: {failureThreshold: 12}}. The defaults for
+# periodSeconds, timeoutSeconds and failureThreshold are 2, 2 and 150 (startup), 10, 5 and 6
+# (liveness), and 5, 3 and 2 (readiness).
+probes:
+  startup: {}
+  liveness: {}
+  readiness: {}
+
+# Limits the connections to the brokers. The pods of Quipu in this namespace always reach the gRPC
+# port, and everyone reaches the ports of `external`. The lists have the format of a rule's `from`.
+networkPolicy:
+  enabled: false
+  # They reach all internal ports. The default is each pod of the namespace.
+  clients: [{podSelector: {}}]
+  # They reach only port 9094, such as the pods of Prometheus.
+  monitoring: []
 
 persistence:
   # If empty, the default storage class of the cluster is used.
   storageClassName: ""
   # To raise it in an installed release, see docs/operations/kubernetes.md.
   size: 20Gi
+  # The annotations of all new claims. A later change needs the same steps as one of `size`.
+  annotations: {}
   # Further data volumes for each broker, such as [{name: data-b, size: 20Gi}]. An entry can have
   # a storageClassName. A volume can't be removed later. To add one to an installed release, or to
   # enable `wal` there, see docs/install.md.
@@ -217,7 +261,9 @@ serviceMonitor:
   interval: 15s
   # The labels by which Prometheus selects ServiceMonitors.
   labels: {}
-  # A Secret with the keys `username` and `password`. The user needs Describe on the cluster.
+  # A Secret with the keys `username` and `password`. The user needs Describe on the cluster. If
+  # empty, the chart creates the user and the Secret NAME-metrics. Argo CD would give them a new
+  # password at each sync.
   credentialsSecret: ""
 
 # If true, the pods run as the user and the group 65532. Set it to false on OpenShift, which assigns

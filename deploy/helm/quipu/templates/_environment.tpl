@@ -112,6 +112,13 @@ variable can refer only to earlier ones, so POD_NAME comes first.
 - name: QUIPU_BUCKET_KEY_FILE
   value: /etc/quipu/bucket-key/bucket.key
 {{- end }}
+{{- $hasFile := false }}
+{{- range .Values.extraEnv }}{{ $hasFile = or $hasFile (eq .name "QUIPU_CONFIG") }}{{ end }}
+{{- /* The variable would override the hosts of a configuration file. */}}
+{{- if not $hasFile }}
+- name: QUIPU_CONSOLE_HOST
+  value: {{ include "quipu.serviceHosts" . | fromJsonArray | join "," | quote }}
+{{- end }}
 - name: QUIPU_LOG_FORMAT
   value: {{ .Values.logFormat | quote }}
 {{- end -}}

@@ -120,6 +120,27 @@ quipu-node
 {{ include "quipu.podTemplate" . | fromYaml | toJson | sha256sum }}
 {{- end -}}
 
+{{- define "quipu.offlineChecksum" -}}
+{{ default dict .Values.offline | toJson | sha256sum }}
+{{- end -}}
+
+{{/* The DNS names of the Service NAME, as a JSON list. */}}
+{{- define "quipu.serviceHosts" -}}
+{{- $name := include "quipu.name" . -}}
+{{- $service := printf "%s.%s" $name .Release.Namespace -}}
+{{- list $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain) | toJson -}}
+{{- end -}}
+
+{{/* A probe. It takes the root, the probe's name in the values, a path, and the default timing. */}}
+{{- define "quipu.probe" -}}
+{{- $root := index . 0 -}}
+httpGet:
+  path: {{ index . 2 }}
+  port: http
+  scheme: {{ include "quipu.scheme" $root }}
+{{ mustMergeOverwrite (index . 3) (get (default dict $root.Values.probes) (index . 1) | default dict) | toYaml }}
+{{- end -}}
+
 {{/* The object that has ca.crt with these values: `bundle`, `secret`, or nothing without TLS. */}}
 {{- define "quipu.trust" -}}
 {{- if not .Values.security.insecure -}}

@@ -16,6 +16,16 @@ secret
 {{- end -}}
 
 {{/*
+The addresses of the pods that these values have. For some seconds, the Service still leads to a
+removed node, which lists itself as a member.
+*/}}
+{{- define "quipu.stayingPods" -}}
+{{- range $index, $number := include "quipu.ordinals" . | splitList " " -}}
+{{ if $index }},{{ end }}{{ include "quipu.name" $ }}-{{ $number }}.{{ include "quipu.domain" $ }}:9093
+{{- end -}}
+{{- end -}}
+
+{{/*
 A hook that asks the cluster. It takes the root, a name, the hook and a result of quipu.trust. The
 hooks before-shrink and before-rollback fail if a member would lose its pod, and the others unless the
 cluster is healthy. The brokers can run an older release than the hook.
@@ -26,56 +36,19 @@ cluster is healthy. The brokers can run an older release than the hook.
 {{- $trust := index . 3 -}}
 {{- $countsPods := has $name (list "before-shrink" "before-rollback") -}}
 {{- with index . 0 -}}
-apiVersion: v1
-kind: Pod
-metadata:
-  name: {{ include "quipu.name" . }}-{{ $name }}
-  labels:
-    app.kubernetes.io/managed-by: {{ .Release.Service }}
-    {{ include "quipu.chartLabel" . }}
-  annotations:
-    helm.sh/hook: {{ $hook }}
-    {{- /* `helm test --logs` reads the pod after its end. */}}
-    helm.sh/hook-delete-policy: before-hook-creation{{ if ne $hook "test" }},hook-succeeded{{ end }}
-spec:
-  restartPolicy: Never
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.nodeSelector }}
-  nodeSelector: {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.tolerations }}
-  tolerations: {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets: {{- toYaml . | nindent 4 }}
-  {{- end }}
-  securityContext:
-    {{- include "quipu.user" . | nindent 4 }}
-    seccompProfile:
-      type: RuntimeDefault
+{{- /* `helm test --logs` reads the pod after its end. */ -}}
+{{ include "quipu.hookPod" (dict "root" . "name" $name "events" $hook "stays" (eq $hook "test")) }}
   containers:
     - name: status
-      image: {{ include "quipu.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- include "quipu.command" . | nindent 6 }}
+      {{- include "quipu.hookResources" . | nindent 6 }}
       {{- if $countsPods }}
-      args: [cluster, nodes, --broker, "{{ include "quipu.name" . }}:9093", --timeout, "15"]
+      args: [cluster, nodes, --broker, "{{ include "quipu.stayingPods" . }}", --timeout, "15"]
+      {{- else if eq $hook "pre-upgrade" }}
+      args: [cluster, status, --broker, "{{ include "quipu.stayingPods" . }}", --wait, 2m]
       {{- else }}
-      args: [cluster, status, --broker, "{{ include "quipu.name" . }}:9093"{{ if eq $hook "pre-upgrade" }}, --wait, 2m{{ end }}]
+      args: [cluster, status, --broker, "{{ include "quipu.name" . }}:9093"]
       {{- end }}
-      terminationMessagePolicy: FallbackToLogsOnError
-      {{- with .Values.hookResources }}
-      resources: {{- toYaml . | nindent 8 }}
-      {{- else }}
-      resources:
-        requests: {cpu: 50m, memory: 64Mi}
-        limits: {cpu: 500m, memory: 256Mi}
-      {{- end }}
-      securityContext:
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities:
-          drop: [ALL]
   {{- if or $trust (ne $hook "test") }}
       env:
   {{- end }}

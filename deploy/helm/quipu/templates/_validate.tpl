@@ -9,6 +9,7 @@
 {{- if and .Values.clusterReleases (not (has .Release.Name .Values.clusterReleases)) -}}
 {{- fail (printf "clusterReleases lacks %s, so its pods would have no disruption budget: list all releases of the cluster" .Release.Name) -}}
 {{- end -}}
+{{- include "quipu.validateUpkeep" . -}}
 {{- include "quipu.validateVolumes" . -}}
 {{- include "quipu.validateBucket" . -}}
 {{- range $label, $_ := include "quipu.labels" . | fromYaml -}}
@@ -27,6 +28,26 @@
 {{- end -}}
 {{- else if or (.Values.external).hostPattern (.Values.external).hosts (.Values.external).tlsSecret -}}
 {{- fail "`external` has hosts or a tlsSecret, but no listener: set external.kafka.enabled or external.grpc.enabled" -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "quipu.validateUpkeep" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.name" .) -}}
+{{- $before := int (dig "metadata" "annotations" "quipu/replicas" 0 $installed) -}}
+{{- if and (eq (int (dig "spec" "replicas" 1 $installed)) 0) (lt (int .Values.replicas) $before) -}}
+{{- fail (printf "no broker runs that could confirm the removal of pods: start the cluster with replicas=%d, and lower the value afterwards" $before) -}}
+{{- end -}}
+{{- $offline := default dict .Values.offline -}}
+{{- if ne (empty $offline.pods) (empty $offline.args) -}}
+{{- fail "offline.pods and offline.args belong together: set both, or remove both with --set offline=null" -}}
+{{- end -}}
+{{- range $offline.pods -}}
+{{- if not (has (toString (int .)) (include "quipu.ordinals" $ | splitList " ")) -}}
+{{- fail (printf "offline.pods has %d, but the release has no such pod: give the number at the end of its name" (int .)) -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.security.insecure (or (.Values.apply).users (.Values.apply).acls) -}}
+{{- fail "apply.users and apply.acls need a secure cluster: remove them, or security.insecure" -}}
 {{- end -}}
 {{- end -}}
 

@@ -1,9 +1,7 @@
 {{- if not .Values.security.insecure }}
 {{- $name := include "quipu.name" . }}
-{{- $service := printf "%s.%s" $name .Release.Namespace }}
 {{- /* The wildcard covers the pods that are added later. */}}
-{{- $hosts := list (printf "*.%s" (include "quipu.domain" .)) "localhost" $name $service }}
-{{- $hosts = concat $hosts (list (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)) }}
+{{- $hosts := concat (list (printf "*.%s" (include "quipu.domain" .)) "localhost") (include "quipu.serviceHosts" . | fromJsonArray) }}
 {{- $addresses := list "127.0.0.1" "::1" }}
 {{- range include "quipu.externalListeners" . | fromJson }}
 {{- if not .ownCertificate }}

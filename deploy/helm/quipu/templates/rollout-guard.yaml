@@ -40,9 +40,9 @@ spec:
         int(oldObject.metadata.labels["apps.kubernetes.io/pod-index"]) >= {{ add .Values.firstNodeId .Values.replicas }}
   validations:
     # A broker that runs can be part of a quorum before it is ready. If none is ready, the rollout
-    # is probably the repair.
+    # is probably the repair. `stopped` stops all brokers at once.
     - expression: >-
-        variables.isSurplus || !(variables.isReady || variables.isRunning) ||
+        {{ if .Values.stopped }}true || {{ end }}variables.isSurplus || !(variables.isReady || variables.isRunning) ||
         params.status.currentHealthy == 0 ||
         params.status.currentHealthy - (variables.isReady ? 1 : 0) >= params.status.desiredHealthy
       message: >-

@@ -19,7 +19,7 @@ spec:
       relabelings:
         - {action: replace, targetLabel: job, replacement: quipu}
       {{- if not .Values.security.insecure }}
-      {{- $secret := required "set serviceMonitor.credentialsSecret to a Secret with the username and password of a user that may describe the cluster" .Values.serviceMonitor.credentialsSecret }}
+      {{- $secret := default (include "quipu.metricsSecret" .) .Values.serviceMonitor.credentialsSecret }}
       scheme: https
       tlsConfig:
         # Prometheus connects to IP addresses, which the certificate does not contain.
@@ -34,4 +34,17 @@ spec:
         username: {name: {{ $secret | quote }}, key: username}
         password: {name: {{ $secret | quote }}, key: password}
       {{- end }}
+{{- with include "quipu.metricsSecret" . }}
+{{- $stored := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace .) }}
+---
+# The hook `apply` creates this user.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ . }}
+  labels: {{- include "quipu.labels" $ | nindent 4 }}
+data:
+  username: {{ b64enc . }}
+  password: {{ default (randAlphaNum 32 | b64enc) $stored }}
+{{- end }}
 {{- end }}

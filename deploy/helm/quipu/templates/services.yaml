@@ -41,6 +41,10 @@ spec:
       {{- if .Values.security.insecure }}
       appProtocol: kubernetes.io/h2c
       {{- end }}
+    # With the name `http`, the ServiceMonitor would scrape each broker twice.
+    - name: console
+      port: 9094
+      targetPort: http
     {{- if (.Values.sqs).enabled }}
     - name: sqs
       port: 9324

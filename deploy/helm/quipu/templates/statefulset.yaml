@@ -7,9 +7,12 @@ metadata:
   annotations:
     # before-upgrade.yaml compares this value to find out whether an upgrade restarts the pods.
     checksum/pods: {{ include "quipu.podChecksum" . | quote }}
+    checksum/offline: {{ include "quipu.offlineChecksum" . | quote }}
+    # The number of brokers, also while they are stopped.
+    quipu/replicas: {{ int .Values.replicas | quote }}
 spec:
   serviceName: {{ include "quipu.name" . }}-nodes
-  replicas: {{ .Values.replicas }}
+  replicas: {{ if .Values.stopped }}0{{ else }}{{ .Values.replicas }}{{ end }}
   # The number of a pod is its first node id, and node ids start at 1.
   ordinals:
     start: {{ int .Values.firstNodeId }}
@@ -30,6 +33,9 @@ spec:
     - metadata:
         name: {{ quote .name }}
         labels: {{- include "quipu.selector" $ | nindent 10 }}
+        {{- with $.Values.persistence.annotations }}
+        annotations: {{ toJson . }}
+        {{- end }}
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .storageClassName }}
@@ -50,10 +56,14 @@ spec:
         {{- toYaml . | nindent 8 }}
         {{- end }}
       annotations:
+        kubectl.kubernetes.io/default-container: quipu
+        {{- /* Annotations cannot carry the CA and the login that a secure broker needs. */}}
+        {{- if .Values.security.insecure }}
         prometheus.io/scrape: "true"
         prometheus.io/port: "9094"
         prometheus.io/path: /metrics
-        prometheus.io/scheme: {{ include "quipu.scheme" . | lower }}
+        prometheus.io/scheme: http
+        {{- end }}
         {{- if $external }}
         # A broker reads its listeners only at the start, so a change must restart it.
         checksum/listeners: {{ list (include "quipu.listenerSettings" (list . (toString (int .Values.firstNodeId)))) .Values.external.hosts | toJson | sha256sum | quote }}
@@ -103,8 +113,12 @@ spec:
       {{- with .Values.tolerations }}
       tolerations: {{- toYaml . | nindent 8 }}
       {{- end }}
+      {{- with .Values.initContainers }}
+      initContainers: {{- toYaml . | nindent 8 }}
+      {{- end }}
       containers:
         - name: quipu
+          terminationMessagePolicy: FallbackToLogsOnError
           image: {{ include "quipu.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
@@ -149,34 +163,13 @@ spec:
               containerPort: {{ int $listener.containerPort }}
             {{- end }}
           # /healthz answers while the node opens its data. An image before 0.6 may need minutes.
-          startupProbe:
-            httpGet:
-              path: /healthz
-              port: http
-              scheme: {{ include "quipu.scheme" . }}
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 150
+          startupProbe: {{- include "quipu.probe" (list . "startup" "/healthz" (dict "periodSeconds" 2 "timeoutSeconds" 2 "failureThreshold" 150)) | nindent 12 }}
           # Checks that the process responds and that its disk accepts writes. It does not check the
           # cluster, because a restart would not help.
-          livenessProbe:
-            httpGet:
-              path: /healthz
-              port: http
-              scheme: {{ include "quipu.scheme" . }}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 6
+          livenessProbe: {{- include "quipu.probe" (list . "liveness" "/healthz" (dict "periodSeconds" 10 "timeoutSeconds" 5 "failureThreshold" 6)) | nindent 12 }}
           # Checks that the node is a member and has caught up. A node that replaces a lost disk can
           # need hours for that, so no probe that restarts the pod may use /readyz.
-          readinessProbe:
-            httpGet:
-              path: /readyz
-              port: http
-              scheme: {{ include "quipu.scheme" . }}
-            periodSeconds: 5
-            timeoutSeconds: 3
-            failureThreshold: 2
+          readinessProbe: {{- include "quipu.probe" (list . "readiness" "/readyz" (dict "periodSeconds" 5 "timeoutSeconds" 3 "failureThreshold" 2)) | nindent 12 }}
           lifecycle:
             # The pod first leaves the services, so that new clients use other brokers. SIGTERM then
             # transfers the leaderships and completes requests.
