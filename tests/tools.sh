@@ -59,3 +59,25 @@ need_conda() {
   ln -sf "$prefix/bin/$1" "$prefix/exposed/$1"
   PATH=$prefix/exposed:$PATH
 }
+
+# The commit of the last release.
+export RELEASE=4bc64fd5
+
+need_commit() {
+  git cat-file -e "$1^{commit}" || die "this clone lacks the commit $1: run git fetch --unshallow"
+}
+
+# build_release COMMIT PROGRAM...: builds the programs into the cache, unless it has them.
+build_release() (
+  directory=$tools_cache/release-$1
+  [ ! -e "$directory/complete" ] || exit 0
+  need_commit "$1"
+  checkout=$(mktemp -d)
+  trap 'rm -rf "$checkout"' EXIT
+  git archive "$1" | tar -x -C "$checkout"
+  cd "$checkout" || exit
+  shift
+  CARGO_TARGET_DIR=target cargo build --locked "${@/#/--package=}"
+  install -D -t "$directory" "${@/#/target/debug/}"
+  touch "$directory/complete"
+)
