@@ -506,7 +506,7 @@ impl Startup {
         let first_user = match access.and_then(|access| access.config.admin_password.clone()) {
             Some(password) => Some(AlterUser {
                 name: Principal::admin().name().to_owned(),
-                set_scram: derive_credentials(password).await?,
+                set_scram: derive_credentials(password, quipu_auth::User::default()).await?,
                 ..AlterUser::default()
             }),
             None => None,

@@ -133,7 +133,10 @@ impl<'a> AccessCalls<'a> {
             let services = self.session.authorize_security(Operation::Alter)?;
             let mut set_scram: Vec<_> = change.set_scram.iter().map(encode_credential).collect();
             if let Some(password) = change.password {
-                set_scram.extend(derive_credentials(password).await?);
+                let policy = services.node.metadata.policy();
+                let principal = quipu_auth::user_principal(&change.name).ok();
+                let present = principal.and_then(|it| policy.user(&it).cloned());
+                set_scram.extend(derive_credentials(password, present.unwrap_or_default()).await?);
             }
             let alter = AlterUser {
                 name: change.name,

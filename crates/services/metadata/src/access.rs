@@ -39,13 +39,17 @@ fn check_secret(what: &str, secret: &str, bytes: RangeInclusive<usize>) -> Resul
     Ok(())
 }
 
-/// Derives the credentials of all SCRAM mechanisms from a password.
+/// Derives the credentials of all SCRAM mechanisms from a password. Those of the `present` user
+/// stay if they have this password, so that a deployment which sets it again ends no session.
 pub async fn derive_credentials(
     password: SecretString,
+    present: User,
 ) -> Result<Vec<stored::ScramCredential>, BrokerError> {
     check_secret("password", password.expose_secret(), PASSWORD_BYTES)?;
-    let derive =
-        move |hash| encode_credential(&ScramCredential::new(hash, &password, rand::random()));
+    let derive = move |hash| match present.scram.get(&hash) {
+        Some(known) if known.verify_password(&password) => encode_credential(known),
+        _ => encode_credential(&ScramCredential::new(hash, &password, rand::random())),
+    };
     let deriving = tokio::task::spawn_blocking(move || ScramHash::VALUES.map(derive).into());
     deriving.await.map_err(|_| BrokerError::shutting_down())
 }
@@ -245,5 +249,22 @@ mod tests {
                 .rights(&ada, None, &quipu_auth::PrincipalRules::default())
                 .allows(Operation::Read, ResourceType::Topic, "payroll")
         );
+    }
+
+    #[tokio::test]
+    async fn only_another_password_replaces_the_credentials() {
+        let first = derive_credentials("one".into(), User::default());
+        let first = first.await.unwrap();
+        let user = User {
+            scram: first
+                .iter()
+                .map(|it| decode_credential(it).unwrap())
+                .collect(),
+            ..User::default()
+        };
+        let same = derive_credentials("one".into(), user.clone()).await;
+        assert_eq!(same.unwrap(), first);
+        let other = derive_credentials("two".into(), user).await.unwrap();
+        assert!(other.iter().all(|it| !first.contains(it)));
     }
 }
