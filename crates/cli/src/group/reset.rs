@@ -313,6 +313,9 @@ async fn save(client: &Client, args: &ResetArgs, path: &Path) -> Result<()> {
     }
     if !args.dry_run {
         file::write(client, &offsets, path).await?;
+        if quipu_options::files::is_standard_stream(path) {
+            return Ok(());
+        }
     }
     let verb = if args.dry_run { "would write" } else { "wrote" };
     writeln!(

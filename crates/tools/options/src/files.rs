@@ -96,6 +96,10 @@ fn write(
     readers: Readers,
     rename: impl FnOnce(NamedTempFile) -> io::Result<File>,
 ) -> Result<()> {
+    ensure!(
+        !is_standard_stream(path),
+        "standard output cannot replace a file that is read again: name a file instead of -"
+    );
     let attempt = || {
         let mut dir = std::path::absolute(path)?;
         dir.pop();

@@ -139,8 +139,8 @@ impl LoginArgs {
 #[derive(Clone, Debug)]
 pub struct Login {
     options: LoginArgs,
-    /// A command that connects several times reads the password once.
-    password: Arc<OnceLock<SecretString>>,
+    /// A command that connects several times reads the password or the token once.
+    secret: Arc<OnceLock<SecretString>>,
 }
 
 impl Login {
@@ -151,7 +151,7 @@ impl Login {
         options.check()?;
         Ok(Self {
             options,
-            password: Arc::default(),
+            secret: Arc::default(),
         })
     }
 
@@ -173,16 +173,31 @@ impl Login {
 
     pub fn credentials(&self) -> Result<Option<Credentials>> {
         let Some(user) = self.user() else {
-            return Ok(self.options.token_file.clone().map(Credentials::token_file));
+            let file = self.options.token_file.as_deref();
+            return file.map(|it| self.token(it)).transpose();
         };
-        let password = match (self.password.get(), &self.options.password_file) {
+        let password = match (self.secret.get(), &self.options.password_file) {
             (Some(known), _) => known.clone(),
             (None, Some(file)) => files::read_password(file)?,
             (None, None) => rpassword::prompt_password(format!("Password of {user}: "))
                 .context("cannot ask for the password: use --password-file")?
                 .into(),
         };
-        let password = self.password.get_or_init(|| password).clone();
+        let password = self.secret.get_or_init(|| password).clone();
         Ok(Some(Credentials::password(user, password)))
+    }
+
+    /// The client reads a file again when its token expires, but standard input has only one.
+    fn token(&self, file: &std::path::Path) -> Result<Credentials> {
+        if !files::is_standard_stream(file) {
+            return Ok(Credentials::token_file(file));
+        }
+        let token = match self.secret.get() {
+            Some(known) => known.clone(),
+            None => files::read(file)?.trim().into(),
+        };
+        let token = self.secret.get_or_init(|| token).clone();
+        let provide = move || std::future::ready(Ok::<_, std::io::Error>(token.clone()));
+        Ok(Credentials::token_provider(provide))
     }
 }

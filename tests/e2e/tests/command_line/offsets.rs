@@ -45,6 +45,22 @@ fn offsets_fit_another_topic_only_if_it_has_the_same_records() -> Result<()> {
 }
 
 #[test]
+fn offsets_pass_through_standard_output_and_input() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start("data")?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    shell.ok("topic create t")?;
+    shell.pipe("a\nb\nc\n", "produce t")?;
+    shell.ok("group reset-offsets g --topic t --to 2")?;
+    let saved = shell.ok("group reset-offsets g --to-file -")?;
+    assert!(!shell.path("-").exists());
+    shell.pipe(&saved, "group reset-offsets other --from-file -")?;
+    let rest = shell.ok("consume t --group other --count 1 --format raw")?;
+    assert!(rest.starts_with('c'), "{rest}");
+    Ok(())
+}
+
+#[test]
 fn offsets_need_proof_that_they_fit_another_topic() -> Result<()> {
     let mut shell = Shell::new()?;
     let broker = shell.start("data")?;

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io::Write,
     path::Path,
     time::Duration,
 };
@@ -110,6 +111,9 @@ pub(super) async fn write(client: &Client, offsets: &[GroupOffset], path: &Path)
         format!("{line}\n")
     });
     let lines: String = lines.buffered(MAX_CONCURRENT_LOOKUPS).collect().await;
+    if files::is_standard_stream(path) {
+        return Ok(write!(crate::terminal::stdout(), "{lines}")?);
+    }
     #[allow(clippy::disallowed_methods, reason = "the user's own file")]
     std::fs::write(path, lines).with_context(|| format!("cannot write {}", path.display()))
 }
