@@ -90,3 +90,39 @@ async fn any_node_continues_what_another_one_has_begun() {
     second.stop().await;
     first.stop().await;
 }
+
+#[tokio::test]
+async fn new_groups_count_to_their_client_also_through_another_node() {
+    // The members of a few dozen groups fill their memory.
+    let first = Node::start_with(|config| config.memory_bytes = 1 << 20).await;
+    first.create("orders", 1).await;
+    let direct = Client::of(&first).await;
+    direct.fill("orders", &["a"]).await;
+    // The first node now coordinates all groups.
+    let mut consumer = direct.consumer("orders", false).await;
+    direct.records(&mut consumer, 1).await.unwrap();
+    let second = Node::start_with(|config| {
+        config.node_id = NodeId::new(2);
+        config.membership = Membership::Join(vec![first.grpc_address().to_string()]);
+    })
+    .await;
+    let mut client = Client::of(&second).await;
+    client.stored("orders").await;
+    for number in 0.. {
+        let request = v1::OpenConsumerRequest {
+            group: format!("group-{number}"),
+            topic: "orders".to_owned(),
+            session_timeout_ms: 300_000,
+            ..Default::default()
+        };
+        let opened = client.0.open_consumer(request).await.unwrap().into_inner();
+        if let Err(error) = client.poll(&opened.consumer, 1).await {
+            assert_eq!(error.reason(), ErrorReason::GroupLimit, "{error:?}");
+            break;
+        }
+    }
+    let labels = r#"budget="groups",holder="the address 127.0.0.1""#;
+    eventually(async || first.http("/metrics").await.1.contains(labels)).await;
+    second.stop().await;
+    first.stop().await;
+}

@@ -57,10 +57,13 @@ impl Budgets {
         );
         let find = |table| crowded.iter().find(|it| it.table == table);
         reports.extend(find(Table::TransactionalIds).map(Report::of_transactional_ids));
-        reports.push(Report::of_groups(
-            self.groups.fill_ratio().await,
-            find(Table::Groups),
-        ));
+        let (mut ratio, groups) = (self.groups.fill_ratio().await, find(Table::Groups));
+        if groups.is_some() {
+            // New groups are also refused for the memory of members, whose budget names no client.
+            let members = self.groups.member_memory();
+            ratio = ratio.max(members.used_bytes as f64 / members.max_bytes.max(1) as f64);
+        }
+        reports.push(Report::of_groups(ratio, groups));
         reports
     }
 
