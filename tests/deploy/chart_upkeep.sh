@@ -22,6 +22,8 @@ END
   check "a misspelt timing is refused" refuses_with period template x --set probes.liveness.period=1
   check "a command without pods is refused" refuses_with "belong together" template x --set 'offline.args={-V}'
   check "a pod that does not exist is refused" refuses_with "no such pod" template x --set 'offline.pods={4},offline.args={-V}'
+  check "a repeated user is refused" refuses_with "a twice" template x \
+    --set-json 'apply.users=[{"name": "a", "passwordSecret": "a"}, {"name": "a", "passwordSecret": "b"}]'
   check "users need a secure cluster" refuses_with "need a secure cluster" template x \
     --set 'security.insecure=true,apply.users[0].name=a,apply.users[0].passwordSecret=a'
   check "only insecure pods invite a scraper without a login" refuses grep -q prometheus.io "$scratch/three.yaml"

@@ -139,7 +139,8 @@ def failures(suite):
     uid = field("pod logs-2", ".metadata.uid")
     assert "no corruption" in follow("Run a command on a stopped broker").lower()
     wait_for_new_pod("logs-2", uid)
-    sh(f"{UPGRADE} --timeout 1m")
+    refused(f"{UPGRADE} --timeout 5s --set 'offline.args={{-V}}'", "timed out")
+    sh(f"kubectl delete pod logs-2-offline && {UPGRADE} --timeout 1m")
     refused("kubectl get pod logs-2-offline", "NotFound")
     settle()
     ledger.catch_up("the files of a stopped broker are verified, once")
@@ -213,7 +214,9 @@ def values(suite):
 
     shorter = """--set-json 'apply.topics=[{"name": "orders", "config": {"retention.ms": 1}}]'"""
     refused(f"{UPGRADE} {shorter}", "logs-apply")
-    sh(f"{UPGRADE} --set-json 'apply.topics=[]' --set-json 'apply.queues=[]'")
+    refused(f"{UPGRADE} --set 'apply.users[0].name=ada,apply.users[0].passwordSecret=absent'", "create the Secret absent")
+    only_users = ",".join(f"apply.{it}=[]" for it in ("topics", "queues", "acls", "quotas"))
+    sh(f"{UPGRADE} --set serviceMonitor.enabled=false --set-json '{only_users}'")
     assert "jobs" in sh("quipu queue list")
     ledger.catch_up("neither a shorter retention nor a removal from the values deletes records")
 
@@ -229,6 +232,14 @@ def values(suite):
     login("second-password")
     assert "orders" in sh(listing)
     say("ok: an upgrade has applied a new password")
+
+    sh(f"{UPGRADE} --set stopped=true && kubectl wait --for delete pod/logs-{{1,2,3}} --timeout 2m")
+    sh(f"{UPGRADE} --set stopped=false")
+    settle()
+    sh(UPGRADE)
+    settle()
+    ledger.audit()
+    say("ok: the brokers have stopped and started, and stay up")
 
 
 RESTRICTED = {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}}

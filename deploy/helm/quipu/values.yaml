@@ -48,8 +48,8 @@ offline:
   pods: []
   args: []
 
-# What a hook creates or changes after each installation and upgrade. It deletes nothing. The
-# entries of topics, queues, acls and quotas have the keys of docs/apply.md.
+# What a hook creates or changes after an installation and before each upgrade. It deletes nothing.
+# The entries of topics, queues, acls and quotas have the keys of docs/apply.md.
 apply:
   # Such as [{name: orders, partitions: 6, config: {retention.ms: 30d}}].
   topics: []

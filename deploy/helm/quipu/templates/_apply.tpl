@@ -43,22 +43,63 @@ each number of a file of values as a float.
 {{- end -}}
 {{- end -}}
 
-{{/* A container of the hook `apply`. It takes the root, a name, and the arguments. */}}
-{{- define "quipu.applyStep" -}}
+{{/* The commands of the hook `apply` in their order, as a JSON list of names with arguments. */}}
+{{- define "quipu.applySteps" -}}
+{{- $steps := list -}}
+{{- range $index, $user := (include "quipu.declared" . | fromJson).users -}}
+{{- $options := list "--new-password-file" (printf "/etc/quipu/apply/password-%d" $index) "--" $user.name -}}
+{{- $steps = append $steps (dict "name" (printf "user-%d" $index) "args" (concat (list "user" "create" "--if-not-exists") $options)) -}}
+{{- $steps = append $steps (dict "name" (printf "password-%d" $index) "args" (concat (list "user" "password") $options)) -}}
+{{- with $user.roles -}}
+{{- $roles := list "user" "roles" -}}
+{{- range . }}{{ $roles = append $roles (printf "--add=%s" .) }}{{ end -}}
+{{- $steps = append $steps (dict "name" (printf "roles-%d" $index) "args" (concat $roles (list "--" $user.name))) -}}
+{{- end -}}
+{{- end -}}
+{{- if include "quipu.applyFile" . -}}
+{{- $steps = append $steps (dict "name" "apply" "args" (list "apply" "/etc/quipu/apply/values.toml")) -}}
+{{- end -}}
+{{- if and $steps .Release.IsInstall -}}
+{{- $steps = prepend $steps (dict "name" "wait" "args" (list "cluster" "status" "--wait" "1h")) -}}
+{{- end -}}
+{{- toJson $steps -}}
+{{- end -}}
+
+{{/* A container of the hook `apply`. It takes the root, a step, and a result of quipu.trust. */}}
+{{- define "quipu.applyContainer" -}}
 {{- $root := index . 0 -}}
-- name: {{ index . 1 }}
-  args: {{ index . 2 | toJson }}
+{{- $step := index . 1 -}}
+{{- $trust := index . 2 -}}
+- name: {{ $step.name }}
+  args: {{ toJson $step.args }}
   {{- include "quipu.command" $root | nindent 2 }}
   {{- include "quipu.hookResources" $root | nindent 2 }}
   env:
-    - {name: QUIPU_BROKER, value: "{{ include "quipu.name" $root }}:9093"}
+    - {name: QUIPU_BROKER, value: "{{ include "quipu.stayingPods" $root }}"}
     - {name: QUIPU_IGNORE_BUCKET, value: "true"}
-    {{- if include "quipu.trust" $root }}
+    {{- if $trust }}
     - {name: QUIPU_CERTS_DIR, value: /etc/quipu/certs}
     {{- end }}
   volumeMounts:
     - {name: input, mountPath: /etc/quipu/apply, readOnly: true}
-    {{- if include "quipu.trust" $root }}
+    {{- if $trust }}
     - {name: certs, mountPath: /etc/quipu/certs, readOnly: true}
     {{- end }}
+{{- end -}}
+
+{{/* A pod whose Secret is missing would only wait. Takes the root and the installed StatefulSet. */}}
+{{- define "quipu.validateUsers" -}}
+{{- $root := index . 0 -}}
+{{- $isInstalled := index . 1 -}}
+{{- $names := list -}}
+{{- range ($root.Values.apply).users -}}
+{{- if has .name $names -}}
+{{- fail (printf "apply.users has %s twice: remove one entry" .name) -}}
+{{- end -}}
+{{- $names = append $names .name -}}
+{{- $key := default "password" .passwordKey -}}
+{{- if and $isInstalled (not (dig "data" $key "" (lookup "v1" "Secret" $root.Release.Namespace .passwordSecret))) -}}
+{{- fail (printf "the password of user %s is missing: create the Secret %s with the key %s" .name .passwordSecret $key) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}

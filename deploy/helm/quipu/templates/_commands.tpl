@@ -2,7 +2,10 @@
 The parts of a pod that runs commands of `quipu` and ends. All hooks use them.
 */}}
 
-{{/* Takes the root, the end of the pod's name, the hook, and whether the pod stays for its logs. */}}
+{{/*
+Takes a map with the root, the end of the pod's name, the events of the hook, further annotations,
+and whether the pod stays for its logs.
+*/}}
 {{- define "quipu.hookPod" -}}
 {{- $hook := . -}}
 {{- with .root -}}
@@ -17,6 +20,9 @@ metadata:
   annotations:
     helm.sh/hook: {{ $hook.events }}
     helm.sh/hook-delete-policy: before-hook-creation{{ if not $hook.stays }},hook-succeeded{{ end }}
+    {{- range $name, $value := $hook.annotations }}
+    {{ $name }}: {{ quote $value }}
+    {{- end }}
 spec:
   restartPolicy: Never
   automountServiceAccountToken: false

@@ -121,7 +121,16 @@ quipu-node
 {{- end -}}
 
 {{- define "quipu.offlineChecksum" -}}
-{{ default dict .Values.offline | toJson | sha256sum }}
+{{ default dict .Values.offline | toJson | sha256sum | trunc 16 }}
+{{- end -}}
+
+{{/*
+The checksums of the commands that have run since `offline` was last empty. After a failed command,
+Helm reuses the one before it, which must not run again either.
+*/}}
+{{- define "quipu.offlineHistory" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.name" .) -}}
+{{- if (.Values.offline).args }}{{ dig "metadata" "annotations" "checksum/offline" "" $installed }}{{ end -}}
 {{- end -}}
 
 {{/* The DNS names of the Service NAME, as a JSON list. */}}

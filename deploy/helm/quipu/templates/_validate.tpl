@@ -39,7 +39,7 @@
 {{- end -}}
 {{- $offline := default dict .Values.offline -}}
 {{- if ne (empty $offline.pods) (empty $offline.args) -}}
-{{- fail "offline.pods and offline.args belong together: set both, or remove both with --set offline=null" -}}
+{{- fail "offline.pods and offline.args belong together: set both, or make both empty" -}}
 {{- end -}}
 {{- range $offline.pods -}}
 {{- if not (has (toString (int .)) (include "quipu.ordinals" $ | splitList " ")) -}}

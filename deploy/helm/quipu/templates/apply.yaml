@@ -1,50 +1,35 @@
-{{- $name := include "quipu.name" . }}
-{{- $users := default list (include "quipu.declared" . | fromJson).users }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quipu.name" .) }}
+{{- include "quipu.validateUsers" (list . $installed) }}
+{{- $steps := include "quipu.applySteps" . | fromJsonArray }}
+{{- if and $steps (not .Values.stopped) (ne (int (dig "spec" "replicas" 1 $installed)) 0) }}
+{{- $trust := include (ternary "quipu.trust" "quipu.installedTrust" .Release.IsInstall) . }}
+{{- $events := ternary "post-install" "pre-upgrade" .Release.IsInstall }}
 {{- $file := include "quipu.applyFile" . | trim }}
-{{- if or $users $file }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-apply
-  labels: {{- include "quipu.labels" . | nindent 4 }}
-data:
-  cluster.toml: {{ quote $file }}
-{{- if not .Values.stopped }}
----
-# Gives the cluster the users, topics, queues, ACLs and quotas of the values. The image has no
-# shell, so each command is a container.
-{{ include "quipu.hookPod" (dict "root" . "name" "apply" "events" "post-install,post-upgrade" "stays" true) }}
-  {{- if or $users .Release.IsInstall }}
+# Gives the cluster the users, topics, queues, ACLs and quotas of the values. It runs before an
+# upgrade: after a failed hook, the next upgrade would take back changes that Helm has made. The
+# image has no shell, so each command is a container.
+{{ include "quipu.hookPod" (dict "root" . "name" "apply" "events" $events "stays" true "annotations" (dict "helm.sh/hook-weight" "1" "quipu/file" $file)) }}
+  {{- with initial $steps }}
   initContainers:
+    {{- range . }}
+    {{- include "quipu.applyContainer" (list $ . $trust) | nindent 4 }}
+    {{- end }}
   {{- end }}
-    {{- if .Release.IsInstall }}
-    {{- include "quipu.applyStep" (list . "wait" (list "cluster" "status" "--wait" "1h")) | nindent 4 }}
-    {{- end }}
-    {{- range $index, $user := $users }}
-    {{- $options := list "--new-password-file" (printf "/etc/quipu/apply/password-%d" $index) "--timeout" "3m" "--" $user.name }}
-    {{- include "quipu.applyStep" (list $ (printf "user-%d" $index) (concat (list "user" "create" "--if-not-exists") $options)) | nindent 4 }}
-    {{- include "quipu.applyStep" (list $ (printf "password-%d" $index) (concat (list "user" "password") $options)) | nindent 4 }}
-    {{- with $user.roles }}
-    {{- $roles := list "user" "roles" }}
-    {{- range . }}{{ $roles = append $roles (printf "--add=%s" .) }}{{ end }}
-    {{- include "quipu.applyStep" (list $ (printf "roles-%d" $index) (concat $roles (list "--" $user.name))) | nindent 4 }}
-    {{- end }}
-    {{- end }}
   containers:
-    {{- include "quipu.applyStep" (list . "apply" (list "apply" "/etc/quipu/apply/cluster.toml" "--timeout" "3m")) | nindent 4 }}
+    {{- include "quipu.applyContainer" (list . (last $steps) $trust) | nindent 4 }}
   volumes:
     - name: input
       projected:
         defaultMode: 288
         sources:
-          - configMap: {name: {{ $name }}-apply}
-          {{- range $index, $user := $users }}
+          - downwardAPI:
+              items: [{path: values.toml, fieldRef: {fieldPath: "metadata.annotations['quipu/file']"}}]
+          {{- range $index, $user := (include "quipu.declared" . | fromJson).users }}
           - secret:
               name: {{ quote $user.passwordSecret }}
               items: [{key: {{ default "password" $user.passwordKey | quote }}, path: password-{{ $index }}}]
           {{- end }}
-    {{- with include "quipu.trust" . }}
+    {{- with $trust }}
     {{- include "quipu.certsVolume" (list $ .) | nindent 4 }}
     {{- end }}
-{{- end }}
 {{- end }}

@@ -1,8 +1,7 @@
 {{- $offline := default dict .Values.offline }}
 {{- $name := include "quipu.name" . }}
-{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- /* An upgrade that reuses the values must not run the command again. */}}
-{{- $hasRun := eq (dig "metadata" "annotations" "checksum/offline" "" $installed) (include "quipu.offlineChecksum" .) }}
+{{- $hasRun := contains (include "quipu.offlineChecksum" .) (include "quipu.offlineHistory" .) }}
 {{- if and .Release.IsUpgrade (not $hasRun) }}
 {{- $claims := include "quipu.claims" . | fromJsonArray }}
 {{- range $offline.pods }}

@@ -37,12 +37,14 @@ spec:
 {{- with include "quipu.metricsSecret" . }}
 {{- $stored := dig "data" "password" "" (lookup "v1" "Secret" $.Release.Namespace .) }}
 ---
-# The hook `apply` creates this user.
+# The hook `apply` creates this user, so its Secret must be an earlier hook.
 apiVersion: v1
 kind: Secret
 metadata:
   name: {{ . }}
   labels: {{- include "quipu.labels" $ | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
 data:
   username: {{ b64enc . }}
   password: {{ default (randAlphaNum 32 | b64enc) $stored }}

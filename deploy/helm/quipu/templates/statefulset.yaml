@@ -7,7 +7,7 @@ metadata:
   annotations:
     # before-upgrade.yaml compares this value to find out whether an upgrade restarts the pods.
     checksum/pods: {{ include "quipu.podChecksum" . | quote }}
-    checksum/offline: {{ include "quipu.offlineChecksum" . | quote }}
+    checksum/offline: {{ append (include "quipu.offlineHistory" . | splitList " ") (include "quipu.offlineChecksum" .) | compact | uniq | join " " | quote }}
     # The number of brokers, also while they are stopped.
     quipu/replicas: {{ int .Values.replicas | quote }}
 spec:
