@@ -60,6 +60,12 @@ impl FromStr for StartOffset {
             let time = parse_time(time, now()).map_err(Error::invalid)?;
             return Ok(Self::Timestamp(time));
         }
+        // A number is an offset, but a date can mean nothing else.
+        if parse_digits(text).is_none()
+            && let Ok(time) = quipu_model::units::parse_instant(text)
+        {
+            return Ok(Self::Timestamp(time));
+        }
         if let Some(count) = text.strip_prefix('-') {
             return parse_digits(count).map(Self::FromEnd).ok_or_else(bad);
         }

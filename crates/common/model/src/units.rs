@@ -108,7 +108,12 @@ pub fn parse_instant(text: &str) -> Result<TimestampMs, String> {
             )),
         };
     }
-    let with = |suffix: &str| TimestampMs::parse_rfc3339(&format!("{text}{suffix}"));
+    // The console prints 2026-11-24 10:00:00.000 UTC, or a local time with +01:00.
+    let joined = text
+        .replacen(' ', "T", 1)
+        .replace(" UTC", "Z")
+        .replacen(' ', "", 1);
+    let with = |suffix: &str| TimestampMs::parse_rfc3339(&format!("{joined}{suffix}"));
     if let Some(time) = with("").or_else(|| with("T00:00:00Z")) {
         return Ok(time);
     }
