@@ -346,4 +346,21 @@ mod tests {
             assert!(Filter::default().add(text).is_err(), "{text}");
         }
     }
+
+    #[test]
+    fn conditions_without_and_are_no_value() {
+        for text in ["id=c042, n>5", "id=c042 n > 5", "id=c042&n!=5", "n>5;id=c"] {
+            let error = Filter::default().add(text).unwrap_err().to_string();
+            assert!(error.contains("join conditions"), "{text}: {error}");
+        }
+        for text in [
+            "to=a, b",
+            "to='a, b=c'",
+            "to~a b=c",
+            r#"to={"a": "b c=d"}"#,
+            "to=YQ==",
+        ] {
+            Filter::default().add(text).unwrap();
+        }
+    }
 }

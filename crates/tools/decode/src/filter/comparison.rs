@@ -54,6 +54,19 @@ pub(super) struct Operand {
     micros: Option<i64>,
 }
 
+/// Returns whether a value goes on like a further condition, as in `c042, amount>500`. A value in
+/// JSON can contain anything.
+fn has_condition(value: &str) -> bool {
+    let is_name = |it: char| it.is_alphanumeric() || "_.-".contains(it);
+    let begins_one = |text: &str| {
+        let rest = text.trim_start_matches(is_name).trim_start();
+        let has_operator = rest.starts_with(['=', '<', '>', '~']) || rest.starts_with("!=");
+        text.starts_with(is_name) && has_operator
+    };
+    let mut separators = value.match_indices([' ', ',', ';', '&']);
+    !value.starts_with(['{', '[']) && separators.any(|(at, _)| begins_one(&value[at + 1..]))
+}
+
 impl Comparison {
     /// Reads an operator and a value.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
@@ -68,6 +81,9 @@ impl Comparison {
         // As text, 5 would be greater than 1,000.
         if operator.starts_with(['<', '>']) && is_text && looks_ordered {
             return Err("write a number such as 1000.5, a time such as 2026-11-24T10:00:00Z, or text in quotes".into());
+        }
+        if !operand.is_quoted && !operator.ends_with('~') && has_condition(&operand.text) {
+            return Err("join conditions with `and`, or put the value in quotes".into());
         }
         Ok(match operator {
             "=" | "==" | "!=" => Self::Equal {
