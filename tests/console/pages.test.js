@@ -13,7 +13,8 @@ const browser = await launchBrowser();
 after(() => browser.close());
 const page = await openTab(browser, node);
 
-node.sh("quipu topic create orders --partitions 3; quipu topic create odd --config max.message.bytes=25MiB");
+node.sh("quipu topic create orders --partitions 3");
+node.sh("quipu topic create odd --config max.message.bytes=25MiB --config message.timestamp.after.max.ms=9223372036854775807");
 const hourAgo = Date.now() - 3_600_000;
 await node.produce("orders", range(300, (n) => ({ partition: n % 3, timestamp: hourAgo + n * 12_000, value: `order ${n}` })));
 for (const [group, to] of [["shipping", "-5"], ["billing", "earliest"], [ODD_GROUP, "latest"]]) {
@@ -206,7 +207,7 @@ test("a confirmation does not apply to a topic that was created again", async ()
   const form = await page.locator("main form").evaluate((it) => Object.fromEntries(new FormData(it)));
   node.sh("quipu topic delete twice; quipu topic create twice; echo kept | quipu produce twice");
   const response = await page.request.post("/change", { form });
-  assert.match(await response.text(), /nothing was changed: the topic was deleted or created again/);
+  assert.match(await response.text(), /twice was deleted and created again after the plan was made, and is left as it is/);
   assert.equal(node.sh("quipu consume twice --format raw"), "kept\n");
   node.sh("quipu topic delete twice");
 });
@@ -224,10 +225,80 @@ test("a search finds an old record, and the tail shows new ones after a pause", 
   await node.produce("long", range(250, (n) => ({ value: `needle ${n + 3}` })));
   await click("button", "Follow new records");
   await page.getByText("needle 252").waitFor();
-  const leftOut = Number((await text("#progress")).match(/too fast: (\d+)/)[1]);
+  await click("button", "Pause");
+  const leftOut = Number((await text("#progress")).match(/Paused.*too fast: (\d+)/)[1]);
   assert.match(await text("tbody tr"), /needle 252/);
   const shown = (await page.locator("tbody tr").count()) - 2;
   assert.ok(shown <= 100 && shown + leftOut === 250, `${shown} shown, ${leftOut} left out`);
+});
+
+test("the tail counts the rows that it removes, and the records that were deleted in a pause", async () => {
+  node.sh("quipu topic create tail");
+  await page.goto("/topics/tail/records");
+  await click("button", "Follow new records");
+  for (let round = 0; round < 6; round++) {
+    await node.produce("tail", range(90, (n) => ({ value: `match ${round}-${n}.` })));
+    await page.getByText(`match ${round}-89.`).waitFor();
+  }
+  await click("button", "Pause");
+  assert.match(await text("#progress"), /^Paused. Older matches removed from the table: 40\. Search again/);
+  node.sh("seq 20 | quipu produce tail; quipu topic delete-records tail --partition 0 --before 550 --yes");
+  await click("button", "Follow new records");
+  await page.getByText("Offsets deleted before they were read: 10.").waitFor();
+  node.sh("quipu topic delete tail --yes");
+  await page.getByText(/^Stopped: /).waitFor();
+});
+
+test("a search that is probably mistyped gets an error, and a printed time is a position", async () => {
+  node.sh("quipu topic create typed --config retention.ms=-1");
+  await node.produce("typed", [1, 2].map((day) => ({ value: `day ${day}`, timestamp: Date.UTC(2026, 0, day) })));
+  for (const [query, advice] of [
+    [{ where: "customer.id=c042, amount>500" }, /join conditions with `and`/],
+    [{ from: "@2026-01-02", before: "@2026-01-01" }, /exchange them/],
+    [{ from: "2", before: "1" }, /exchange them/],
+  ]) {
+    await page.goto(`/topics/typed/records?${new URLSearchParams(query)}`);
+    assert.match(await page.getByRole("alert").innerText(), advice);
+  }
+  for (const from of ["2026-01-02 00:00:00.000 UTC", "@2026-01-02 05:30:00.000 +05:30"]) {
+    await page.goto(`/topics/typed/records?${new URLSearchParams({ from })}`);
+    assert.deepEqual(await page.locator("td.value").allInnerTexts(), ["day 2"]);
+  }
+  node.sh("quipu topic delete typed --yes");
+});
+
+test("a refusal appears in its form, which keeps what was typed", async () => {
+  await page.goto("/topics/orders/records");
+  await page.getByText("Produce a record").click();
+  await page.getByLabel("Record value").fill("a long text");
+  await page.getByLabel("Record headers").fill("no colon");
+  await click("button", "Review");
+  await page.locator("form [role=alert]").waitFor();
+  assert.equal(await page.getByLabel("Record value").inputValue(), "a long text");
+  await page.getByLabel("Record headers").fill("with: colon");
+  await click("button", "Review");
+  await page.getByRole("button", { name: "Apply" }).waitFor();
+});
+
+test("a page updates beside an open table, and says when a selection holds it back", async () => {
+  await page.goto("/");
+  await page.locator("figure summary").first().click();
+  const topics = () => text(".figures dd");
+  const before = Number(await topics());
+  node.sh("quipu topic create one-more");
+  await eventually(async () => assert.ok(Number(await topics()) > before));
+  assert.equal(await page.locator("figure details[open]").count(), 1);
+  await page.locator(".figures dd").first().selectText();
+  await page.getByText("A part of this page does not update").waitFor();
+  node.sh("quipu topic delete one-more --yes");
+});
+
+test("a long name leaves the figures of its row in view", async () => {
+  const name = "n".repeat(200);
+  node.sh(`quipu topic create ${name}`);
+  await page.goto("/topics?q=nnn");
+  assert.ok(await page.locator(".scroll").evaluate((it) => it.scrollWidth <= it.clientWidth));
+  node.sh(`quipu topic delete ${name} --yes`);
 });
 
 test("times can be shown in the local zone", async () => {

@@ -63,8 +63,11 @@ test("the forms change nothing for a visitor without the right", () => {
     assert.equal(form(fields).status, 403, fields);
   }
   assert.equal(node.sh("quipu consume open --format raw"), "visible\n");
-  const review = curl(`-u '${ada}' -d 'action=produce&topic=open&value=a'`, "/change");
-  assert.match(review.body, /stored as typed, because you may not read the subject open-value/);
+  const review = () => curl(`-u '${ada}' -d 'action=produce&topic=open&value=a'`, "/change");
+  assert.equal(review().status, 403);
+  node.sh("quipu acl allow ada --write --topic open");
+  assert.match(review().body, /stored as typed, because you may not read the subject open-value/);
+  node.sh("quipu acl remove ada --write --topic open");
 });
 
 test("a search for fields fails for a visitor who may not read the schema", () => {

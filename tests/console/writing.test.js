@@ -15,13 +15,17 @@ const press = (name) => Promise.all([page.waitForEvent("load"), page.getByRole("
 const stored = async (topic) => (await node.api("GET", `/topics/${topic}/records`)).records;
 
 // Fills in a form, and opens its confirmation.
-async function review(path, title, fields) {
+async function fill(path, title, fields) {
   await page.goto(path);
   await page.getByText(title, { exact: true }).click();
   for (const [label, value] of Object.entries(fields)) {
     await (value === true ? page.getByLabel(label).check() : page.getByLabel(label).fill(value));
   }
   await checkAccessibility(page, title);
+}
+
+async function review(path, title, fields) {
+  await fill(path, title, fields);
   await press("Review");
   await checkAccessibility(page, `the review of ${title}`);
 }
@@ -54,8 +58,10 @@ test("the form encodes, and its command stores the same record", async () => {
     assert.deepEqual([record.key, record.value], ["\0\0\0\0\x02\x06ada", "\0\0\0\0\x01\n"]);
     assert.deepEqual(record.headers, [{ key: "via", value: "web" }, { key: "at", value: "10:00" }]);
   }
-  await review("/topics/orders/records", "Produce a record", { "Record value": '{"cent": 5}' });
-  assert.match(await text("[role=alert]:not([hidden])"), /nothing was stored.*cent/);
+  await fill("/topics/orders/records", "Produce a record", { "Record value": '{"cent": 5}' });
+  await page.getByRole("button", { name: "Review" }).click();
+  assert.match(await text("form [role=alert]"), /nothing was stored.*cent/);
+  await checkAccessibility(page, "a refusal in a form");
   assert.equal((await stored("orders")).length, 2);
 });
 
@@ -115,7 +121,7 @@ test("one partition is reset, and a topic is emptied after its name is typed", a
   node.sh(await apply());
   assert.equal(node.sh("quipu consume logs --group reader --format raw"), "line\n".repeat(7));
   await review("/topics/logs/records", "Delete records", { "Up to": "latest" });
-  assert.match(await text(".notice"), /loses 10 record\(s\) .*, and keeps 0/);
+  assert.match(await text(".notice:not([hidden])"), /loses 10 record\(s\) .*, and keeps 0/);
   await page.getByLabel("to confirm").fill("logs");
   node.sh(`${await apply()} --dry-run`);
   assert.deepEqual(await stored("logs"), []);

@@ -47,12 +47,12 @@ pub(crate) async fn list(visit: &Visit, queue: &QueueName) -> Result<Letters> {
         has_more: false,
     };
     let source = DeadLetterQueue::new(visit.client(), &letters.topic);
-    let text = visit.params.get("q").unwrap_or("");
+    let text = visit.params.get("q").unwrap_or("").to_lowercase();
     let mut to_skip = (letters.page - 1).saturating_mul(PAGE_ROWS);
     let collect = |letter: DeadLetter| {
         let cause = letter.failure.as_ref().map_or("", |it| &it.cause);
         let key = String::from_utf8_lossy(letter.key.as_deref().unwrap_or_default());
-        if !cause.contains(text) && !key.contains(text) {
+        if !cause.to_lowercase().contains(&text) && !key.to_lowercase().contains(&text) {
             return true;
         }
         match to_skip {

@@ -42,7 +42,7 @@ pub(crate) async fn protect(
         Err(error) => error.into_response(),
     };
     if is_page && let Some(error) = response.extensions_mut().remove::<Error>() {
-        *response.body_mut() = Body::from(pages::error(&error).into_string());
+        *response.body_mut() = Body::from(pages::error(&error, is_change).into_string());
         let html = HeaderValue::from_static("text/html; charset=utf-8");
         response.headers_mut().insert(header::CONTENT_TYPE, html);
         response.headers_mut().remove(header::CONTENT_LENGTH);

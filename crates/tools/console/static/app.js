@@ -1,10 +1,14 @@
-// The switches in the header, and the periodic update of a page.
+// The switches in the header, the periodic update of a page, and the refusals in forms.
 
 import { byId, load, showTimes, sleep } from "./pages.js";
 import { enhanceRecords } from "./records.js";
 
 const UPDATE_INTERVAL_MS = 2000;
 const UPDATE_TIMEOUT_MS = 15_000;
+const REVIEW_TIMEOUT_MS = 60_000;
+
+/** The forms whose next submission has passed its check. */
+const reviewable = new WeakSet();
 
 /**
  * Makes a button step through the values of a preference. The first value is the default.
@@ -30,38 +34,71 @@ function addSwitch(id, title, values, apply) {
 }
 
 /**
- * Replacing a part would take the focus, the selection or an open table from the visitor.
+ * Replacing a part would take the focus or the selection from the visitor.
  * @param {Element} part
  */
 function isInUse(part) {
   const selection = getSelection();
   const isSelected = selection && !selection.isCollapsed && part.contains(selection.anchorNode);
-  return isSelected || part.querySelector(":focus-visible, :active, details[open]") !== null;
+  return isSelected || part.querySelector(":focus-visible, :active") !== null;
 }
 
-/** @param {Document} page */
+/**
+ * Returns whether it has replaced all parts. Tables stay open and scrolled.
+ * @param {Document} page
+ */
 function replaceLiveParts(page) {
-  for (const part of document.querySelectorAll("[data-live]")) {
-    if (isInUse(part)) continue;
+  const parts = [...document.querySelectorAll("[data-live]")];
+  const free = parts.filter((part) => !isInUse(part));
+  for (const part of free) {
     const scrolled = [...part.querySelectorAll(".scroll")].map((table) => table.scrollLeft);
+    const opened = [...part.querySelectorAll("details")].map((details) => details.open);
     part.replaceChildren(...byId(part.id, page).childNodes);
+    part.querySelectorAll("details").forEach((details, index) => (details.open = opened[index] ?? false));
     part.querySelectorAll(".scroll").forEach((table, index) => (table.scrollLeft = scrolled[index] ?? 0));
   }
+  return free.length === parts.length;
 }
 
 async function keepUpdated() {
   const stale = byId("stale");
+  /** @param {string} text */
+  const report = (text) => {
+    if (stale.textContent !== text) stale.textContent = text;
+    stale.hidden = !text;
+  };
   for (;;) {
     await sleep(UPDATE_INTERVAL_MS);
     if (document.hidden || localStorage.getItem("updates") === "Paused") continue;
     try {
-      replaceLiveParts(await load(location.href, AbortSignal.timeout(UPDATE_TIMEOUT_MS)));
-      stale.hidden = true;
+      const isWhole = replaceLiveParts(await load(location.href, AbortSignal.timeout(UPDATE_TIMEOUT_MS)));
+      report(isWhole ? "" : "A part of this page does not update while it has the focus or a selection.");
     } catch (error) {
-      const text = `This page is out of date, because its update failed: ${error instanceof Error ? error.message : error}`;
-      if (stale.textContent !== text) stale.textContent = text;
-      stale.hidden = false;
+      report(`This page is out of date, because its update failed: ${error instanceof Error ? error.message : error}`);
     }
+  }
+}
+
+/**
+ * Asks for the review of a change before the form is left, so that a refusal keeps what was typed.
+ * @param {SubmitEvent} event
+ */
+async function checkBeforeReview(event) {
+  const form = event.target;
+  if (!(form instanceof HTMLFormElement) || form.getAttribute("action") !== "/change") return;
+  const fields = new FormData(form, event.submitter);
+  if (fields.has("confirm") || reviewable.delete(form)) return;
+  event.preventDefault();
+  form.querySelector("[role=alert]")?.remove();
+  try {
+    const body = new URLSearchParams([...fields].map(([name, value]) => [name, String(value)]));
+    await load("/change", AbortSignal.timeout(REVIEW_TIMEOUT_MS), { method: "POST", body });
+    reviewable.add(form);
+    form.requestSubmit(event.submitter);
+  } catch (error) {
+    const refusal = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert" });
+    refusal.textContent = error instanceof Error ? error.message : String(error);
+    form.prepend(refusal);
   }
 }
 
@@ -74,6 +111,7 @@ if (document.querySelector("[data-live]")) {
   keepUpdated();
 }
 if (document.getElementById("results")) enhanceRecords();
+document.addEventListener("submit", checkBeforeReview);
 
 // Otherwise, reloading the result of a change would send its form again.
 const next = document.getElementById("continue")?.getAttribute("href");

@@ -4,9 +4,10 @@
  * Throws an error with the console's message if the request fails.
  * @param {string} address
  * @param {AbortSignal} signal
+ * @param {RequestInit} request
  */
-export async function load(address, signal) {
-  const response = await fetch(address, { signal });
+export async function load(address, signal, request = {}) {
+  const response = await fetch(address, { ...request, signal });
   const text = await response.text();
   const page = new DOMParser().parseFromString(text, "text/html");
   if (!response.ok) throw new Error(page.querySelector("[role=alert]:not([hidden])")?.textContent ?? text);

@@ -12,7 +12,8 @@ export function enhanceRecords() {
   const [results, progress, older, stop, tail] = ["results", "progress", "older", "stop", "tail"].map((id) => byId(id));
   const body = results.getElementsByTagName("tbody")[0];
   let searched = Number(results.dataset.searched);
-  let skipped = 0;
+  /** What the table lacks between its rows, and below them. */
+  const missing = { skipped: 0, deleted: 0, dropped: 0 };
   let running = new AbortController();
   let isFollowing = false;
 
@@ -30,7 +31,7 @@ export function enhanceRecords() {
       await task(signal);
     } catch (error) {
       if (signal.aborted) return;
-      progress.textContent = `Stopped: ${error instanceof Error ? error.message : error}`;
+      progress.textContent = `Stopped: ${error instanceof Error ? error.message : error}. ${describeGaps()}`;
       showButtons(false, false);
     }
   }
@@ -42,9 +43,22 @@ export function enhanceRecords() {
   function showButtons(searching, following) {
     isFollowing = following;
     stop.hidden = !searching;
-    older.hidden = searching || following || !results.dataset.older;
+    // After the dropped rows, older ones would seem to follow without a gap.
+    older.hidden = searching || following || !results.dataset.older || missing.dropped > 0;
     older.setAttribute("href", results.dataset.older ?? "");
     tail.textContent = following ? "Pause" : "Follow new records";
+  }
+
+  function describeGaps() {
+    const unsearched = results.dataset.older ? Number(results.dataset.remaining) : 0;
+    const gaps = Object.entries({
+      "Offsets left out because they arrived too fast": missing.skipped,
+      "Offsets deleted before they were read": missing.deleted,
+      "Older matches removed from the table": missing.dropped,
+      "Older offsets not searched": unsearched,
+    });
+    const texts = gaps.filter(([, number]) => number > 0).map(([name, number]) => `${name}: ${count(number)}.`);
+    return texts.length > 0 ? `${texts.join(" ")} Search again to see all that exist.` : "No match is left out.";
   }
 
   function showProgress() {
@@ -76,15 +90,16 @@ export function enhanceRecords() {
       if (document.hidden) continue;
       const step = byId("results", await load(results.dataset.newer ?? "", signal));
       body.prepend(...step.querySelectorAll("tbody tr"));
-      while (body.rows.length > MAX_ROWS) body.deleteRow(-1);
+      for (; body.rows.length > MAX_ROWS; missing.dropped++) body.deleteRow(-1);
       results.dataset.newer = step.dataset.newer;
-      skipped += Number(step.dataset.remaining);
-      progress.textContent = `Following. Offsets left out because they arrived too fast: ${count(skipped)}.`;
+      missing.skipped += Number(step.dataset.remaining);
+      missing.deleted += Number(step.dataset.deleted);
+      progress.textContent = `Following. ${describeGaps()}`;
     }
   }
 
   async function pause() {
-    progress.textContent = isFollowing ? "Paused." : `${progress.textContent} Stopped.`;
+    progress.textContent = isFollowing ? `Paused. ${describeGaps()}` : `${progress.textContent} Stopped.`;
     showButtons(false, false);
   }
 

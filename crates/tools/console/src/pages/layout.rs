@@ -42,10 +42,10 @@ pub(super) fn page(visit: &Visit, section: &str, title: &str, content: Markup) -
     Ok(Html(frame(section, title, note, content).into_string()))
 }
 
-pub(crate) fn error(error: &Error) -> Markup {
+pub(crate) fn error(error: &Error, is_change: bool) -> Markup {
     let content = html! {
         p.notice.bad role="alert" { (error.message) }
-        @if error.outcome == Outcome::Indefinite {
+        @if is_change && error.outcome == Outcome::Indefinite {
             p { "A change may have taken effect despite this error. Check before you repeat it." }
         }
     };

@@ -126,7 +126,7 @@ fn results(params: &Params, topic: &str, step: &SearchStep, has_schema: bool) ->
         format!("/api/v1{}/download{query}", links::topic(topic))
     };
     html! {
-        div #results data-searched=(step.searched) data-remaining=(step.remaining) data-older=[&older] data-newer=(newer) {
+        div #results data-searched=(step.searched) data-remaining=(step.remaining) data-deleted=(step.deleted) data-older=[&older] data-newer=(newer) {
             p.controls {
                 button #tail type="button" hidden[true] disabled[params.get("before").or(params.get("cursor")).or(params.get("from")).is_some()] { "Follow new records" }
                 button #stop type="button" hidden { "Stop" }

@@ -50,11 +50,6 @@ pub(crate) async fn download(
     let config = consumer_config(params)?;
     let from = params.parse("from")?.unwrap_or(StartOffset::Earliest);
     let before = params.parse("before")?.unwrap_or(StartOffset::Latest);
-    if let (StartOffset::Timestamp(from), StartOffset::Timestamp(before)) = (from, before)
-        && from > before
-    {
-        return Err(Error::invalid("from is later than before: exchange them"));
-    }
     let mut start = Bookmark::start(&admin, &topic, &partitions, from, &config).await?;
     start.identify(&admin, &topic).await?;
     let end = Cursor::end(&admin, &topic, &partitions, before, &config).await?;

@@ -29,7 +29,7 @@ enum Scope {
 }
 
 impl Filter {
-    /// Reads the fields `text`, `regex`, `in` and `before`, and each `where` and `field`.
+    /// Reads the fields `text`, `regex`, `in`, `from` and `before`, and each `where` and `field`.
     pub(super) fn new(params: &Params) -> Result<Self> {
         let is_regex = params.flag("regex")?;
         let pattern = params.parse_with("text", |text| {
@@ -57,11 +57,20 @@ impl Filter {
             let (path, expected) = text.split_once('=').ok_or_else(|| Error::invalid(advice))?;
             conditions.add_field(path.trim(), expected.trim());
         }
+        let before = params.parse("before")?;
+        let is_reversed = match params.parse("from")?.zip(before) {
+            Some((StartOffset::Timestamp(from), StartOffset::Timestamp(before))) => from > before,
+            Some((StartOffset::Offset(from), StartOffset::Offset(before))) => from > before,
+            _ => false,
+        };
+        if is_reversed {
+            return Err(Error::invalid("from is later than before: exchange them"));
+        }
         Ok(Self {
             pattern,
             scope,
             conditions,
-            before: match params.parse("before")? {
+            before: match before {
                 Some(StartOffset::Timestamp(time)) => Some(time),
                 _ => None,
             },

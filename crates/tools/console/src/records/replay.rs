@@ -120,8 +120,8 @@ pub(super) async fn replay(mut matcher: Matcher, end: Cursor, limit: usize) -> R
         found,
         cursor: (remaining > 0).then(|| matcher.start.moved_to(&Cursor(positions.collect()))),
         end: matcher.start.moved_to(&end),
-        is_held_back: false,
         searched: total - remaining,
         remaining,
+        ..SearchStep::default()
     })
 }

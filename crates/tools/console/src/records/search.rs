@@ -64,6 +64,11 @@ pub(crate) async fn search(
         let stable = Cursor::end(&admin, topic, &partitions, before, &config).await?;
         whole.0.iter().any(|(it, end)| stable.get(*it) < Some(*end))
     };
+    let gone = |(partition, seen): (&u32, &quipu_client::Cursor)| {
+        let first = start.places.get(partition)?.offset;
+        first.get().checked_sub(seen.offset.get())
+    };
+    let deleted = after.places.iter().filter_map(gone).sum();
     let step = if from.is_some() {
         let matcher = Matcher::new(visit, topic, filter, config, start).await?;
         run_in_background(Box::pin(replay(matcher, end, PAGE_ROWS))).await?
@@ -76,6 +81,7 @@ pub(crate) async fn search(
     };
     Ok(SearchStep {
         is_held_back,
+        deleted,
         ..step
     })
 }
@@ -202,7 +208,7 @@ impl Search {
             searched: total - self.remaining(),
             remaining: self.remaining(),
             end: start.moved_to(&self.end),
-            is_held_back: false,
+            ..SearchStep::default()
         })
     }
 

@@ -48,6 +48,8 @@ pub(crate) struct SearchStep {
     /// The number of offsets that this step has searched, and of those that remain.
     pub(crate) searched: u64,
     pub(crate) remaining: u64,
+    /// The number of offsets since the cursor `after` that no longer exist.
+    pub(crate) deleted: u64,
 }
 
 /// Reads the records of a topic and checks the conditions.
