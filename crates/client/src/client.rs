@@ -53,8 +53,8 @@ impl Client {
     ///
     /// # Errors
     /// Returns an error if a setting or a file is invalid, if the TLS handshake or the
-    /// authentication fails, or if no broker is reachable for 3 s. A broker that accepts the
-    /// connection has [`ClientConfig::request_timeout`] to respond.
+    /// authentication fails, or if all addresses refuse connections or are unknown for 3 s. An
+    /// address that is silent has [`ClientConfig::request_timeout`] to respond.
     pub async fn connect(config: impl Into<ClientConfig>) -> Result<Self> {
         Self::connect_tcp(config.into()).await
     }

@@ -88,7 +88,7 @@ pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
         let Some(tls) = tls.clone() else {
             let connector = service_fn(move |uri| {
                 let silence = Arc::clone(&silence);
-                connect_tcp(uri, connect_timeout)
+                connect_tcp(uri, connect_timeout, Arc::clone(&silence))
                     .map_ok(move |tcp| TokioIo::new(Watched::new(tcp, allowed, silence)))
             });
             return Ok(endpoint.connect_with_connector_lazy(connector));
@@ -104,11 +104,23 @@ pub(crate) fn dial_tcp(config: &ClientConfig) -> Dial {
     })
 }
 
-async fn connect_tcp(uri: Uri, connect_timeout: Duration) -> Result<TcpStream, BoxError> {
+/// An address that does not answer counts as silent, unlike one that refuses. It can be that of a
+/// load balancer, which sends some connections to a dead machine.
+async fn connect_tcp(
+    uri: Uri,
+    connect_timeout: Duration,
+    silence: Arc<Silence>,
+) -> Result<TcpStream, BoxError> {
     let mut tcp = HttpConnector::new();
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(connect_timeout));
-    Ok(tcp.oneshot(uri).await?.into_inner())
+    let connected = tcp.oneshot(uri).await.inspect_err(|error| {
+        let cause = std::error::Error::source(error).and_then(|it| it.downcast_ref::<io::Error>());
+        if cause.is_some_and(|it| it.kind() == io::ErrorKind::TimedOut) {
+            silence.begin();
+        }
+    });
+    Ok(connected?.into_inner())
 }
 
 async fn connect_tls(
@@ -120,7 +132,7 @@ async fn connect_tls(
     let address = uri.authority().map_or("", |authority| authority.as_str());
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let name = ServerName::try_from(host.to_owned())?;
-    let tcp = connect_tcp(uri.clone(), connect_timeout).await?;
+    let tcp = connect_tcp(uri.clone(), connect_timeout, Arc::clone(&silence)).await?;
     // The files were valid when the client started, so they are probably being replaced.
     let connector = tls.load().await.map_err(Error::unsent)?;
     let handshake = connector.connect(name, tcp);
@@ -194,5 +206,30 @@ fn handshake_error(address: &str, error: &io::Error) -> Error {
         cause => Error::tls(format_args!(
             "the TLS handshake with {address} failed ({cause}): check the certificates and the clocks of both sides"
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_address_is_silent_if_it_does_not_answer_but_not_if_it_refuses() {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let uri = Uri::try_from(format!("http://{}", socket.local_addr().unwrap())).unwrap();
+        let silence = Arc::<Silence>::default();
+        let connect = |ms| connect_tcp(uri.clone(), Duration::from_millis(ms), silence.clone());
+        assert!(connect(60_000).await.is_err());
+        assert!(!silence.has_begun());
+
+        // Beyond its backlog, a listener ignores new connections.
+        let (_listener, mut waiting) = (socket.listen(1).unwrap(), Vec::new());
+        while let Ok(connection) = connect(100).await {
+            waiting.push(connection);
+        }
+        assert!(silence.has_begun());
     }
 }
