@@ -74,6 +74,9 @@ impl Comparison {
         let length = text.find(|it| !"=!<>~".contains(it)).unwrap_or(text.len());
         let (operator, operand) = text.split_at(length);
         let operand = Operand::parse(operand.trim())?;
+        if !operand.is_quoted && !operator.ends_with('~') && has_condition(&operand.text) {
+            return Err("join conditions with `and`, or put the value in quotes".into());
+        }
         let is_text = !operand.is_quoted && operand.number.is_none() && operand.micros.is_none();
         let looks_ordered = operand
             .text
@@ -81,9 +84,6 @@ impl Comparison {
         // As text, 5 would be greater than 1,000.
         if operator.starts_with(['<', '>']) && is_text && looks_ordered {
             return Err("write a number such as 1000.5, a time such as 2026-11-24T10:00:00Z, or text in quotes".into());
-        }
-        if !operand.is_quoted && !operator.ends_with('~') && has_condition(&operand.text) {
-            return Err("join conditions with `and`, or put the value in quotes".into());
         }
         Ok(match operator {
             "=" | "==" | "!=" => Self::Equal {
