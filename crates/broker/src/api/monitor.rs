@@ -5,11 +5,11 @@ use std::{sync::Arc, time::Duration};
 use futures::future::BoxFuture;
 use quipu_health::{
     NodeEvent,
-    sampler::current_sample,
+    sampler::{Gaps, current_sample},
     statistics::{HistoryColumns, HistoryQuery, NodeStatistics, Selection},
 };
 use quipu_model::acl::ResourceType;
-use quipu_proto::v1::{KeyspaceStatistics, ListStatistics};
+use quipu_proto::v1::{FailingSubscription, KeyspaceStatistics, ListStatistics};
 use quipu_queues::{Deliveries, QueueConsumer, QueueName};
 
 use super::{
@@ -85,6 +85,32 @@ impl<'a> MonitorCalls<'a> {
             });
             report
         })
+    }
+
+    /// Returns the figures that no node can give, among those that the client may describe.
+    pub fn gaps(self) -> Gaps {
+        let mut found = Gaps::find(&self.session.unrestricted().node);
+        found.gaps.retain(|it| self.sees(&it.topic, &it.group));
+        found
+    }
+
+    /// Returns the failing push subscriptions that the client may describe.
+    pub fn failing_subscriptions(self) -> Vec<FailingSubscription> {
+        let mut all = self.session.unrestricted().queues.failing_subscriptions();
+        all.retain(|it| self.sees(&it.topic, &it.group));
+        all
+    }
+
+    /// Returns whether the client may describe both. An empty name needs no right.
+    fn sees(self, topic: &str, group: &str) -> bool {
+        [(ResourceType::Topic, topic), (ResourceType::Group, group)]
+            .into_iter()
+            .filter(|(_, name)| !name.is_empty())
+            .all(|(kind, name)| {
+                let alias = name;
+                self.session
+                    .may_describe(Resource::Queue { kind, name, alias })
+            })
     }
 
     /// Returns the figures of the keyspace that the client may see, if this node leads it.

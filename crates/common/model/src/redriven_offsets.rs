@@ -156,8 +156,23 @@ impl RedrivenOffsets {
         selections.chain(ranges).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the offset itself if no range contains it.
-    fn end_of_range_with(&self, offset: u64) -> u64 {
+    /// Returns ranges outside of which both sets have the same letters.
+    pub fn differences(&self, other: &Self) -> Vec<Range<u64>> {
+        let mut found = Vec::new();
+        for (one, other) in [(self, other), (other, self)] {
+            found.extend((one.next < other.next).then_some(one.next..other.next));
+            let ranges = one.later_ranges.iter();
+            let lacking = ranges.filter(|it| other.end_of_range_with(it.start) < it.end);
+            found.extend(lacking.map(|it| other.end_of_range_with(it.start)..it.end));
+            let selections = one.selections.iter();
+            let changed = selections.filter(|(key, end)| other.selections.get(key) != Some(end));
+            found.extend(changed.map(|((_, first), end)| *first..*end));
+        }
+        found
+    }
+
+    /// Returns the end of the redriven range with an offset, or the offset itself without one.
+    pub fn end_of_range_with(&self, offset: u64) -> u64 {
         let index = self.later_ranges.partition_point(|it| it.end <= offset);
         let range = self.later_ranges.get(index).filter(|it| it.start <= offset);
         range.map_or(offset.max(self.next), |it| it.end)

@@ -31,7 +31,11 @@ impl Monitor for MonitorService {
         // A client that ignores the details must not see an unknown lag as 0.
         let mut known = statistics.groups;
         known.retain(|it| !it.is_unknown);
+        let gaps = session.monitor().gaps();
         let response = v1::NodeStatistics {
+            gaps: gaps.gaps,
+            leaders: gaps.leaders.iter().map(|it| it.get()).collect(),
+            failing_subscriptions: session.monitor().failing_subscriptions(),
             node_id: session.node().get(),
             usage: statistics.usage.map(usage),
             topics: statistics.topics.into_iter().map(topic).collect(),

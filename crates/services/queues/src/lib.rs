@@ -37,6 +37,7 @@ mod partition;
 mod peer;
 mod purge;
 mod push;
+mod push_failures;
 mod push_pause;
 mod queues;
 mod receiver;

@@ -27,6 +27,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     messages::{QueueMember, QueueMessage, QueueName, QueueProgress},
+    push_failures::PushFailures,
     push_pause::{MAX_RETRY_AFTER, Pause},
     queues::Queues,
     webhook::webhook_headers,
@@ -54,6 +55,7 @@ pub(crate) struct Pusher {
     slots: Arc<Semaphore>,
     pause: Mutex<Pause>,
     warned_at: Mutex<Option<Instant>>,
+    pub(crate) failures: Arc<PushFailures>,
 }
 
 /// The result of a search for messages.
@@ -89,6 +91,7 @@ impl Pusher {
             ),
             pause: Mutex::default(),
             warned_at: Mutex::default(),
+            failures: Arc::default(),
         }
     }
 
@@ -235,7 +238,10 @@ impl Pusher {
             self.pause.lock().on_response(posted);
         }
         let (cause, requested) = match posted {
-            Ok(posted) if posted.status.is_success() => return SettleAction::Accept,
+            Ok(posted) if posted.status.is_success() => {
+                self.failures.clear();
+                return SettleAction::Accept;
+            }
             Ok(posted) if posted.status == StatusCode::GONE => {
                 self.disable().await;
                 return SettleAction::Requeue;
@@ -246,6 +252,7 @@ impl Pusher {
             ),
             Err(error) => (format!("the request to the endpoint failed: {error}"), None),
         };
+        self.failures.count(&self.queue, &cause);
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned_at = Some(Instant::now());

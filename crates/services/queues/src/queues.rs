@@ -24,7 +24,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     consumers::QueueConsumers, messages::QueueProgress, pages::PageCache,
-    partition::QueuePartition, router::LetterRouter, upkeep::Upkeep,
+    partition::QueuePartition, push_failures::PushFailures, router::LetterRouter, upkeep::Upkeep,
 };
 
 /// A data partition, its queue groups, and the replica of their state.
@@ -53,6 +53,7 @@ pub struct Queues {
     pub(crate) discarded_schedules: Counter,
     /// The tasks of push subscriptions.
     pub(crate) push_tasks: TaskTracker,
+    pub(crate) push_failures: Mutex<Vec<Arc<PushFailures>>>,
     /// Cancelled when push subscriptions must take no more messages.
     pub(crate) push_stop: CancellationToken,
 }
@@ -98,6 +99,7 @@ impl Queues {
             waits: Mutex::default(),
             discarded_schedules,
             push_tasks: TaskTracker::new(),
+            push_failures: Mutex::default(),
             push_stop: CancellationToken::new(),
         }
     }

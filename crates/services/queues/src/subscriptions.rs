@@ -6,6 +6,7 @@ use quipu_auth::SecretString;
 use quipu_coordinator::group::GroupId;
 use quipu_metadata::{Author, BACKOFF, BrokerError, PushTarget, Reason};
 use quipu_model::{PartitionId, TopicId};
+use quipu_proto::v1::FailingSubscription;
 use tokio::time::timeout;
 use tokio_util::sync::DropGuard;
 
@@ -91,6 +92,20 @@ impl Queues {
             .any(|(topic, group, _)| topic.name == name.topic && *group == name.group)
     }
 
+    /// Returns the subscriptions whose latest delivery from this node has failed.
+    pub fn failing_subscriptions(&self) -> Vec<FailingSubscription> {
+        let all = self.push_failures.lock().clone();
+        // The failures of a former leader say nothing about the present.
+        let leads = |it: &FailingSubscription| {
+            let topic = self.node.table.topic(&it.topic);
+            topic.is_ok_and(|it| it.led().next().is_some())
+        };
+        all.iter()
+            .filter_map(|it| it.read())
+            .filter(leads)
+            .collect()
+    }
+
     /// Delivers the messages of all subscriptions until the future is dropped.
     pub async fn push_subscriptions(self: Arc<Self>) {
         // Until the node is ready, its metadata may contain deleted subscriptions.
@@ -98,6 +113,8 @@ impl Queues {
         let (mut applied, mut running) = (self.node.metadata.applied(), HashMap::new());
         loop {
             running = self.update_pushers(running);
+            let failures = running.values().map(|it| Arc::clone(&it.pusher.failures));
+            *self.push_failures.lock() = failures.collect();
             if applied.changed().await.is_err() {
                 return;
             }

@@ -45,6 +45,9 @@ pub struct HealthProblem {
     /// A one-line description of the problem and its remedy.
     #[prost(string, tag = "5")]
     pub message: ::prost::alloc::string::String,
+    /// For NO_LEADER: the unreachable nodes without which the partitions have no quorum.
+    #[prost(uint64, repeated, tag = "6")]
+    pub waits_for: ::prost::alloc::vec::Vec<u64>,
 }
 /// The kinds of problems.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -7782,6 +7785,42 @@ pub struct NodeStatistics {
     pub partial_groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "10")]
     pub partial_topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The figures that no node can give, because this node reaches no leader for a partition. The
+    /// selection of the request does not apply to them.
+    #[prost(message, repeated, tag = "11")]
+    pub gaps: ::prost::alloc::vec::Vec<StatisticsGap>,
+    /// The nodes that this node reaches, and that lead a partition. If one of them does not answer the
+    /// client, any figure can lack a part.
+    #[prost(uint64, repeated, tag = "12")]
+    pub leaders: ::prost::alloc::vec::Vec<u64>,
+    /// The push subscriptions whose latest delivery from this node has failed.
+    #[prost(message, repeated, tag = "13")]
+    pub failing_subscriptions: ::prost::alloc::vec::Vec<FailingSubscription>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatisticsGap {
+    #[prost(enumeration = "GapKind", tag = "1")]
+    pub kind: i32,
+    #[prost(string, tag = "2")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub group: ::prost::alloc::string::String,
+    /// The number of partitions without a leader.
+    #[prost(uint32, tag = "4")]
+    pub partitions: u32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FailingSubscription {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub group: ::prost::alloc::string::String,
+    /// The failed deliveries since the last one that has succeeded.
+    #[prost(uint64, tag = "3")]
+    pub failures: u64,
+    /// The cause of the latest failure. It contains neither the URL nor the body of the response.
+    #[prost(string, tag = "4")]
+    pub cause: ::prost::alloc::string::String,
 }
 /// The keys of Redis clients. The numbers are 0 if the client may not describe the cluster.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8071,6 +8110,48 @@ pub struct QueueConsumer {
     /// The delivered messages, averaged over at least ten seconds.
     #[prost(double, tag = "4")]
     pub messages_per_second: f64,
+}
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum GapKind {
+    Unspecified = 0,
+    /// The figures of `topic`, and of the groups of its Redis stream.
+    Topic = 1,
+    /// The messages of the queue `group` of `topic`.
+    Queue = 2,
+    /// The dead letters of that queue.
+    DeadLetters = 3,
+    /// Whole consumer groups, whose coordinators are missing.
+    ConsumerGroups = 4,
+    Keyspace = 5,
+}
+impl GapKind {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "GAP_KIND_UNSPECIFIED",
+            Self::Topic => "GAP_KIND_TOPIC",
+            Self::Queue => "GAP_KIND_QUEUE",
+            Self::DeadLetters => "GAP_KIND_DEAD_LETTERS",
+            Self::ConsumerGroups => "GAP_KIND_CONSUMER_GROUPS",
+            Self::Keyspace => "GAP_KIND_KEYSPACE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "GAP_KIND_UNSPECIFIED" => Some(Self::Unspecified),
+            "GAP_KIND_TOPIC" => Some(Self::Topic),
+            "GAP_KIND_QUEUE" => Some(Self::Queue),
+            "GAP_KIND_DEAD_LETTERS" => Some(Self::DeadLetters),
+            "GAP_KIND_CONSUMER_GROUPS" => Some(Self::ConsumerGroups),
+            "GAP_KIND_KEYSPACE" => Some(Self::Keyspace),
+            _ => None,
+        }
+    }
 }
 /// Groups of different kinds can have the same name and topic. Each has its own figures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

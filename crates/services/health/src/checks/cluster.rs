@@ -27,6 +27,9 @@ use crate::voter_sets;
 /// The time limit for a member's report. The member itself waits up to two seconds for replicas
 /// that are behind.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The limit for a member whose heartbeats are missing too. A hung node would otherwise hold up
+/// each check for the whole time.
+const SILENT_REPORT_TIMEOUT: Duration = Duration::from_millis(2500);
 
 /// The report of a member, or the reason why there is none.
 pub(super) type Report = Result<CheckNodeResponse, NoReport>;
@@ -41,7 +44,10 @@ pub(super) enum NoReport {
 impl fmt::Display for NoReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreachable(cause) => f.write_str(cause),
+            // The number of an error says nothing that its text does not.
+            Self::Unreachable(cause) => {
+                f.write_str(cause.split(" (os error ").next().unwrap_or(cause))
+            }
             Self::Displaced(node) => write!(f, "node {node} responds at this address"),
         }
     }
@@ -84,7 +90,11 @@ pub(super) async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) 
     if member.id == checker.node.id {
         return Ok(report(checker).await);
     }
-    let deadline = Instant::now() + REPORT_TIMEOUT;
+    let limit = match checker.node.node_addresses.is_reachable(member.id) {
+        true => REPORT_TIMEOUT,
+        false => SILENT_REPORT_TIMEOUT,
+    };
+    let deadline = Instant::now() + limit;
     let channel = checker
         .node
         .peers
@@ -94,7 +104,7 @@ pub(super) async fn fetch_report(checker: &HealthChecker, member: &NodeAddress) 
     let mut client = HealthClient::new(channel);
     let report = timeout_at(deadline, client.check_node(CheckNodeRequest {}))
         .await
-        .map_err(|_| NoReport::Unreachable(format!("no response within {REPORT_TIMEOUT:?}")))?
+        .map_err(|_| NoReport::Unreachable(format!("no response within {limit:?}")))?
         .map_err(|status| NoReport::Unreachable(status.message().to_owned()))?
         .into_inner();
     if report.node_id != member.id.get() {
@@ -151,7 +161,9 @@ fn find_problems(
         match report {
             Err(reason) => {
                 let NodeAddress { id, address } = &member;
-                let message = format!("node {id} is unreachable ({address}): {reason}");
+                let message = format!(
+                    "node {id} is unreachable ({address}): {reason}; start it, or restore the network"
+                );
                 problems.add_node(ProblemKind::NodeUnreachable, member.id, message);
                 displaced.extend(matches!(reason, NoReport::Displaced(_)).then_some(member.id));
                 unreachable.insert(member.id, member);
@@ -192,6 +204,13 @@ fn find_problems(
                 true => QuorumLost::check(metadata_voters, missing),
                 false => QuorumLost::of_leaderless(assignment, missing),
             };
+            let mut waits_for = match &lost {
+                None => Vec::new(),
+                Some(_) if topic.is_cluster_metadata() => metadata_voters.to_vec(),
+                Some(_) => assignment.holders().collect(),
+            };
+            waits_for.retain(|node| unreachable.contains_key(node));
+            waits_for.sort_unstable();
             let message = lost.map_or_else(
                 || "no leader with a quorum: an election may be in progress".to_owned(),
                 |lost| {
@@ -199,8 +218,14 @@ fn find_problems(
                     format!("no leader: {lost}")
                 },
             );
-            let place = (name, PartitionId::new(number));
-            problems.add_partition(ProblemKind::NoLeader, None, place, message);
+            problems.add(HealthProblem {
+                kind: ProblemKind::NoLeader,
+                node: None,
+                topic: name.to_owned(),
+                partitions: vec![PartitionId::new(number)],
+                message,
+                waits_for,
+            });
         }
     }
     for mut problem in reported {
@@ -227,7 +252,7 @@ fn find_problems(
                 continue;
             }
         }
-        problems.add_reported(problem);
+        problems.add(problem);
     }
     add_shortages(image, &mut problems);
     problems.into()

@@ -174,7 +174,10 @@ pub(super) async fn check_node(checker: &HealthChecker) -> NodeHealth {
         let (kind, message) = match checker.node.node_addresses.rejection(other.id) {
             Some(reason) => (ProblemKind::NodeRejected, reason),
             None => {
-                let message = format!("node {} does not reach {other}", checker.node.id);
+                let message = format!(
+                    "node {} does not reach {other}: restore the network between them",
+                    checker.node.id
+                );
                 (ProblemKind::NodeUnreachable, message)
             }
         };

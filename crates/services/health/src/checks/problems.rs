@@ -14,6 +14,7 @@ struct Problem {
     /// Empty if the problem affects the node itself.
     topic: String,
     message: String,
+    waits_for: Vec<NodeId>,
 }
 
 /// Problems with the affected partitions. The problems of nodes come first.
@@ -29,6 +30,7 @@ impl Problems {
             node,
             topic,
             message,
+            waits_for: Vec::new(),
         };
         self.0.entry(problem).or_default();
     }
@@ -46,17 +48,19 @@ impl Problems {
             node,
             topic: topic.to_owned(),
             message,
+            waits_for: Vec::new(),
         };
         self.0.entry(problem).or_default().insert(partition);
     }
 
-    /// Adds a problem that another node reported.
-    pub(super) fn add_reported(&mut self, reported: HealthProblem) {
+    /// Adds a problem with all its partitions.
+    pub(super) fn add(&mut self, reported: HealthProblem) {
         let problem = Problem {
             kind: reported.kind,
             node: reported.node,
             topic: reported.topic,
             message: reported.message,
+            waits_for: reported.waits_for,
         };
         let partitions = self.0.entry(problem).or_default();
         partitions.extend(reported.partitions);
@@ -94,6 +98,7 @@ impl From<Problems> for Vec<HealthProblem> {
             topic: problem.topic,
             partitions: partitions.into_iter().collect(),
             message: problem.message,
+            waits_for: problem.waits_for,
         });
         // The problems of nodes often explain those of partitions.
         let (of_nodes, of_partitions): (Vec<_>, Vec<_>) =

@@ -32,6 +32,8 @@ pub struct HealthProblem {
     pub partitions: Vec<PartitionId>,
     /// One line that describes the problem and its remedy.
     pub message: String,
+    /// The unreachable nodes without which the partitions have no quorum.
+    pub waits_for: Vec<NodeId>,
 }
 
 /// The kind of a problem. `proto/quipu/v1/health.proto` defines each of them.
@@ -86,6 +88,7 @@ impl From<v1::HealthProblem> for HealthProblem {
                 .map(PartitionId::new)
                 .collect(),
             message: problem.message,
+            waits_for: problem.waits_for.into_iter().map(NodeId::new).collect(),
         }
     }
 }
@@ -116,6 +119,7 @@ impl From<HealthProblem> for v1::HealthProblem {
             topic: problem.topic,
             partitions: problem.partitions.iter().map(|id| id.get()).collect(),
             message: problem.message,
+            waits_for: problem.waits_for.iter().map(|id| id.get()).collect(),
         }
     }
 }

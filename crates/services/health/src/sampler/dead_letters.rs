@@ -1,44 +1,32 @@
 //! Counts the dead letters that were not redriven, on the leaders of the dead-letter topics.
 //!
 //! Several queues can share a dead-letter topic, so the count uses the headers of the letters. Each
-//! letter is read once, and again after a redrive or a deletion in its partition.
+//! letter is read once, and again after a redrive or a deletion near it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cell::LazyCell, collections::BTreeMap, time::Duration};
 
 use quipu_coordinator::queue::OffsetRange;
 use quipu_metadata::{MetadataImage, Role};
-use quipu_model::{
-    Isolation, Offset, PartitionKey, RedrivenOffsets, TopicName,
-    batch::{Record, split_batches},
-    headers,
-};
+use quipu_model::{Isolation, Offset, PartitionKey, TopicName, batch::split_batches};
 use quipu_node::{LogEnds, read_visible};
 use quipu_queues::QueueName;
 use quipu_replication::Partition;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Sampler, redrives};
+use super::{
+    Sampler,
+    gaps::dead_letter_sources,
+    letter_counts::{LetterCounts, Uncounted},
+    redrives,
+};
 
 /// The time after which a measurement reads no more letters. The next measurement continues.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 256 << 10;
-/// The maximum number of queues in one partition. Clients can write letters with any headers.
-const MAX_QUEUES: usize = 1000;
 
 /// The counts of the partitions that this node leads.
 #[derive(Debug, Default)]
-pub(super) struct DeadLetterCounts(BTreeMap<PartitionKey, PartitionCounts>);
-
-#[derive(Debug, Default)]
-struct PartitionCounts {
-    /// The offsets that do not count, because their letters were redriven or deleted.
-    skipped: RedrivenOffsets,
-    /// The first offset that was not read yet.
-    next: Offset,
-    by_queue: BTreeMap<QueueName, u64>,
-    /// The counts from before the last redrive, until the new ones are complete.
-    earlier: Option<BTreeMap<QueueName, u64>>,
-}
+pub(super) struct DeadLetterCounts(BTreeMap<PartitionKey, LetterCounts>);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Count {
@@ -57,10 +45,11 @@ impl DeadLetterCounts {
         let redrives = redrives::read(sampler, topics).await;
         let (mut known, mut all) = (std::mem::take(&mut self.0), Vec::new());
         let deadline = Instant::now() + READ_TIMEOUT;
+        let sources = LazyCell::new(|| dead_letter_sources(&image));
         for (topic, partition) in led {
             let key = partition.key();
             let mut counts = known.remove(&key).unwrap_or_default();
-            let (end, mut is_partial) = (partition.last_stable_offset(), true);
+            let (end, mut is_partial) = (partition.last_stable_offset().get(), true);
             // Without a response of the coordinator, the previous count remains.
             if let Some(redrive) = redrives.get(topic.as_str())
                 && let Some(deleted) = deleted_by_sqs(sampler, &image, key).await
@@ -70,26 +59,34 @@ impl DeadLetterCounts {
                 for range in deleted {
                     handled.insert(range.first.get()..range.end.get());
                 }
-                counts.skip(handled, partition.start_offset());
+                handled.advance_to(partition.start_offset().get());
+                counts.skip(handled);
                 while Instant::now() < deadline
-                    && let Ok(Some(())) = timeout_at(deadline, counts.read(&partition)).await
+                    && let Some(next) = counts.uncounted(end)
+                    && let Ok(Some(())) =
+                        timeout_at(deadline, read(&mut counts, next, &partition)).await
                 {
                     tokio::task::yield_now().await;
                 }
-                is_partial = counts.next < end;
+                is_partial = counts.uncounted(end).is_some();
             }
-            counts.earlier.take_if(|_| !is_partial);
-            let current = counts.earlier.as_ref().unwrap_or(&counts.by_queue).iter();
-            let current = current.filter(|(queue, _)| writes_to(&image, queue, &topic));
-            all.extend(current.map(|(queue, &letters)| {
-                (
-                    queue.clone(),
-                    Count {
-                        letters,
-                        is_partial,
-                    },
-                )
-            }));
+            let mut current = counts.by_queue();
+            current.retain(|queue, _| writes_to(&image, queue, &topic));
+            if is_partial {
+                // The unread letters can belong to any of the topic's queues.
+                for source in sources.iter().filter(|it| it.target == topic) {
+                    current.entry(&source.queue).or_default();
+                }
+            }
+            let count = |letters| Count {
+                letters,
+                is_partial,
+            };
+            all.extend(
+                current
+                    .into_iter()
+                    .map(|(queue, it)| (queue.clone(), count(it))),
+            );
             self.0.insert(key, counts);
         }
         all
@@ -141,47 +138,15 @@ fn writes_to(image: &MetadataImage, queue: &QueueName, target: &TopicName) -> bo
     exists && configured.is_ok_and(|name| name.as_ref() == Some(target))
 }
 
-impl PartitionCounts {
-    /// Begins to count again if other letters are redriven or deleted than before.
-    fn skip(&mut self, mut redriven: RedrivenOffsets, log_start: Offset) {
-        redriven.advance_to(log_start.get());
-        if redriven != self.skipped {
-            let counts = std::mem::take(&mut self.by_queue);
-            *self = Self {
-                earlier: self
-                    .earlier
-                    .take()
-                    .or(Some(counts).filter(|it| !it.is_empty())),
-                next: Offset::new(redriven.next()),
-                skipped: redriven,
-                by_queue: BTreeMap::new(),
-            };
-        }
-    }
-
-    /// Counts the next batches. Returns `None` if there are none, or if they cannot be read.
-    async fn read(&mut self, partition: &Partition) -> Option<()> {
-        let (from, ends) = (self.next, LogEnds::of(partition));
-        let reading = read_visible(partition, from, READ_BYTES, Isolation::ReadCommitted, ends);
-        let visible = reading.await.ok()?;
-        let batches = split_batches(visible.bytes).map_while(Result::ok);
-        let records = batches.filter_map(|batch| batch.records().ok());
-        for letter in records.flat_map(|records| records.map_while(Result::ok)) {
-            if letter.offset >= from && !self.skipped.has(&letter) {
-                self.count(&letter);
-            }
-        }
-        self.next = visible.next_offset;
-        (self.next > from).then_some(())
-    }
-
-    fn count(&mut self, letter: &Record) {
-        let text = |name| headers::text(&letter.headers, name);
-        if let (Some(topic), Some(group)) = (text(headers::ORIGIN_TOPIC), text(headers::GROUP))
-            && let Ok(queue) = QueueName::new(topic, group)
-            && (self.by_queue.len() < MAX_QUEUES || self.by_queue.contains_key(&queue))
-        {
-            *self.by_queue.entry(queue).or_default() += 1;
-        }
-    }
+/// Counts the next batches. Returns `None` if they cannot be read.
+async fn read(counts: &mut LetterCounts, next: Uncounted, partition: &Partition) -> Option<()> {
+    let (from, ends) = (Offset::new(next.first_needed), LogEnds::of(partition));
+    let reading = read_visible(partition, from, READ_BYTES, Isolation::ReadCommitted, ends);
+    let visible = reading.await.ok().filter(|it| it.next_offset > from)?;
+    let offsets = next.offsets.start..next.offsets.end.min(visible.next_offset.get());
+    let batches = split_batches(visible.bytes).map_while(Result::ok);
+    let records = batches.filter_map(|batch| batch.records().ok());
+    let letters = records.flat_map(|records| records.map_while(Result::ok));
+    counts.add(offsets, letters, ends.last_stable_offset.get());
+    Some(())
 }

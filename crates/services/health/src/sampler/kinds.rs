@@ -76,6 +76,7 @@ impl LagSource for DeadLetterCounts {
         let lag = |count: Count| GroupLag {
             is_measured: true,
             dead_letters: count.letters,
+            lacks_dead_letters: count.is_partial,
             unmeasured_partitions: count.is_partial.into(),
             ..GroupLag::default()
         };

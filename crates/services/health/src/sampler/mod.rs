@@ -7,7 +7,9 @@ mod backlog;
 mod consumers;
 mod dead_letters;
 mod extents;
+mod gaps;
 mod kinds;
+mod letter_counts;
 mod peers;
 mod redrives;
 mod service;
@@ -29,7 +31,7 @@ use crate::statistics::{
     Lags, MachineUsage, NodeStatistics, SAMPLE_INTERVAL_MS, Sample, Selection, Statistics,
 };
 
-pub use self::{extents::ask_for_extents, service::LagService, topics::TopicSampler};
+pub use self::{extents::ask_for_extents, gaps::Gaps, service::LagService, topics::TopicSampler};
 
 /// How long a scrape waits for a measurement. Prometheus waits ten seconds by default.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);

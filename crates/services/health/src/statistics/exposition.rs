@@ -157,7 +157,10 @@ const QUEUE_METRICS: [Definition<GroupValue>; 7] = [
     (
         "quipu_dlq_length",
         "Dead letters in the dead-letter topic that were not redriven",
-        |it, _| it.dead_letters as f64,
+        |it, _| match it.lacks_dead_letters {
+            true => f64::NAN,
+            false => it.dead_letters as f64,
+        },
     ),
     (
         "quipu_messages_failed_total",

@@ -63,6 +63,8 @@ pub struct GroupLag {
     pub retention_ratio: f64,
     /// The dead letters that were not redriven.
     pub dead_letters: u64,
+    /// Whether that number is an earlier one, or lacks letters that are not counted yet.
+    pub lacks_dead_letters: bool,
     /// The totals since the node first measured the group.
     pub outcomes: Outcomes,
     /// The partitions that the figures lack, wholly or in part.
@@ -116,6 +118,7 @@ impl GroupLag {
         self.retention_ratio = self.retention_ratio.max(other.retention_ratio);
         self.unmeasured_partitions += other.unmeasured_partitions;
         self.dead_letters += other.dead_letters;
+        self.lacks_dead_letters |= other.lacks_dead_letters;
         self.count(other.outcomes);
     }
 

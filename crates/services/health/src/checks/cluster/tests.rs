@@ -117,11 +117,18 @@ fn unreachable_nodes_are_reported_once() {
         topic: "orders".to_owned(),
         partitions: vec![0],
         message: "behind".to_owned(),
+        waits_for: Vec::new(),
     };
     reports[0].1.as_mut().unwrap().problems.push(behind);
-    reports[1].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
-    reports[2].1 = Err(NoReport::Unreachable("connection refused".to_owned()));
+    let refused = "connection refused (os error 111)";
+    reports[1].1 = Err(NoReport::Unreachable(refused.to_owned()));
+    reports[2].1 = Err(NoReport::Unreachable(refused.to_owned()));
     let problems = find_problems(&image(), reports);
+    assert_eq!(
+        problems[0].message,
+        "node 2 is unreachable (host-2:9093): connection refused; start it, or restore the network"
+    );
+    assert_eq!(problems[2].waits_for, [2, 3]);
     assert_eq!(
         kinds(&problems),
         [
