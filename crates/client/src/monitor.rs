@@ -2,6 +2,8 @@
 //!
 //! Each node knows only its own figures. A [`Monitor`] asks all nodes and combines their responses.
 
+mod figure;
+mod gaps;
 mod groups;
 mod keyspace;
 mod merge;
@@ -11,17 +13,19 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures::future::join_all;
 pub use quipu_proto::v1::QueueConsumer;
 pub use quipu_proto::v1::{
-    ClientStatistics, GroupStatistics, HistoryRange, NodeEvent, NodeUsage, PartitionLag,
-    PartitionStatistics, ReadHistoryRequest as HistoryQuery,
+    ClientStatistics, FailingSubscription, GroupStatistics, HistoryRange, NodeEvent, NodeUsage,
+    PartitionLag, PartitionStatistics, ReadHistoryRequest as HistoryQuery,
     ReadStatisticsRequest as StatisticsQuery, Series, Throughput, TopicStatistics,
 };
 use quipu_proto::v1::{
-    Node, ProgressKind, ReadEventsRequest, ReadGroupHistoryRequest, ReadHistoryResponse,
-    ReadQueueConsumersRequest,
+    Node, NodeStatistics, ProgressKind, ReadEventsRequest, ReadGroupHistoryRequest,
+    ReadHistoryResponse, ReadQueueConsumersRequest,
 };
 use tokio::time::Instant;
 
+use self::gaps::Gaps;
 pub use self::{
+    figure::{Coverage, Figure},
     groups::{GroupKind, GroupReport},
     keyspace::{KeyspaceStatistics, ListStatistics, SortedSetStatistics},
 };
@@ -81,6 +85,9 @@ pub struct Statistics {
 }
 
 /// The [`Statistics`] of a cluster, with further figures of its groups.
+///
+/// A number is only what the responding nodes have seen. The methods `coverage_of_…` turn it into
+/// a [`Figure`], which says whether that is all.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Report {
@@ -96,6 +103,9 @@ pub struct Report {
     pub partial_groups: BTreeSet<String>,
     /// The topics that also have a group which the client may not describe.
     pub partial_topics: BTreeSet<String>,
+    /// The push subscriptions whose latest delivery has failed, once for each node on which it has.
+    pub failing_subscriptions: Vec<FailingSubscription>,
+    gaps: Gaps,
 }
 
 /// Further figures of a group in one topic.
@@ -116,6 +126,31 @@ pub struct GroupDetails {
 }
 
 impl Report {
+    fn merge(
+        mut received: Vec<NodeStatistics>,
+        missing: Vec<u64>,
+        query: &StatisticsQuery,
+    ) -> Self {
+        let gaps = Gaps::merge(&received, &missing);
+        received.push(gaps.as_response(query));
+        received.iter_mut().for_each(groups::add_unmeasured);
+        let nodes = || received.iter();
+        Self {
+            groups: groups::merge(&received),
+            partial_groups: nodes().flat_map(|it| it.partial_groups.clone()).collect(),
+            partial_topics: nodes().flat_map(|it| it.partial_topics.clone()).collect(),
+            failing_subscriptions: nodes()
+                .flat_map(|it| it.failing_subscriptions.clone())
+                .collect(),
+            keyspace: received
+                .iter_mut()
+                .find_map(|it| it.keyspace.take())
+                .map(keyspace::convert),
+            statistics: merge::statistics(received, missing),
+            gaps,
+        }
+    }
+
     /// Returns the further figures for an entry of [`Statistics::groups`].
     pub fn details(&self, group: &GroupStatistics) -> GroupDetails {
         let place = |it: &GroupReport| {
@@ -169,7 +204,7 @@ impl Monitor {
     async fn ask_for_statistics(
         &self,
         query: &StatisticsQuery,
-    ) -> Result<Responses<quipu_proto::v1::NodeStatistics>> {
+    ) -> Result<Responses<NodeStatistics>> {
         let read = rpc::monitor::READ_STATISTICS.with(query);
         let mut responses = self.ask(None, &read).await?;
         responses.received.iter_mut().for_each(groups::take_kinds);
@@ -183,22 +218,8 @@ impl Monitor {
     /// # Errors
     /// Returns an error if no node responds.
     pub async fn report(&self, query: &StatisticsQuery) -> Result<Report> {
-        let Responses {
-            mut received,
-            missing,
-        } = self.ask_for_statistics(query).await?;
-        received.iter_mut().for_each(groups::add_unmeasured);
-        let nodes = || received.iter();
-        Ok(Report {
-            groups: groups::merge(&received),
-            partial_groups: nodes().flat_map(|it| it.partial_groups.clone()).collect(),
-            partial_topics: nodes().flat_map(|it| it.partial_topics.clone()).collect(),
-            keyspace: received
-                .iter_mut()
-                .find_map(|it| it.keyspace.take())
-                .map(keyspace::convert),
-            statistics: merge::statistics(received, missing),
-        })
+        let Responses { received, missing } = self.ask_for_statistics(query).await?;
+        Ok(Report::merge(received, missing, query))
     }
 
     /// Returns the history of one node, or of the whole cluster if `node` is `None`.
