@@ -7,11 +7,13 @@ use std::{
 
 use anyhow::{Result, ensure};
 use quipu_client::{
-    Admin, ClusterHealth, HealthProblem, ProblemKind,
+    Admin, Client, ClusterHealth, HealthProblem, ProblemKind, Subscriptions,
+    monitor::StatisticsQuery,
     operations::{Activity, Resilience},
 };
+use quipu_notation::{Owners, blockers, problems, webhooks};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::can_stop;
 use crate::{
@@ -25,6 +27,19 @@ use crate::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of problems in the text output.
 const MAX_PROBLEMS: usize = 20;
+/// How long the status waits for what does not decide the health.
+const WARNINGS_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The health is worth printing without these.
+#[derive(Default)]
+struct Details {
+    activity: Activity,
+    resilience: Option<Resilience>,
+    owners: Owners,
+    /// The problems of applications. They must not block scripts that wait for a healthy cluster.
+    /// `None` if they are unknown.
+    warnings: Option<Vec<String>>,
+}
 
 /// Prints the health of the cluster. With `wait`, first waits until the cluster is healthy, but no
 /// longer than the given time.
@@ -39,7 +54,7 @@ pub(super) async fn run(
 ) -> Result<()> {
     let deadline = Instant::now() + wait.unwrap_or_default();
     let (mut was_contradicted, mut bar) = (false, CatchUpBar::default());
-    let (health, ignored, activity, resilience) = loop {
+    let (health, ignored, details) = loop {
         let mut ignored = Vec::new();
         let (client, health) = match connect.connect().await {
             Ok(client) => {
@@ -49,24 +64,25 @@ pub(super) async fn run(
             }
             Err(error) => (None, Err(error)),
         };
-        let is_healthy = health
-            .as_ref()
-            .is_ok_and(|health| count_faults(health) == 0);
+        let is_healthy = health.as_ref().is_ok_and(is_healthy);
         let is_last = Instant::now() + CHECK_INTERVAL > deadline;
         let waiting = match &health {
             Ok(_) => "the cluster is not healthy yet".to_owned(),
             Err(error) => format!("waiting: {error:#}").replace(char::is_control, " "),
         };
         if is_healthy || is_last {
-            let (mut health, (activity, resilience)) = (health?, details(connect).await);
-            let leaderless = resilience.as_ref().map_or(0, |it| it.leaderless_partitions);
+            let (mut health, details) = (health?, details(connect).await);
+            let leaderless = details
+                .resilience
+                .as_ref()
+                .map_or(0, |it| it.leaderless_partitions);
             let is_contradicted = is_healthy && leaderless > 0;
             health
                 .problems
                 .extend(is_contradicted.then(|| lost_leaders(leaderless)));
             // Even without `wait`, a transfer of a leader gets the time of one more check.
             if !is_contradicted || is_last && was_contradicted {
-                break (health, ignored, activity, resilience);
+                break (health, ignored, details);
             }
             was_contradicted = true;
         }
@@ -77,13 +93,18 @@ pub(super) async fn run(
         tokio::time::sleep(CHECK_INTERVAL).await;
     };
     progress::show("")?;
-    for problem in ignored.iter().take(MAX_PROBLEMS) {
-        writeln!(stderr(), "warning: {}", line(problem))?;
+    for problem in problems::by_cause(&ignored, &details.owners)
+        .iter()
+        .take(MAX_PROBLEMS)
+    {
+        writeln!(stderr(), "warning: {}", problem.summary)?;
     }
     let mut out = stdout();
     if json {
         let mut object = to_json(&health);
-        object["activity"] = activity_to_json(&activity);
+        let resilience = &details.resilience;
+        object["warnings"] = json!(details.warnings);
+        object["activity"] = activity_to_json(&details.activity);
         object["survives"] = json!(resilience.as_ref().map(|it| it.survives.to_string()));
         object["why_not_more"] = json!(resilience.as_ref().map(|it| &it.reasons));
         object["node_states"] = resilience
@@ -93,9 +114,11 @@ pub(super) async fn run(
             .collect();
         writeln!(out, "{object}")?;
     } else {
-        print(&mut out, &health, &activity, resilience.as_ref())?;
+        print(&mut out, &health, &details)?;
     }
-    let problems = count_faults(&health);
+    let mut faults = health.problems;
+    faults.retain(is_fault);
+    let problems = problems::by_cause(&faults, &details.owners).len();
     ensure!(
         problems == 0,
         "the cluster is not healthy: {problems} problem(s)"
@@ -103,13 +126,43 @@ pub(super) async fn run(
     Ok(())
 }
 
-/// The health is worth printing without these.
-async fn details(connect: &ConnectArgs) -> (Activity, Option<Resilience>) {
-    let Ok(operations) = connect.connect().await.map(|it| it.operations()) else {
-        return Default::default();
+async fn details(connect: &ConnectArgs) -> Details {
+    let Ok(client) = connect.connect().await else {
+        return Details::default();
     };
-    let (activity, resilience) = tokio::join!(operations.activity(), operations.resilience());
-    (activity.unwrap_or_default(), resilience.ok())
+    let operations = client.operations();
+    let (activity, resilience, owners, warnings) = tokio::join!(
+        operations.activity(),
+        operations.resilience(),
+        timeout(WARNINGS_TIMEOUT, Owners::read(&client)),
+        timeout(WARNINGS_TIMEOUT, Box::pin(warnings(&client))),
+    );
+    Details {
+        activity: activity.unwrap_or_default(),
+        resilience: resilience.ok(),
+        owners: owners.ok().and_then(Result::ok).unwrap_or_default(),
+        warnings: warnings.ok().flatten(),
+    }
+}
+
+/// Names the transactions that hold back groups, and the webhooks that deliver nothing.
+async fn warnings(client: &Client) -> Option<Vec<String>> {
+    let (transactions, subscriptions) = (client.transactions(), Subscriptions::new(client));
+    let (open, all) = tokio::try_join!(transactions.open(), subscriptions.list()).ok()?;
+    // The figures of all groups cost each node a measurement.
+    if open.is_empty() && all.is_empty() {
+        return Some(Vec::new());
+    }
+    let query = StatisticsQuery::default();
+    let report = client.monitor().report(&query).await.ok()?;
+    let blockers = blockers::find(client, &report.statistics.groups).await?;
+    let broken = webhooks::broken(&subscriptions.list_disabled().await.ok()?, &report);
+    let texts = blockers.iter().map(ToString::to_string);
+    Some(
+        texts
+            .chain(broken.iter().map(ToString::to_string))
+            .collect(),
+    )
 }
 
 /// Returns the problem of the partitions that have lost their leaders between the check of the
@@ -124,13 +177,14 @@ fn lost_leaders(partitions: u32) -> HealthProblem {
     }
 }
 
-/// Counts the problems that make the cluster unhealthy. A warning about a certificate can last for
-/// weeks, and must not block scripts that wait for a healthy cluster.
-fn count_faults(health: &ClusterHealth) -> usize {
-    let kinds = health.problems.iter().map(HealthProblem::kind);
-    kinds
-        .filter(|kind| *kind != ProblemKind::NodeCertificate)
-        .count()
+/// A warning about a certificate can last for weeks, and must not block scripts that wait for a
+/// healthy cluster.
+fn is_fault(problem: &HealthProblem) -> bool {
+    problem.kind() != ProblemKind::NodeCertificate
+}
+
+fn is_healthy(health: &ClusterHealth) -> bool {
+    !health.problems.iter().any(is_fault)
 }
 
 /// Nodes send these problems without a kind. A kind that this version does not know has a number.
@@ -158,10 +212,11 @@ fn to_json(health: &ClusterHealth) -> Value {
             "topic": (!problem.topic.is_empty()).then_some(&problem.topic),
             "partitions": problem.partitions,
             "message": problem.message,
+            "waits_for": problem.waits_for,
         })
     });
     json!({
-        "healthy": count_faults(health) == 0,
+        "healthy": is_healthy(health),
         "cluster_id": health.cluster_id,
         "metadata_leader": (health.metadata_leader > 0).then_some(health.metadata_leader),
         "nodes": health.nodes,
@@ -212,12 +267,7 @@ fn print_activity(out: &mut impl Write, activity: &Activity) -> Result<()> {
     Ok(())
 }
 
-fn print(
-    out: &mut impl Write,
-    health: &ClusterHealth,
-    activity: &Activity,
-    resilience: Option<&Resilience>,
-) -> Result<()> {
+fn print(out: &mut impl Write, health: &ClusterHealth, details: &Details) -> Result<()> {
     let leader = match health.metadata_leader {
         0 => "no node".to_owned(),
         node => format!("node {node}"),
@@ -227,10 +277,17 @@ fn print(
         "cluster {}: {} node(s), {} partition(s), {leader} leads the metadata",
         health.cluster_id, health.nodes, health.partitions,
     )?;
-    for problem in health.problems.iter().take(MAX_PROBLEMS) {
-        writeln!(out, "{}", line(problem))?;
+    let problems = problems::by_cause(&health.problems, &details.owners);
+    for problem in problems.iter().take(MAX_PROBLEMS) {
+        writeln!(out, "{}", problem.summary)?;
+        for effect in &problem.effects {
+            writeln!(out, "  {effect}")?;
+        }
     }
-    print_activity(out, activity)?;
+    for warning in details.warnings.iter().flatten().take(MAX_PROBLEMS) {
+        writeln!(out, "warning: {warning}")?;
+    }
+    print_activity(out, &details.activity)?;
     let (replicas, leaders) = (health.uneven_replicas, health.uneven_leaders);
     // A node that is down or being replaced makes the load uneven too, and needs another remedy.
     if replicas + leaders > 0 && health.problems.is_empty() {
@@ -241,7 +298,7 @@ fn print(
     }
     if let Some(Resilience {
         survives, reasons, ..
-    }) = resilience
+    }) = &details.resilience
     {
         writeln!(out, "the cluster survives {survives}")?;
         if health.nodes == 1 {
@@ -254,8 +311,8 @@ fn print(
             writeln!(out, "  why not more: {reason}")?;
         }
     }
-    match health.problems.len() {
-        _ if count_faults(health) == 0 => writeln!(out, "the cluster is healthy")?,
+    match problems.len() {
+        _ if is_healthy(health) => writeln!(out, "the cluster is healthy")?,
         count if count > MAX_PROBLEMS => {
             let more = count - MAX_PROBLEMS;
             writeln!(out, "{more} more problem(s): --json lists all")?;
@@ -263,29 +320,6 @@ fn print(
         _ => {}
     }
     Ok(())
-}
-
-fn line(problem: &HealthProblem) -> String {
-    let HealthProblem { topic, message, .. } = problem;
-    if !topic.is_empty() {
-        return format!("{topic}/{}: {message}", ranges(&problem.partitions));
-    }
-    match format!("node {}", problem.node) {
-        _ if problem.node == 0 => message.clone(),
-        // The message already starts with the node.
-        node if message.starts_with(&node) => message.clone(),
-        node => format!("{node}: {message}"),
-    }
-}
-
-/// Formats ascending numbers as ranges, such as `0-3,7`.
-fn ranges(numbers: &[u32]) -> String {
-    let runs = numbers.chunk_by(|a, b| a + 1 == *b);
-    let runs = runs.map(|run| match run {
-        [first, .., last] => format!("{first}-{last}"),
-        run => run.iter().map(u32::to_string).collect(),
-    });
-    runs.collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
@@ -302,7 +336,7 @@ mod tests {
             ..ClusterHealth::default()
         };
         let mut out = Vec::new();
-        super::print(&mut out, &health, &super::Activity::default(), None).unwrap();
+        super::print(&mut out, &health, &super::Details::default()).unwrap();
         String::from_utf8(out).unwrap()
     }
 
@@ -314,13 +348,18 @@ mod tests {
             topic: "orders".to_owned(),
             partitions: vec![0, 1, 2, 5, 7, 8],
             message: "the replica on node 3 is behind its leader".to_owned(),
+            waits_for: Vec::new(),
         };
         let text = printed(vec![behind.clone()]);
         assert!(
             text.ends_with("\norders/0-2,5,7-8: the replica on node 3 is behind its leader\n"),
             "{text}"
         );
-        let text = printed(vec![behind; 25]);
+        let on_node = |node| HealthProblem {
+            node,
+            ..behind.clone()
+        };
+        let text = printed((1..=25).map(on_node).collect());
         assert!(
             text.ends_with("\n5 more problem(s): --json lists all\n"),
             "{text}"
