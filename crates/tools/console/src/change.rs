@@ -73,6 +73,9 @@ pub(crate) enum Change {
         started_at: i64,
     },
     DrainNode(u64),
+    CancelDrain(u64),
+    /// Removes a drained node from the cluster.
+    FinishDrain(u64),
     Maintenance {
         node: u64,
         is_starting: bool,
@@ -165,6 +168,8 @@ impl Change {
                 started_at: form.require("started_at")?,
             },
             "drain-node" => Self::DrainNode(form.require("node")?),
+            "cancel-drain" => Self::CancelDrain(form.require("node")?),
+            "finish-drain" => Self::FinishDrain(form.require("node")?),
             action @ ("start-maintenance" | "end-maintenance") => Self::Maintenance {
                 node: form.require("node")?,
                 is_starting: action == "start-maintenance",
@@ -316,7 +321,10 @@ impl Change {
             Self::Redrive(queue, selection) => dlq_command("redrive", queue, selection),
             Self::Discard(queue, selection) => dlq_command("discard", queue, selection),
             Self::AbortTransaction { id, .. } => format!("quipu txn abort {}", word(id)),
-            Self::DrainNode(node) => format!("quipu cluster decommission {node}"),
+            Self::DrainNode(node) | Self::FinishDrain(node) => {
+                format!("quipu cluster decommission {node}")
+            }
+            Self::CancelDrain(node) => format!("quipu cluster decommission {node} --cancel"),
             Self::Maintenance {
                 node,
                 is_starting: true,
@@ -408,6 +416,13 @@ impl Change {
                 client.transactions().abort(id).await?;
             }
             Self::DrainNode(node) => admin.drain_node(*node).await?,
+            Self::CancelDrain(node) => client.operations().cancel_drain(*node).await?,
+            Self::FinishDrain(node) => {
+                admin.remove_node(*node).await?;
+                return Ok(format!(
+                    "Node {node} is removed from the cluster. Stop it, and do not use its id again."
+                ));
+            }
             Self::Maintenance { node, .. } => {
                 client.operations().set_maintenance(*node, false).await?
             }

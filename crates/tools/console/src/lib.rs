@@ -6,13 +6,13 @@
 #![forbid(unsafe_code)]
 
 mod api;
-mod blockers;
 mod bucket;
 mod change;
 mod config;
 mod connections;
 mod dead_letters;
 mod error;
+mod feasibility;
 mod guard;
 mod listing;
 mod offsets;

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 
+use quipu_client::monitor::Coverage;
 use serde::Serialize;
 
 use crate::{
@@ -34,6 +35,9 @@ pub(crate) struct Listing<T> {
     pub(crate) sort: String,
     /// The nodes whose figures are missing.
     pub(crate) missing_nodes: Vec<u64>,
+    /// Whether rows can be missing.
+    #[serde(skip)]
+    pub(crate) coverage: Coverage,
 }
 
 impl<T: Row> Listing<T> {
@@ -79,6 +83,11 @@ impl<T: Row> Listing<T> {
             page,
             sort: sort.to_owned(),
             missing_nodes: missing_nodes.to_vec(),
+            coverage: Coverage::Whole,
         })
+    }
+
+    pub(crate) fn covering(self, coverage: Coverage) -> Self {
+        Self { coverage, ..self }
     }
 }

@@ -155,8 +155,9 @@ impl Condition {
     }
 }
 
-/// Decoded doubles can be `NaN` or `Infinity`, which JSON lacks. Returns `None` without them.
-fn quote_special_numbers(json: &[u8]) -> Option<Vec<u8>> {
+/// Decoded doubles can be `NaN` or `Infinity`, which JSON lacks. Returns the text with these words
+/// in quotes, as an encoder takes them, or `None` without any.
+pub fn quote_special_numbers(json: &[u8]) -> Option<Vec<u8>> {
     let (mut quoted, mut copied, mut at, mut is_text) = (Vec::new(), 0, 0, false);
     while let Some(rest @ [first, ..]) = json.get(at..) {
         let words = ["NaN", "Infinity", "-Infinity"];

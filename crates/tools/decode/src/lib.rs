@@ -18,7 +18,7 @@ pub use avro::{AvroSchema, InvalidAvroSchema};
 pub use decoder::{DecodeError, Decoder, Encoded, RegisteredSchema, SchemaId, Writer};
 pub use encode::{EncodeError, Encoder};
 pub use expected::Expected;
-pub use filter::{Filter, InvalidCondition};
+pub use filter::{Filter, InvalidCondition, quote_special_numbers};
 pub use json::RECORD_TYPE;
 pub use json_schema::JsonSchema;
 pub use protobuf::{InvalidProtobufSchema, ProtobufFile, ProtobufMessage, ProtobufSchema};

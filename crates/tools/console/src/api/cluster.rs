@@ -25,6 +25,7 @@ pub(super) async fn health(visit: Visit) -> Result<Response> {
             "topic": (!problem.topic.is_empty()).then_some(&problem.topic),
             "partitions": problem.partitions,
             "message": problem.message,
+            "waits_for": problem.waits_for,
         })
     });
     reply(json!({

@@ -3,12 +3,12 @@
 use axum::{extract::Path, response::Response};
 use bytes::Bytes;
 use quipu_client::{Change, ErrorReason, QueueName};
+use quipu_notation::blockers;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{parse_body, plans, reply};
 use crate::{
-    blockers,
     dead_letters::{self, LetterId, Selection},
     error::{Error, Result},
     offsets,
@@ -17,6 +17,8 @@ use crate::{
     views,
     visit::Visit,
 };
+
+const MAX_BLOCKERS: usize = 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,7 +34,8 @@ pub(super) async fn list(visit: Visit) -> Result<Response> {
 }
 
 pub(super) async fn queues(visit: Visit) -> Result<Response> {
-    reply(views::queues(&visit, &visit.owners().await?).await?)
+    let report = visit.report("", "").await?;
+    reply(views::queues(&visit, &report, &visit.owners().await?)?)
 }
 
 pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<Response> {
@@ -40,7 +43,10 @@ pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<
     let report = visit.report("", &group).await?;
     let statistics = &report.statistics;
     let details = report.groups.iter().map(|it| it.details);
-    let blockers = blockers::find(&visit, &statistics.groups).await;
+    let mut blockers = blockers::find(visit.client(), &statistics.groups).await;
+    if let Some(blockers) = &mut blockers {
+        blockers.truncate(MAX_BLOCKERS);
+    }
     let offsets = statistics.groups.iter().flat_map(|progress| {
         progress.partitions.iter().map(|partition| {
             json!({

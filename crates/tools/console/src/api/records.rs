@@ -95,17 +95,22 @@ pub(super) async fn download_matches(
         &records::RANGE_PARAMETERS,
     ];
     visit.params.accept_only(&names.concat())?;
-    let (is_csv, kind, extension) = match visit.params.get("format") {
-        None | Some("json") => (false, "application/x-ndjson", "jsonl"),
-        Some("csv") => (true, "text/csv; charset=utf-8", "csv"),
-        Some(_) => return Err(Error::invalid("format is invalid: use json or csv")),
+    let (format, kind, extension) = match visit.params.get("format") {
+        None | Some("json") => (records::FileFormat::Json, "application/x-ndjson", "jsonl"),
+        Some("csv") => (records::FileFormat::Csv, "text/csv; charset=utf-8", "csv"),
+        Some("xlsx") => (
+            records::FileFormat::Xlsx,
+            "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet",
+            "xlsx",
+        ),
+        Some(_) => return Err(Error::invalid("format is invalid: use json, csv or xlsx")),
     };
     let name = format!("attachment; filename=\"{topic}.{extension}\"");
     let headers = [
         (header::CONTENT_TYPE, kind.to_owned()),
         (header::CONTENT_DISPOSITION, name),
     ];
-    let parts = records::download(visit, topic, is_csv).await?;
+    let parts = records::download(visit, topic, format).await?;
     let body = Body::from_stream(parts.map_err(|error| io::Error::other(error.message)));
     Ok((headers, body).into_response())
 }

@@ -47,7 +47,7 @@ pub(super) async fn describe(
     let mut object = topic_json(&visit, &view.topic, &visit.owners().await?).await;
     object["partition_states"] = json!(view.partitions);
     object["groups"] = json!(view.groups);
-    object["missing_nodes"] = json!(view.statistics.missing_nodes);
+    object["missing_nodes"] = json!(view.report.statistics.missing_nodes);
     reply(object)
 }
 

@@ -1,17 +1,18 @@
 //! The healing, the balance and the moves of the cluster.
 
 use maud::{Markup, html};
-use quipu_client::operations::{Activity, MoveProgress};
+use quipu_client::{
+    Result,
+    operations::{Activity, MoveProgress, Resilience},
+};
 
 use super::{
     format,
     table::{self, number, text},
 };
-use crate::{listing::PAGE_ROWS, visit::Visit};
+use crate::listing::PAGE_ROWS;
 
-pub(super) async fn activity(visit: &Visit) -> Markup {
-    let operations = visit.client().operations();
-    let (activity, resilience) = tokio::join!(operations.activity(), operations.resilience());
+pub(super) fn activity(activity: Result<Activity>, resilience: Result<Resilience>) -> Markup {
     html! {
         @if let Ok(resilience) = resilience {
             h2 { "The cluster survives " (resilience.survives) }

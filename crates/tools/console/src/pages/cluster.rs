@@ -2,7 +2,11 @@
 
 use axum::extract::Path;
 use maud::{Markup, html};
-use quipu_client::{Quota, monitor::Series, operations::UsageQuotas};
+use quipu_client::{
+    Quota,
+    monitor::{Coverage, NodeEvent, Report, Series},
+    operations::UsageQuotas,
+};
 use tokio::join;
 
 use super::{
@@ -10,7 +14,8 @@ use super::{
     chart::{Subject, charts},
     format,
     layout::{self, Page},
-    table::{self, number, text},
+    links,
+    table::{self, Empty, number, text},
 };
 use crate::{
     error::Error,
@@ -29,13 +34,21 @@ const NODE_SERIES: [Series; 6] = [
 ];
 
 pub(super) async fn nodes(visit: Visit) -> Page {
-    let (statistics, activity, events) = join!(
-        visit.statistics("", ""),
-        activity(&visit),
-        events(&visit, None, PAGE_ROWS)
+    let (monitor, operations) = (visit.client().monitor(), visit.client().operations());
+    let (report, current, resilience, logged) = join!(
+        visit.report("", ""),
+        operations.activity(),
+        operations.resilience(),
+        monitor.events(None)
     );
-    let nodes = views::nodes(&visit, &statistics?).await?;
-    let content = html! { (node_table(&nodes)) (activity) (events) };
+    let report = report?;
+    let nodes = views::nodes(&visit, &report.statistics).await?;
+    let maintenance = current.as_ref().map_or(&[][..], |it| &it.maintenance);
+    let content = html! {
+        (node_table(&nodes, maintenance, &report))
+        (activity(current, resilience))
+        (events(logged, report.coverage_of_nodes(), PAGE_ROWS))
+    };
     layout::page(&visit, "/nodes", "Nodes", layout::live("nodes", content))
 }
 
@@ -44,18 +57,21 @@ pub(super) async fn node(visit: Visit, Path(id): Path<u64>) -> Page {
         node: Some(id),
         ..Subject::default()
     };
-    let (statistics, charts, events) = join!(
-        visit.statistics("", ""),
+    let (monitor, operations) = (visit.client().monitor(), visit.client().operations());
+    let (report, current, charts, logged) = join!(
+        visit.report("", ""),
+        operations.activity(),
         charts(&visit, subject, &NODE_SERIES),
-        events(&visit, Some(id), PAGE_ROWS),
+        monitor.events(Some(id)),
     );
-    let mut nodes = views::nodes(&visit, &statistics?).await?;
+    let (report, maintenance) = (report?, current.unwrap_or_default().maintenance);
+    let mut nodes = views::nodes(&visit, &report.statistics).await?;
     nodes.retain(|node| node.id == id);
-    if nodes.is_empty() {
+    let Some(node) = nodes.first() else {
         return Err(Error::not_found(format_args!(
             "the cluster has no node {id}"
         )));
-    }
+    };
     let action = |action, label| {
         layout::change_form(
             &visit,
@@ -63,25 +79,36 @@ pub(super) async fn node(visit: Visit, Path(id): Path<u64>) -> Page {
             html! { button { (label) } },
         )
     };
+    let coverage = Coverage::Whole.hidden_if(report.coverage_of_nodes() == Coverage::Hidden);
     let content = html! {
-        (node_table(&nodes))
+        (layout::live("node", node_table(&nodes, &maintenance, &report)))
+        // A refusal in one of these forms must outlast the updates.
         div.controls {
-            (action("start-maintenance", "Start maintenance…"))
-            (action("end-maintenance", "End maintenance…"))
-            (action("drain-node", "Drain…"))
+            @if node.is_draining {
+                (action("finish-drain", "Finish the drain…"))
+                (action("cancel-drain", "Cancel the drain…"))
+            } @else {
+                @if maintenance.contains(&id) { (action("end-maintenance", "End maintenance…")) }
+                @else { (action("start-maintenance", "Start maintenance…")) }
+                (action("drain-node", "Drain…"))
+            }
         }
-        (charts)
-        (events)
+        (layout::live("history", html! { (charts) (events(logged, coverage, PAGE_ROWS)) }))
     };
-    layout::page(
-        &visit,
-        "/nodes",
-        &format!("Node {id}"),
-        layout::live("node", content),
-    )
+    layout::page(&visit, "/nodes", &format!("Node {id}"), content)
 }
 
-fn node_table(nodes: &[NodeRow]) -> Markup {
+fn state(node: &NodeRow, maintenance: &[u64]) -> Markup {
+    html! {
+        @match node.state {
+            "draining" if node.replicas == 0 => "drained",
+            "up" if maintenance.contains(&node.id) => "in maintenance",
+            state => span.good[state == "up"].bad[state == "unreachable"] { (state) },
+        }
+    }
+}
+
+fn node_table(nodes: &[NodeRow], maintenance: &[u64], report: &Report) -> Markup {
     let columns = [
         text("Node"),
         text("State"),
@@ -99,7 +126,7 @@ fn node_table(nodes: &[NodeRow]) -> Markup {
                 a href={ "/nodes/" (node.id) } { "Node " (node.id) }
                 @if node.controller { " " span.badge { "controller" } }
             }
-            td { span.good[node.state == "up"].bad[node.state == "unreachable"] { (node.state) } }
+            td { (state(node, maintenance)) }
             td { (node.address) @if !node.rack.is_empty() { " " span.badge { (node.rack) } } }
             td.number { (node.leaders) }
             td.number { (node.replicas) }
@@ -109,7 +136,7 @@ fn node_table(nodes: &[NodeRow]) -> Markup {
                 td.number { (usage.sync_p99_seconds.map_or_else(|| "–".to_owned(), format::seconds)) }
                 td { (usage.version) }
             } @else {
-                td colspan="4" {}
+                td.muted colspan="4" { @if report.coverage_of_nodes() == Coverage::Hidden { "hidden" } @else { "unknown" } }
             }
         }
     };
@@ -121,14 +148,18 @@ fn node_table(nodes: &[NodeRow]) -> Markup {
 }
 
 /// Shows the newest warnings and errors.
-pub(super) async fn events(visit: &Visit, node: Option<u64>, limit: usize) -> Markup {
+pub(super) fn events(
+    events: quipu_client::Result<Vec<NodeEvent>>,
+    coverage: Coverage,
+    limit: usize,
+) -> Markup {
     let columns = [text("Time"), number("Node"), text("Level"), text("Message")];
-    let events = visit.client().monitor().events(node).await;
     html! {
         h2 { "Warnings and errors" }
         @match events {
             Err(error) => p.muted { "The events are not available: " (error) },
-            Ok(events) if events.is_empty() => p.muted { "The log has none." },
+            Ok(_) if coverage == Coverage::Hidden => p.muted { "The log is hidden. It needs the right Describe on the cluster." },
+            Ok(events) if events.is_empty() => p.muted { (layout::nothing(coverage, "warnings or errors in the log")) },
             Ok(events) => (table::table("Warnings and errors", &columns, html! {
                 @for event in events.iter().take(limit) {
                     tr {
@@ -168,9 +199,12 @@ pub(super) async fn clients(visit: Visit) -> Page {
             td.number { (format::byte_rate(client.bytes_out_per_second)) }
         }
     };
-    let empty = html! { p { "No client has recently produced or fetched records." } };
+    let empty = Empty {
+        noun: "clients that have recently produced or fetched records",
+        hint: html! {},
+    };
     let content = html! {
-        (table::list(&visit.params, &listing?, &columns, row, empty))
+        (table::list(&visit, &listing?, &columns, row, empty))
         h2 { "Quotas for each node" }
         @match quotas {
             Err(error) => p.muted { "The quotas are not available: " (error) },
@@ -238,6 +272,7 @@ pub(super) async fn transactions(visit: Visit) -> Page {
     let columns = [
         text("Transactional id").by("name"),
         text("State"),
+        text("Topics"),
         text("Open since").by("started_at"),
         number("Timeout"),
         number("Producer id"),
@@ -251,13 +286,22 @@ pub(super) async fn transactions(visit: Visit) -> Page {
                     (layout::change_form(&visit, &[("action", "abort-transaction"), ("id", &it.id), ("started_at", &it.started_at.unwrap_or(-1).to_string())], html! { button { "Abort…" } }))
                 }
             }
+            td.key {
+                @match &it.topics {
+                    Some(topics) => @for topic in topics { a href=(links::topic(topic)) { (format::name(topic)) } " " },
+                    None => "unknown",
+                }
+            }
             td.nowrap { (format::time(it.started_at.unwrap_or(-1))) }
             td.number { (format::seconds(it.timeout_seconds)) }
             td.number { (it.producer_id) }
         }
     };
-    let empty = html! { p { "No producer has used a transactional id yet." } };
-    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    let empty = Empty {
+        noun: "transactional ids",
+        hint: html! {},
+    };
+    let content = table::list(&visit, &listing, &columns, row, empty);
     layout::page(&visit, "/transactions", "Transactions", content)
 }
 
@@ -287,7 +331,7 @@ pub(super) async fn users(visit: Visit) -> Page {
     );
     let content = match views::principals(&visit).await? {
         Some(listing) => html! {
-            (table::list(&visit.params, &listing, &columns, row, html! { p { "There are no users or ACLs yet." } }))
+            (table::list(&visit, &listing, &columns, row, Empty { noun: "users or ACLs", hint: html! {} }))
             h2 { "Add a user" }
             (create)
         },

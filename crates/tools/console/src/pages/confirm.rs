@@ -1,18 +1,22 @@
 //! Shows a change with its command, and applies it after the visitor has confirmed it.
 
+use axum::{
+    extract::rejection::BytesRejection,
+    response::{IntoResponse, Response},
+};
 use bytes::Bytes;
+use http::StatusCode;
 use maud::{Markup, html};
-use quipu_client::{Plan, Schema};
+use quipu_client::{Outcome, Plan};
 
 use super::{
-    format,
-    layout::{self, Page},
-    links,
+    format, layout, links,
     table::{number, table},
 };
 use crate::{
-    change::{Change, copy_of},
+    change::Change,
     error::{Error, Result},
+    feasibility,
     listing::PAGE_ROWS,
     offsets,
     params::Params,
@@ -21,37 +25,94 @@ use crate::{
     visit::Visit,
 };
 
-pub(super) async fn page(visit: Visit, body: Bytes) -> Page {
-    let form = Params::decode(&body);
+/// A form has up to three bytes for each one of a record, and topics take 1 MiB by default.
+pub(super) const MAX_FORM_BYTES: usize = 4 << 20;
+/// Browsers need seconds to lay out a megabyte of text.
+const MAX_COMMAND_BYTES: usize = 64 << 10;
+
+/// The part of the page below its title.
+struct Answer {
+    status: StatusCode,
+    content: Markup,
+}
+
+pub(super) async fn page(visit: Visit, body: Result<Bytes, BytesRejection>) -> Result<Response> {
+    let form = Params::decode(&body.map_err(|rejection| {
+        let advice =
+            "a form can have 4 MiB when it is encoded. Use quipu produce for a larger record";
+        Error::new(
+            rejection.status(),
+            format_args!("the form did not arrive whole: {advice}"),
+        )
+    })?);
     let change = Change::from_form(&visit, &form).await?;
     let (title, back) = describe(&change);
-    let content = match form.get("confirm") {
-        None => review(&visit, &change, &form, &back, false).await?,
-        Some(typed) => {
-            let plan: Option<Plan> = form.parse("plan")?;
-            if let Some(name) = name_to_type(&change, plan.as_ref()).filter(|it| it != typed) {
-                return Err(Error::invalid(format_args!(
-                    "nothing was changed: go back and type {name:?}"
-                )));
-            }
-            match change.apply(&visit, &form).await {
-                Err(error) if error.needs_plan => html! {
-                    p.notice.bad role="alert" { "Nothing was changed, because the change now loses more than its review has shown." }
-                    (review(&visit, &change, &form, &back, true).await?)
-                },
-                result => html! {
-                    p.notice.good role="status" { (result?) }
-                    (command(&change))
-                    p.controls { a #continue .button.primary href=(back) { "Continue" } }
-                },
-            }
-        }
+    let Answer { status, content } = match form.get("confirm") {
+        None => Answer {
+            status: StatusCode::OK,
+            content: review(&visit, &change, &form, &back, false).await?,
+        },
+        Some(_) => apply(&visit, &change, &form, &back).await?,
     };
-    layout::page(&visit, "", &title, content)
+    Ok((status, layout::page(&visit, "", &title, content)?).into_response())
+}
+
+/// Makes a confirmed change. After a refusal, the page still has all that was typed.
+async fn apply(visit: &Visit, change: &Change, form: &Params, back: &str) -> Result<Answer> {
+    let plan: Option<Plan> = form.parse("plan")?;
+    let name = name_to_type(change, plan.as_ref());
+    if let Some(name) = name.filter(|it| Some(it.as_str()) != form.get("confirm")) {
+        let content = html! {
+            p.notice.bad role="alert" { "Nothing was changed, because the name was mistyped. Type " b { (name) } "." }
+            (review(visit, change, form, back, false).await?)
+        };
+        let status = StatusCode::BAD_REQUEST;
+        return Ok(Answer { status, content });
+    }
+    let (status, content) = match change.apply(visit, form).await {
+        Ok(result) => (
+            StatusCode::OK,
+            html! {
+                p.notice.good role="status" { (result) }
+                (command(change))
+                p.controls { a #continue .button.primary href=(back) { "Continue" } }
+            },
+        ),
+        Err(error) if error.needs_plan => (
+            StatusCode::OK,
+            html! {
+                p.notice.bad role="alert" { "Nothing was changed, because the change now loses more than its review has shown." }
+                (review(visit, change, form, back, true).await?)
+            },
+        ),
+        Err(error) if error.status == StatusCode::UNAUTHORIZED => return Err(error),
+        Err(error) => (error.status, failure(visit, change, form, back, &error)),
+    };
+    Ok(Answer { status, content })
+}
+
+fn failure(visit: &Visit, change: &Change, form: &Params, back: &str, error: &Error) -> Markup {
+    html! {
+        p.notice.bad role="alert" { (error.message) }
+        @if error.outcome == Outcome::Indefinite {
+            p { "The change may have taken effect despite this error. Check before you repeat it." }
+        }
+        (command(change))
+        (layout::change_form(visit, &Vec::from_iter(form.fields()), html! {
+            @if error.status == StatusCode::SERVICE_UNAVAILABLE { button.primary { "Try again" } }
+            a.button href=(back) { "Back" }
+        }))
+    }
 }
 
 fn command(change: &Change) -> Markup {
-    html! { h2 { "The same change on the command line" } (layout::commands(&change.command())) }
+    let command = change.command();
+    html! {
+        @if command.len() <= MAX_COMMAND_BYTES {
+            h2 { "The same change on the command line" }
+            (layout::commands(&command))
+        }
+    }
 }
 
 fn name_to_type(change: &Change, plan: Option<&Plan>) -> Option<String> {
@@ -68,7 +129,13 @@ async fn review(
     back: &str,
     is_repeated: bool,
 ) -> Result<Markup> {
+    feasibility::check(visit, change).await?;
     let plan = change.plan(visit, is_repeated).await?;
+    if matches!(change, Change::Redrive(..) | Change::Discard(..))
+        && plan.as_ref().and_then(Plan::records) == Some(0)
+    {
+        return Err(Error::not_found("the queue has no dead letters any more"));
+    }
     let producer = match change {
         Change::Produce { .. } | Change::CopyRecord { .. } => {
             Some(visit.client().new_producer_id().await?)
@@ -172,6 +239,11 @@ fn describe(change: &Change) -> (String, String) {
             format!("Move all replicas away from node {node}"),
             "/nodes".into(),
         ),
+        Change::CancelDrain(node) => (format!("Keep node {node} in the cluster"), "/nodes".into()),
+        Change::FinishDrain(node) => (
+            format!("Remove node {node} from the cluster"),
+            "/nodes".into(),
+        ),
         Change::Maintenance { node, is_starting } => {
             let verb = if *is_starting { "Start" } else { "End" };
             (
@@ -187,10 +259,14 @@ async fn preview(visit: &Visit, change: &Change, plan: Option<&Plan>) -> Result<
         @match change {
             Change::ResetOffsets { group, topic, partition, to } => (reset_preview(visit, group, (topic, *partition), to).await?),
             Change::Produce { new, .. } => (record_preview(new)),
-            Change::RegisterSchema { subject, schema } => (schema_preview(visit, subject, schema).await?),
-            Change::CopyRecord { topic, partition, offset, to } => {
-                @let _ = copy_of(visit, topic, *partition, *offset, to).await?;
-            }
+            Change::RegisterSchema { .. } => p.notice { "The schema is valid, and compatible with the subject." },
+            Change::AlterTopic { name, .. } if name.starts_with("retention.") => p {
+                "Retention runs every 30 seconds, and deletes only whole closed segments. A segment closes when it "
+                "has " code { "segment.bytes" } ", or when its first record is older than " code { "segment.ms" }
+                " or " code { "retention.ms" } ". Some older records can therefore stay for a while."
+            },
+            Change::FinishDrain(_) => p { "The node has no replicas left. After its removal, it cannot return with this id." },
+            Change::CancelDrain(_) => p { "The node stays, and receives its share of the replicas again." },
             Change::AbortTransaction { started_at, .. } => p {
                 "The transaction has been open since " (format::time(*started_at)) ". Its records are discarded. "
                 "Most Kafka clients then fail, and their application must create a new producer."
@@ -200,7 +276,7 @@ async fn preview(visit: &Visit, change: &Change, plan: Option<&Plan>) -> Result<
                 p { "Only this queue gets the messages again. The other readers of the topic do not." }
             }
             Change::DrainNode(_) => p {
-                "The node receives no replicas again. The command below also removes it from the cluster once it is empty."
+                "The node receives no replicas again. Once it is empty, finish the drain on its page. The command below does both."
             },
             Change::Discard(..) => p {
                 "The dead-letter topic keeps their records until its retention ends."
@@ -228,14 +304,6 @@ fn record_preview(new: &NewRecord) -> Markup {
             p.notice { "The record is stored as typed. Consumers that expect a schema fail on it." }
         }
     }
-}
-
-async fn schema_preview(visit: &Visit, subject: &str, schema: &Schema) -> Result<Markup> {
-    let problems = visit.client().schemas().check(subject, schema).await?;
-    Ok(html! {
-        @if problems.is_empty() { p.notice { "The schema is valid, and compatible with the subject." } }
-        @for problem in &problems { p.notice.bad { "The subject refuses the schema: " (problem) } }
-    })
 }
 
 async fn reset_preview(

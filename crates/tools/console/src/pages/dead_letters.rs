@@ -1,13 +1,16 @@
 //! Dead letters, with their causes.
 
 use maud::{Markup, html};
-use quipu_client::QueueName;
+use quipu_client::{
+    QueueName,
+    monitor::{Figure, GroupKind},
+};
 
 use super::{
     format,
     layout::{self, Page},
     links,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
 };
 use crate::{
     config::Mode,
@@ -20,9 +23,10 @@ use crate::{
 
 pub(super) async fn list(visit: Visit) -> Page {
     let report = visit.report("", "").await?;
-    let (mut rows, statistics) = (views::group_rows(&report), report.statistics);
-    rows.retain(|row| row.dead_letters > 0);
-    let listing = Listing::new(rows, &statistics.missing_nodes, &visit.params)?;
+    let mut rows = views::group_rows(&report);
+    rows.retain(|row| row.kind == GroupKind::Queue && row.dead_letters != Figure::Known(0));
+    let listing = Listing::new(rows, &report.statistics.missing_nodes, &visit.params)?;
+    let listing = listing.covering(report.coverage_of_groups(GroupKind::Queue));
     let columns = [
         text("Group").by("name"),
         text("Topic"),
@@ -32,11 +36,14 @@ pub(super) async fn list(visit: Visit) -> Page {
         html! {
             td { a href=(links::dead_letters(&row.topic, &row.group)) { (format::name(&row.group)) } }
             td { (format::name(&row.topic)) }
-            td.number { (format::count(row.dead_letters)) }
+            td.number { (format::figure(row.dead_letters, format::count)) }
         }
     };
-    let empty = html! { p { "There are no dead letters. A message becomes one if it is rejected, expires, or fails too often." } };
-    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    let empty = Empty {
+        noun: "dead letters",
+        hint: html! { p { "A message becomes one if it is rejected, expires, or fails too often." } },
+    };
+    let content = table::list(&visit, &listing, &columns, row, empty);
     layout::page(&visit, "/dead-letters", "Dead letters", content)
 }
 
@@ -44,6 +51,7 @@ pub(super) async fn page(
     visit: Visit,
     TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Page {
+    let group = links::group_in_query(&visit.params).unwrap_or(group);
     let queue = QueueName { topic, group };
     let owners = visit.owners().await?;
     let exchange = html! {
@@ -51,22 +59,29 @@ pub(super) async fn page(
             p { "An AMQP queue with a dead-letter exchange routes its dead letters to other queues. They are not counted or listed here. " a href="/amqp" { "Show the exchanges and their bindings" } }
         }
     };
+    let title = match queue.group == queue.topic {
+        true => format!("Dead letters of {}", queue.group),
+        false => format!("Dead letters of {} in {}", queue.group, queue.topic),
+    };
     if dead_letters::are_dropped(&visit, &queue).await {
         let content = html! { p.empty { "This queue has no dead-letter topic, so it keeps no dead letters." } (exchange) };
-        return layout::page(
-            &visit,
-            "/dead-letters",
-            &format!("Dead letters of {}", queue.group),
-            content,
-        );
+        return layout::page(&visit, "/dead-letters", &title, content);
     }
-    let letters = dead_letters::list(&visit, &queue).await?;
+    let letters = match dead_letters::list(&visit, &queue).await {
+        // The count of the letters needs fewer rights than their contents, and links to this page.
+        Err(error) if error.status == http::StatusCode::FORBIDDEN => {
+            let content = html! { p.notice { "The dead letters are hidden: " (error.message) } };
+            return layout::page(&visit, "/dead-letters", &title, content);
+        }
+        letters => letters?,
+    };
     let filter = visit.params.get("q");
     let table = letter_table(&visit, &letters);
     let content = html! {
         (exchange)
         form.controls role="search" {
             label { "Cause or key contains" input type="search" name="q" value=[filter]; }
+            @if let Some(group) = links::group_in_query(&visit.params) { input type="hidden" name="group" value=(group); }
             button { "Filter" }
         }
         @if letters.items.is_empty() {
@@ -86,10 +101,6 @@ pub(super) async fn page(
         @if letters.has_more || letters.page > 1 {
             (table::page_links(&visit.params, letters.page, letters.has_more, ""))
         }
-    };
-    let title = match queue.group == queue.topic {
-        true => format!("Dead letters of {}", queue.group),
-        false => format!("Dead letters of {} in {}", queue.group, queue.topic),
     };
     layout::page(&visit, "/dead-letters", &title, content)
 }

@@ -1,13 +1,14 @@
 //! The deliveries that the brokers make by themselves: push subscriptions and schedules.
 
 use maud::html;
-use quipu_client::Scheduler;
+use quipu_client::{Scheduler, monitor::Figure};
+use quipu_notation::webhooks::Delivery;
 
 use super::{
     format,
     layout::{self, Page},
     links,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
     topics::with_tabs,
 };
 use crate::{
@@ -33,15 +34,27 @@ pub(super) async fn subscriptions(visit: Visit) -> Page {
             td { a href=(links::queue(&it.topic, &it.group)) { (it.group) } }
             td { a href=(links::topic(&it.topic)) { (it.topic) } }
             td.value { code { (it.origin) } }
-            td { @if it.disabled { span.bad { "disabled by status 410" } } @else { span.good { "active" } } }
-            td.number { (format::count(it.lag)) }
-            td.number { (format::count(it.delayed)) }
-            td.number { (format::rate(it.consumed_per_second)) }
-            td.number { a href=(links::dead_letters(&it.topic, &it.group)) { (format::count(it.dead_letters)) } }
+            td {
+                @match &it.delivery {
+                    Figure::Known(Delivery::Active) => span.good { "active" },
+                    Figure::Known(Delivery::Disabled) => span.bad { "disabled by status 410" },
+                    Figure::Known(Delivery::Failing { failures, cause }) => {
+                        b.bad { "failing" } " " span.muted { "(" (format::count(*failures)) " in a row: " (cause) ")" }
+                    },
+                    _ => "unknown",
+                }
+            }
+            td.number { (format::figure(it.lag, format::count)) }
+            td.number { (format::figure(it.delayed, format::count)) }
+            td.number { (format::figure(it.consumed_per_second, format::rate)) }
+            td.number { a href=(links::dead_letters(&it.topic, &it.group)) { (format::figure(it.dead_letters, format::count)) } }
         }
     };
-    let empty = html! { p { "There are no push subscriptions yet." } (layout::commands("quipu push --help")) };
-    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    let empty = Empty {
+        noun: "push subscriptions",
+        hint: layout::commands("quipu push --help"),
+    };
+    let content = table::list(&visit, &listing, &columns, row, empty);
     layout::page(&visit, "/subscriptions", "Push subscriptions", content)
 }
 

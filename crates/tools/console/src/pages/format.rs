@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use maud::{Markup, html};
-use quipu_client::TimestampMs;
+use quipu_client::{TimestampMs, monitor::Figure};
 use serde::de::IgnoredAny;
 
 /// Deeper levels of JSON are not indented further, so the text grows by a bounded factor.
@@ -17,6 +17,16 @@ pub(super) fn name(name: &str) -> Markup {
     match name.rsplit_once("_._").filter(|(_, hash)| is_hash(hash)) {
         Some((start, hash)) => html! { span title=(name) { (start) "_._" (&hash[..4]) "…" } },
         None => html! { (name) },
+    }
+}
+
+/// Formats a figure with its unit, or says why there is none.
+pub(super) fn figure<T>(figure: Figure<T>, unit: fn(T) -> String) -> String {
+    match figure {
+        Figure::Known(value) => unit(value),
+        Figure::Partial(value) => format!("at least {}", unit(value)),
+        Figure::Unknown => "unknown".to_owned(),
+        Figure::Hidden => "hidden".to_owned(),
     }
 }
 
@@ -135,8 +145,14 @@ pub(super) fn hex_dump(bytes: &[u8]) -> String {
 /// Indents a JSON document, or returns `None` for other bytes. It only inserts white space, because
 /// parsing would round large numbers, and would reorder and merge keys.
 pub(super) fn indent_json(bytes: &[u8]) -> Option<String> {
+    indent_json_start(bytes, bytes.len())
+}
+
+/// Like [`indent_json`], but returns only the text of the document's first bytes.
+pub(super) fn indent_json_start(bytes: &[u8], max_bytes: usize) -> Option<String> {
     let source = str::from_utf8(bytes).ok()?;
     serde_json::from_str::<IgnoredAny>(source).ok()?;
+    let source = &source[..source.floor_char_boundary(max_bytes)];
     let (mut text, mut depth) = (String::new(), 0_usize);
     let (mut in_string, mut is_escaped, mut previous) = (false, false, ' ');
     for character in source.chars() {

@@ -4,19 +4,21 @@ use axum::extract::Path;
 use maud::{Markup, html};
 use quipu_client::{
     ErrorReason, MemberDescription,
-    monitor::{GroupKind, GroupStatistics, PartitionLag, Series},
+    monitor::{
+        Coverage, Figure, GroupKind, GroupReport, GroupStatistics, PartitionLag, Report, Series,
+    },
 };
 use tokio::join;
 
 use super::{
+    blockers::Blockers,
     chart::{Subject, charts},
     format,
     layout::{self, Page},
     links,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
 };
 use crate::{
-    blockers,
     config::Mode,
     views::{self, GroupRow},
     visit::Visit,
@@ -40,9 +42,12 @@ pub(super) async fn list(visit: Visit) -> Page {
         number("Lost").by("lost"),
         number("Members").by("members"),
     ];
-    let row = |group: &GroupRow| html! { (cells(group, owners.label(&group.topic))) td.number { (group.members.unwrap_or(0)) } };
-    let empty = html! { p { "There are no consumer groups yet." } (layout::commands("quipu consume orders --group billing")) };
-    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    let row = |group: &GroupRow| html! { (cells(group, owners.label(&group.topic))) td.number { @if let Some(members) = group.members { (members) } } };
+    let empty = Empty {
+        noun: "consumer groups",
+        hint: layout::commands("quipu consume orders --group billing"),
+    };
+    let content = table::list(&visit, &listing, &columns, row, empty);
     layout::page(&visit, "/groups", "Consumer groups", content)
 }
 
@@ -77,59 +82,30 @@ fn cells(row: &GroupRow, owner: Option<&str>) -> Markup {
             @if !row.topic.is_empty() && !row.volatile { a href=(links::topic(&row.topic)) { (format::name(&row.topic)) } }
             @if let Some(owner) = owner { " " span.muted { (owner) } }
         }
-        td.number { (age(row.lag_seconds, row.unmeasured_partitions > 0)) }
-        td.number { (lag(row.lag, row.unmeasured_partitions > 0)) }
-        td.nowrap {
-            @match row.produced_per_second - row.consumed_per_second {
-                _ if row.unmeasured_partitions > 0 || row.topic.is_empty() => "unknown",
-                _ if row.lag == 0 => span.good { "caught up" },
-                _ if row.consumed_per_second == 0.0 => span.bad { "not consuming" },
-                growth if growth > 0.05 * row.produced_per_second => span.bad { "↑ falling behind" },
-                growth if growth < -0.05 * row.produced_per_second => span.good { "↓ catching up" },
-                _ => "steady",
-            }
-        }
-        td.number { (format::rate(row.consumed_per_second)) }
+        td.number { (format::figure(row.lag_seconds, format::seconds)) }
+        td.number { (format::figure(row.lag, format::count)) }
+        td.nowrap { (trend(row)) }
+        td.number { (format::figure(row.consumed_per_second, format::rate)) }
         td.number {
-            @if row.retention_ratio > RETENTION_WARNING { b.bad { "at risk: " } }
-            (format::percent(row.retention_ratio))
+            @if row.retention_ratio.lower_bound() > RETENTION_WARNING { b.bad { "at risk: " } }
+            (format::figure(row.retention_ratio, format::percent))
         }
         (trouble(row.lost))
     }
 }
 
-pub(super) fn lag(records: u64, is_partial: bool) -> String {
-    at_least(format::count(records), records == 0, is_partial)
-}
-
-pub(super) fn age(seconds: f64, is_partial: bool) -> String {
-    at_least(format::seconds(seconds), seconds == 0.0, is_partial)
-}
-
-fn at_least(figure: String, is_zero: bool, is_partial: bool) -> String {
-    match (is_partial, is_zero) {
-        (false, _) => figure,
-        (true, true) => "unknown".to_owned(),
-        (true, false) => format!("at least {figure}"),
-    }
-}
-
-/// Names the transactions that hold back these groups.
-pub(super) async fn blocker_notices(visit: &Visit, groups: &[GroupStatistics]) -> Markup {
-    let Some(blockers) = blockers::find(visit, groups).await else {
-        return html! { p.muted { "It is unknown whether a transaction holds back consumers." } };
-    };
+fn trend(row: &GroupRow) -> Markup {
+    use Figure::Known;
     html! {
-        @for it in blockers {
-            p.notice.bad {
-                a href="/transactions" {
-                    @if let Some(id) = &it.transactional_id { "Transaction " (id) }
-                    @else { "A transaction of producer " (it.producer_id) }
-                }
-                @if let Some(time) = it.started_at { " has been open since " (format::time(time)) } @else { " is open" }
-                ". Consumers of committed records stop at offset " (it.offset) " in partition " (it.partition)
-                " of " a href=(links::topic(&it.topic)) { (it.topic) } "."
-            }
+        @match (row.lag, row.produced_per_second, row.consumed_per_second) {
+            (Known(0), ..) => span.good { "caught up" },
+            (Known(_), _, Known(0.0)) => span.bad { "not consuming" },
+            (Known(_), Known(produced), Known(consumed)) => @match produced - consumed {
+                growth if growth > 0.05 * produced => span.bad { "↑ falling behind" },
+                growth if growth < -0.05 * produced => span.good { "↓ catching up" },
+                _ => "steady",
+            },
+            _ => "unknown",
         }
     }
 }
@@ -143,12 +119,16 @@ pub(super) fn queue_link(row: &GroupRow) -> Markup {
 }
 
 /// Returns the cell for a count that should be 0.
-pub(super) fn trouble(count: u64) -> Markup {
-    html! { td.number { @if count > 0 { b.bad { (format::count(count)) } } @else { "0" } } }
+pub(super) fn trouble(count: Figure<u64>) -> Markup {
+    let text = format::figure(count, format::count);
+    html! { td.number { @if count.lower_bound() > 0 { b.bad { (text) } } @else { (text) } } }
 }
 
 pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
-    let admin = visit.admin();
+    let (admin, group) = (
+        visit.admin(),
+        links::group_in_query(&visit.params).unwrap_or(group),
+    );
     let (described, report) = join!(admin.describe_group(&group), visit.report("", &group));
     let report = report?;
     let statistics = &report.statistics;
@@ -164,7 +144,7 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     let described = match (described, of_kind(GroupKind::Stream).next()) {
         (Err(error), Some(stream)) if error.is(ErrorReason::UnknownGroup) => {
             let charts = charts_of(GroupKind::Stream).await;
-            return stream_page(&visit, &stream.figures, stream.details.lost, charts).await;
+            return stream_page(&visit, &report, stream, charts).await;
         }
         (described, _) => described?,
     };
@@ -172,11 +152,13 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     let first = report.groups.iter().map(|it| it.kind).min();
     let own = || of_kind(first.unwrap_or_default());
     let lost = own().map(|it| it.details.lost).sum();
-    let is_partial = own().any(|it| it.details.unmeasured_partitions > 0)
-        || report.partial_groups.contains(&group);
+    let coverage = own().map(|it| report.coverage_of_group(it)).max();
+    // A group without figures has not committed yet, or is not measured yet.
+    let coverage = coverage.unwrap_or(Coverage::Partial);
+    let coverage = coverage.hidden_if(report.partial_groups.contains(&group));
     let figures: Vec<_> = own().map(|it| it.figures.clone()).collect();
     let (blockers, charts) = join!(
-        blocker_notices(&visit, &figures),
+        Blockers::find(&visit, &figures),
         charts_of(first.unwrap_or_default())
     );
     let topics = || figures.iter();
@@ -192,11 +174,11 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         }
         (blockers)
         (layout::figures(&[
-            ("Lag in time", age(maximum(|it| it.lag_seconds), is_partial)),
-            ("Lag in records", lag(topics().map(|it| it.lag).sum(), is_partial)),
-            ("Consumed", format::rate(topics().map(|it| it.consumed_per_second).sum())),
-            ("Retention used", format::percent(maximum(|it| it.retention_ratio))),
-            ("Lost", format::count(lost)),
+            ("Lag in time", format::figure(coverage.of(maximum(|it| it.lag_seconds)), format::seconds)),
+            ("Lag in records", format::figure(coverage.of(topics().map(|it| it.lag).sum()), format::count)),
+            ("Consumed", format::figure(coverage.of(topics().map(|it| it.consumed_per_second).sum()), format::rate)),
+            ("Retention used", format::figure(coverage.of(maximum(|it| it.retention_ratio)), format::percent)),
+            ("Lost", format::figure(coverage.of(lost), format::count)),
             ("State", state),
         ]))
         (charts)
@@ -220,19 +202,20 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
     layout::page(&visit, "/groups", &format!("Group {group}"), content)
 }
 
-async fn stream_page(visit: &Visit, group: &GroupStatistics, lost: u64, charts: Markup) -> Page {
+async fn stream_page(visit: &Visit, report: &Report, stream: &GroupReport, charts: Markup) -> Page {
+    let (group, coverage) = (&stream.figures, report.coverage_of_group(stream));
     let owners = visit.owners().await?;
     let key = owners.name(&group.topic).unwrap_or(&group.topic);
     let content = html! {
         p.controls { a.button href=(links::topic(&group.topic)) { "Redis stream " (key) } }
         (layout::live("progress", html! {
             (layout::figures(&[
-                ("Lag in time", format::seconds(group.lag_seconds)),
-                ("Lag in records", format::count(group.lag)),
-                ("Pending", format::count(group.in_flight)),
-                ("Consumed", format::rate(group.consumed_per_second)),
-                ("Retention used", format::percent(group.retention_ratio)),
-                ("Lost", format::count(lost)),
+                ("Lag in time", format::figure(coverage.of(group.lag_seconds), format::seconds)),
+                ("Lag in records", format::figure(coverage.of(group.lag), format::count)),
+                ("Pending", format::figure(coverage.of(group.in_flight), format::count)),
+                ("Consumed", format::figure(coverage.of(group.consumed_per_second), format::rate)),
+                ("Retention used", format::figure(coverage.of(group.retention_ratio), format::percent)),
+                ("Lost", format::figure(coverage.of(stream.details.lost), format::count)),
             ]))
             (charts)
         }))

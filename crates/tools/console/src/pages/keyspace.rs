@@ -18,13 +18,13 @@ pub(super) async fn page(visit: Visit) -> Page {
     let content = html! {
         (layout::missing_nodes(&report.statistics.missing_nodes))
         @if let Some(keyspace) = &report.keyspace {
-            @if keyspace.max_bytes > 0 { (usage(keyspace)) }
+            @if keyspace.max_bytes > 0 { (usage(keyspace)) } @else { p.muted { "The memory and the number of keys are hidden. They need the right Describe on the cluster." } }
             h2 { "Longest lists" }
             (lists(keyspace))
             h2 { "Retries, dead jobs and other sorted sets" }
             (sorted_sets(keyspace))
         } @else {
-            p.empty { "No node leads the keyspace. The first key of a Redis client creates it." }
+            p.empty { (layout::nothing(report.coverage_of_keyspace(), "keys of Redis clients")) }
         }
     };
     layout::page(

@@ -2,7 +2,7 @@
 
 use axum::response::Html;
 use maud::{DOCTYPE, Markup, html};
-use quipu_client::Outcome;
+use quipu_client::{Outcome, monitor::Coverage};
 
 use crate::{
     config::Mode,
@@ -103,6 +103,17 @@ pub(super) fn missing_nodes(nodes: &[u64]) -> Markup {
                 a href="/nodes" { "Node " (node) } " does not respond. "
                 "The figures lack the partitions and groups that it still leads."
             }
+        }
+    }
+}
+
+/// Says that a list is empty, as far as that is known. `noun` is plural.
+pub(super) fn nothing(coverage: Coverage, noun: &str) -> Markup {
+    html! {
+        @match coverage {
+            Coverage::Whole => { "There are no " (noun) "." },
+            Coverage::Hidden => { "Your rights show you no " (noun) ". There may be some that you may not see." },
+            Coverage::Partial => { "It is unknown whether there are " (noun) ", because a node or a leader does not respond." },
         }
     }
 }

@@ -35,16 +35,30 @@ pub(super) fn promotion(mirror: &str) -> String {
     format!("/mirrors/{}/promotion", segment(mirror))
 }
 
+/// Browsers resolve the segments `.` and `..` even if they are encoded, so the query has such a
+/// name.
+fn ending_in_group(start: &str, group: &str) -> String {
+    match group {
+        "." | ".." => format!("{start}/-?group={group}"),
+        _ => format!("{start}/{}", segment(group)),
+    }
+}
+
+/// Returns the name that replaces the last segment of a group's address.
+pub(super) fn group_in_query(params: &Params) -> Option<String> {
+    params.get("group").map(str::to_owned)
+}
+
 pub(super) fn group(group: &str) -> String {
-    format!("/groups/{}", segment(group))
+    ending_in_group("/groups", group)
 }
 
 pub(super) fn queue(topic: &str, group: &str) -> String {
-    format!("/queues/{}/{}", segment(topic), segment(group))
+    ending_in_group(&format!("/queues/{}", segment(topic)), group)
 }
 
 pub(super) fn dead_letters(topic: &str, group: &str) -> String {
-    format!("/dead-letters/{}/{}", segment(topic), segment(group))
+    ending_in_group(&format!("/dead-letters/{}", segment(topic)), group)
 }
 
 pub(super) fn subject(subject: &str, version: Option<u32>) -> String {

@@ -1,6 +1,7 @@
 //! The pages. Each one is complete HTML that works without scripts. `maud` escapes all text.
 
 mod activity;
+mod blockers;
 mod bucket;
 mod chart;
 mod cluster;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 
 use axum::{
     Router,
+    extract::DefaultBodyLimit,
     routing::{MethodRouter, get, post},
 };
 use http::header;
@@ -66,7 +68,10 @@ pub(crate) fn routes() -> Router<Arc<Console>> {
         .route("/bucket", get(bucket::page))
         .route("/mirrors", get(mirrors::page))
         .route("/mirrors/{mirror}/promotion", get(mirrors::promotion))
-        .route("/change", post(confirm::page))
+        .route(
+            "/change",
+            post(confirm::page).layer(DefaultBodyLimit::max(confirm::MAX_FORM_BYTES)),
+        )
         .route(
             "/static/app.css",
             file(

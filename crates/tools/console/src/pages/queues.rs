@@ -1,26 +1,31 @@
 //! Work queues.
 
-use std::collections::BTreeMap;
+use std::slice;
 
 use maud::{Markup, html};
-use tokio::join;
+use quipu_client::monitor::{Coverage, Figure, GroupKind, QueueConsumer};
+use tokio::{join, try_join};
 
 use super::{
+    blockers::Blockers,
     chart::{Subject, charts},
     format, groups,
     layout::{self, Page},
     links,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
 };
 use crate::{
     topic_path::TopicPath,
-    views::{self, GroupRow},
+    views::{self, GroupRow, QueueView},
     visit::Visit,
 };
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let owners = visit.owners().await?;
-    let listing = views::queues(&visit, &owners).await?;
+    let (owners, mut report) = try_join!(visit.owners(), visit.report("", ""))?;
+    let mut listing = views::queues(&visit, &report, &owners)?;
+    report.statistics.groups.retain(|it| it.queue);
+    let blockers = Blockers::find(&visit, &report.statistics.groups).await;
+    blockers.hold_back(&mut listing.items);
     let columns = [
         text("Queue").by("name"),
         text("Topic"),
@@ -41,19 +46,24 @@ pub(super) async fn list(visit: Visit) -> Page {
                 @else { a href=(links::topic(&queue.topic)) { (format::name(&queue.topic)) } }
                 @if let Some(label) = owners.label(&queue.topic) { " " span.muted { (label) } }
             }
-            td.number { (groups::age(queue.lag_seconds, queue.unmeasured_partitions > 0)) }
-            td.number { (groups::lag(queue.lag, queue.unmeasured_partitions > 0)) }
-            td.number { (format::count(queue.in_flight)) }
-            td.number { (format::count(queue.delayed)) }
-            td.number { (format::rate(queue.consumed_per_second)) }
-            td.number { @if !queue.volatile { a href=(links::dead_letters(&queue.topic, &queue.group)) { (format::count(queue.dead_letters)) } } }
+            td.number { (format::figure(queue.lag_seconds, format::seconds)) }
+            td.number { (format::figure(queue.lag, format::count)) }
+            td.number { (format::figure(queue.in_flight, format::count)) }
+            td.number { (format::figure(queue.delayed, format::count)) }
+            td.number { (format::figure(queue.consumed_per_second, format::rate)) }
+            td.number { @if !queue.volatile { a href=(links::dead_letters(&queue.topic, &queue.group)) { (format::figure(queue.dead_letters, format::count)) } } }
             (groups::trouble(queue.unsent_dead_letters))
             (groups::trouble(queue.lost))
         }
     };
-    let empty =
-        html! { p { "There are no queues yet." } (layout::commands("quipu queue create jobs")) };
-    let content = table::list(&visit.params, &listing, &columns, row, empty);
+    let empty = Empty {
+        noun: "queues",
+        hint: layout::commands("quipu queue create jobs"),
+    };
+    let content = html! {
+        (layout::live("blockers", html! { (blockers) }))
+        (table::list(&visit, &listing, &columns, row, empty))
+    };
     layout::page(&visit, "/queues", "Queues", content)
 }
 
@@ -61,44 +71,69 @@ pub(super) async fn page(
     visit: Visit,
     TopicPath((topic, group)): TopicPath<(String, String)>,
 ) -> Page {
+    let group = links::group_in_query(&visit.params).unwrap_or(group);
     let subject = Subject {
         node: None,
         topic: &topic,
         group: &group,
-        kind: Some(quipu_client::monitor::GroupKind::Queue),
+        kind: Some(GroupKind::Queue),
     };
-    let (queue, consumers, charts) = join!(
+    let monitor = visit.client().monitor();
+    let (view, receiving, charts) = join!(
         views::queue(&visit, &topic, &group),
-        consumers(&visit, &topic, &group),
+        monitor.queue_consumers(&topic, &group),
         charts(&visit, subject, &groups::SERIES)
     );
-    let (queue, settings) = queue?;
-    let settings: BTreeMap<_, _> = settings.into_iter().collect();
-    let rows = html! {
-        @for (name, value) in &settings { tr { td { code { (name) } } td.value { code { (value) } } } }
-    };
+    let QueueView {
+        row: mut queue,
+        settings,
+        mut report,
+    } = view?;
+    report
+        .statistics
+        .groups
+        .retain(|it| it.queue && it.group == group);
+    let blockers = Blockers::find(&visit, &report.statistics.groups).await;
+    blockers.hold_back(slice::from_mut(&mut queue));
+    let missing = &report.statistics.missing_nodes;
+    let consumers = consumers(
+        &visit,
+        receiving,
+        Coverage::Whole.partial_if(!missing.is_empty()),
+    );
     let content = html! {
         p.controls {
             a.button href=(links::dead_letters(&topic, &group)) { "Show dead letters" }
             a.button href=(links::topic(&topic)) { "Topic " (topic) }
         }
         (layout::live("progress", html! {
+            (layout::missing_nodes(missing))
+            @if report.coverage_of_topic(&topic) != Coverage::Whole {
+                p.notice.bad { "A partition of this queue has no leader that responds. " a href="/" { "The overview" } " names the cause." }
+            }
+            (blockers)
             (layout::figures(&[
-                ("Oldest", groups::age(queue.lag_seconds, queue.unmeasured_partitions > 0)),
-                ("Waiting", groups::lag(queue.lag, queue.unmeasured_partitions > 0)),
-                ("In flight", format::count(queue.in_flight)),
-                ("Delayed", format::count(queue.delayed)),
-                ("Sent", format::rate(queue.produced_per_second)),
-                ("Finished", format::rate(queue.consumed_per_second)),
-                ("Dead letters", format::count(queue.dead_letters)),
-                ("Unsent dead letters", format::count(queue.unsent_dead_letters)),
-                ("Lost", format::count(queue.lost)),
+                ("Oldest", format::figure(queue.lag_seconds, format::seconds)),
+                ("Waiting", format::figure(queue.lag, format::count)),
+                ("In flight", format::figure(queue.in_flight, format::count)),
+                ("Delayed", format::figure(queue.delayed, format::count)),
+                ("Sent", format::figure(queue.produced_per_second, format::rate)),
+                ("Finished", format::figure(queue.consumed_per_second, format::rate)),
+                ("Dead letters", format::figure(queue.dead_letters, format::count)),
+                ("Unsent dead letters", format::figure(queue.unsent_dead_letters, format::count)),
+                ("Lost", format::figure(queue.lost, format::count)),
             ]))
             (charts)
             (consumers)
         }))
         h2 { "Settings" }
-        (table::table("Settings", &[text("Setting"), text("Value")], rows))
+        @match settings {
+            Figure::Known(settings) | Figure::Partial(settings) => (table::table("Settings", &[text("Setting"), text("Value")], html! {
+                @for (name, value) in &settings { tr { td { code { (name) } } td.value { code { (value) } } } }
+            })),
+            Figure::Unknown => p.muted { "The settings are unknown until all partitions have a leader." },
+            Figure::Hidden => p.muted { "The settings are hidden. They need the right DescribeConfigs on the group." },
+        }
         (layout::change_form(&visit, &[("action", "purge-queue"), ("topic", &topic), ("group", &group)], html! {
             button.danger { "Purge the queue…" }
         }))
@@ -106,8 +141,11 @@ pub(super) async fn page(
     layout::page(&visit, "/queues", &format!("Queue {group}"), content)
 }
 
-async fn consumers(visit: &Visit, topic: &str, group: &str) -> Markup {
-    let consumers = visit.client().monitor().queue_consumers(topic, group).await;
+fn consumers(
+    visit: &Visit,
+    consumers: quipu_client::Result<Vec<QueueConsumer>>,
+    coverage: Coverage,
+) -> Markup {
     let columns = [
         text("Client"),
         text("User"),
@@ -118,7 +156,7 @@ async fn consumers(visit: &Visit, topic: &str, group: &str) -> Markup {
         h2 { "Consumers" }
         @match consumers {
             Err(error) => p.muted { "The consumers are not available: " (error) },
-            Ok(all) if all.is_empty() => p.muted { "No client has asked for messages in the last minute." },
+            Ok(all) if all.is_empty() => p.muted { (layout::nothing(coverage, "clients that have asked for messages in the last minute")) },
             Ok(all) => (table::paged(&visit.params, "Consumers", &columns, all.iter().map(|it| html! {
                 td.key { @if it.client_id.is_empty() { span.muted { "empty" } } @else { (it.client_id) } }
                 td { (it.user) }

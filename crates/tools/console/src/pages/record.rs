@@ -42,8 +42,13 @@ pub(super) async fn page(
     let is_foreign = visit.console.config.has_own_schemas(&topic);
     // The form cannot encode with a schema that the cluster does not have.
     let can_encode = !is_foreign || (fit == Fit::Plain && key_schema.is_none());
-    let form = RecordForm::of(&record, partition).filter(|_| can_encode);
-    let is_exact = match (&value_schema, &stored, &record.value) {
+    let mut edited = record.clone();
+    let decoded = record.value.as_deref().filter(|_| value_schema.is_some());
+    if let Some(quoted) = decoded.and_then(quipu_decode::quote_special_numbers) {
+        edited.value = Some(quoted.into());
+    }
+    let form = RecordForm::of(&edited, partition).filter(|_| can_encode);
+    let is_exact = match (&value_schema, &stored, &edited.value) {
         (Some(schema), Some(stored), Some(json)) if form.is_some() && visit.allows(Mode::Full) => {
             records::encodes_to(&visit, &topic, schema, json, stored).await
         }
@@ -95,19 +100,18 @@ pub(super) async fn page(
         (header_table(&record.headers))
         @if let Some(form) = &form {
             (layout::action(&visit, "Edit and send again", &[("action", "produce"), ("topic", &topic)], html! {
-                @for (prefix, written) in [("key_", &key_schema), ("", &value_schema)] {
-                    @if let Some(written) = written {
-                        input type="hidden" name={ (prefix) "schema_id" } value=(written.id);
-                        input type="hidden" name={ (prefix) "message" } value=(written.message);
-                    }
+                @if let Some(written) = &key_schema {
+                    input type="hidden" name="key_schema_id" value=(written.id);
+                    input type="hidden" name="key_message" value=(written.message);
                 }
+                @if let Some(written) = &value_schema { (schema_choice(written, expected.as_ref())) }
                 @if !is_exact {
                     p.notice { "This JSON does not give the stored bytes again. For example, it does not tell the number types of a union apart. A copy keeps the bytes." }
                 }
                 (record_fields(form, has_schema || value_schema.is_some()))
             }))
         } @else if visit.allows(Mode::Full) {
-            p.muted { "The record cannot be edited here, because a form would change some of its bytes." }
+            p.muted { "The record cannot be edited here, because it has more than 256 KiB, or bytes that a form would change." }
         }
         (layout::action(&visit, "Copy to a topic", &copy, html! {
             label { "Target topic" input name="to" required; }
@@ -115,6 +119,23 @@ pub(super) async fn page(
     };
     let title = format!("{topic}, partition {partition}, offset {offset}");
     layout::page(&visit, "/topics", &title, content)
+}
+
+/// An edited value keeps its schema, unless the visitor chooses the topic's latest one.
+fn schema_choice(written: &Written, latest: Option<&Encoded>) -> Markup {
+    html! {
+        input type="hidden" name="message" value=(written.message);
+        @match latest {
+            Some(Encoded::With(latest)) if latest.id != written.id => label {
+                "Schema of the new value"
+                select name="schema_id" {
+                    option value=(written.id) { "that of this record" }
+                    option value=(latest.id) { "the latest: version " (latest.version) " of " (latest.subject) }
+                }
+            },
+            _ => input type="hidden" name="schema_id" value=(written.id);
+        }
+    }
 }
 
 async fn schema(visit: &Visit, written: &Written, is_foreign: bool) -> Markup {
@@ -140,7 +161,7 @@ async fn schema(visit: &Visit, written: &Written, is_foreign: bool) -> Markup {
 fn value(params: &Params, stored: &[u8], decoded: &[u8], download: &str) -> Markup {
     let start = |bytes: &[u8]| bytes.len().min(MAX_VALUE_BYTES);
     let shown = &decoded[..start(decoded)];
-    let json = format::indent_json(shown);
+    let json = format::indent_json_start(decoded, MAX_VALUE_BYTES);
     let view = match params.get("view") {
         Some(view @ ("text" | "hex")) => view,
         _ if json.is_some() => "json",

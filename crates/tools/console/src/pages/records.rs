@@ -136,6 +136,7 @@ fn results(params: &Params, topic: &str, step: &SearchStep, has_schema: bool) ->
                 }
                 a.button href=(download("json")) { "Download all as JSON" }
                 a.button href=(download("csv")) { "Download all as CSV" }
+                a.button href=(download("xlsx")) { "Download all for a spreadsheet" }
             }
             @if step.is_held_back { p.notice role="status" { "An open transaction holds back newer records." } }
             (table("Records", &columns, rows))

@@ -7,7 +7,7 @@ use super::{
     difference, format,
     layout::{self, Page},
     links::subject as link,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
 };
 use crate::{
     config::Mode,
@@ -91,13 +91,16 @@ async fn subjects(visit: &Visit) -> Result<Markup> {
             td.number { (it.id) }
         }
     };
-    let empty = html! {
-        p { "There are no schemas that you may see. Serializers register them, and so does this command:" }
-        (layout::commands("quipu schema register orders-value order.avsc"))
+    let empty = Empty {
+        noun: "schemas",
+        hint: html! {
+            p { "Serializers register them, and so does this command:" }
+            (layout::commands("quipu schema register orders-value order.avsc"))
+        },
     };
     Ok(html! {
         (register_form(visit, None))
-        (table::list(&visit.params, &subjects, &columns, row, empty))
+        (table::list(visit, &subjects, &columns, row, empty))
     })
 }
 

@@ -1,11 +1,13 @@
 //! Tables, with links that sort and page them.
 
 use maud::{Markup, html};
+use quipu_client::monitor::Coverage;
 
 use super::{format, layout};
 use crate::{
     listing::{Listing, PAGE_ROWS},
     params::Params,
+    visit::Visit,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -82,17 +84,31 @@ fn sortable(
     }
 }
 
-/// A list with a filter for names. `empty` explains how to create the first entry.
+/// What stands in place of a list without rows.
+pub(super) struct Empty {
+    /// What the list has, in the plural.
+    pub(super) noun: &'static str,
+    /// How the first entry comes about.
+    pub(super) hint: Markup,
+}
+
+/// A list with a filter for names.
 pub(super) fn list<T>(
-    params: &Params,
+    visit: &Visit,
     listing: &Listing<T>,
     columns: &[Column],
     row: impl Fn(&T) -> Markup,
-    empty: Markup,
+    empty: Empty,
 ) -> Markup {
+    // A broker does not say whether it has left out what a user may not describe.
+    let coverage = listing.coverage.hidden_if(visit.user.is_some());
+    let empty = html! {
+        p { (layout::nothing(coverage, empty.noun)) }
+        @if coverage != Coverage::Partial { (empty.hint) }
+    };
     html! {
-        (filter(params, &listing.sort))
-        (layout::live("list", rows(params, listing, columns, row, empty)))
+        (filter(&visit.params, &listing.sort))
+        (layout::live("list", rows(&visit.params, listing, columns, row, empty)))
     }
 }
 
@@ -119,9 +135,12 @@ pub(super) fn rows<T>(
     html! {
         (layout::missing_nodes(&listing.missing_nodes))
         @if listing.total > 0 {
+            @if listing.coverage == Coverage::Partial && listing.missing_nodes.is_empty() {
+                p.notice { "This list may be incomplete, because a partition has no leader." }
+            }
             (sortable("List", columns, Some((&listing.sort, params)), rows))
             (pager(params, listing.page, listing.total))
-        } @else if params.get("q").is_some() {
+        } @else if params.get("q").is_some() && listing.coverage != Coverage::Partial {
             p.empty { "No name contains this text." }
         } @else {
             div.empty { (empty) }

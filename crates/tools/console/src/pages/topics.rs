@@ -1,21 +1,19 @@
 //! The list of topics, and the pages of one topic except its records.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    slice,
-};
+use std::{collections::BTreeSet, slice};
 
 use maud::{Markup, html};
-use quipu_client::monitor::Series;
+use quipu_client::monitor::{Coverage, Figure, Series};
 use quipu_model::{RemoteConfig, TopicConfig, TopicName, TopicNotes};
 use tokio::join;
 
 use super::{
+    blockers::Blockers,
     chart::{Subject, charts},
     format, groups,
     layout::{self, Page},
     links,
-    table::{self, number, text},
+    table::{self, Empty, number, text},
 };
 use crate::{
     config::Mode,
@@ -53,22 +51,24 @@ pub(super) async fn list(visit: Visit) -> Page {
                 @if !topic.team.is_empty() { " " span.badge title=(topic.purpose) { (topic.team) } }
             }
             td.number { (topic.partitions) }
-            td.number { (format::count(topic.records)) }
-            td.number { (format::size(topic.size_bytes)) }
-            td.number { (format::rate(topic.records_per_second)) }
-            td.number { (topic.groups) }
-            @let is_partial = topic.unmeasured_partitions > 0 || topic.has_hidden_groups;
-            td.number { (groups::lag(topic.lag, is_partial)) }
-            td.number { (groups::age(topic.lag_seconds, is_partial)) }
+            td.number { (format::figure(topic.records, format::count)) }
+            td.number { (format::figure(topic.size_bytes, format::size)) }
+            td.number { (format::figure(topic.records_per_second, format::rate)) }
+            td.number { (format::figure(topic.groups, format::count)) }
+            td.number { (format::figure(topic.lag, format::count)) }
+            td.number { (format::figure(topic.lag_seconds, format::seconds)) }
         }
     };
-    let empty = html! { p { "There are no topics yet." } (layout::commands("quipu topic create orders --partitions 6")) };
+    let empty = Empty {
+        noun: "topics",
+        hint: layout::commands("quipu topic create orders --partitions 6"),
+    };
     let content = html! {
         (layout::action(&visit, "Create a topic", &[("action", "create-topic")], html! {
             label { "Topic name" input name="topic" required; }
-            label { "Partitions" input name="partitions" type="number" min="1" value="1"; }
+            label { "Partitions" input name="partitions" type="number" min="1" max="10000" value="1"; }
         }))
-        (table::list(&visit.params, &listing, &columns, row, empty))
+        (table::list(&visit, &listing, &columns, row, empty))
     };
     layout::page(&visit, "/topics", "Topics", content)
 }
@@ -112,23 +112,33 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
     );
     let view = view?;
     let owners = visit.owners().await?;
-    let row = views::topic_rows(slice::from_ref(&view.topic), &view.statistics, &view.groups).pop();
+    let row = views::topic_rows(slice::from_ref(&view.topic), &view.report).pop();
     let row = row.unwrap_or_default();
     let is_tiered = RemoteConfig::is_enabled(&view.topic.config);
     let mut readers = view.groups;
-    readers.sort_by(|a, b| b.lag_seconds.total_cmp(&a.lag_seconds));
+    readers.sort_by(|a, b| {
+        b.lag_seconds
+            .lower_bound()
+            .total_cmp(&a.lag_seconds.lower_bound())
+    });
     readers.truncate(MAX_GROUPS);
-    let warnings = visit.warnings(&topic).await;
+    let (warnings, blockers) = join!(
+        visit.warnings(&topic),
+        Blockers::find(&visit, &view.report.statistics.groups)
+    );
+    blockers.hold_back(&mut readers);
+    let listed = view.report.coverage_of_readers(&topic);
     let content = html! {
-        (layout::missing_nodes(&view.statistics.missing_nodes))
+        (layout::missing_nodes(&view.report.statistics.missing_nodes))
+        (blockers)
         @for warning in &warnings { p.notice.bad { "Warning: " (warning) } }
         @if let Some(owner) = owners.get(&topic) { p { "Used by: " (owner.description) } }
         @if !row.purpose.is_empty() { p { (row.purpose) } }
         @if !row.team.is_empty() { p { "Team: " (row.team) } }
         (layout::figures(&[
-            ("Records", format::count(row.records)),
-            ("On disk, one replica", format::size(row.size_bytes)),
-            ("Records in", format::rate(row.records_per_second)),
+            ("Records", format::figure(row.records, format::count)),
+            ("On disk, one replica", format::figure(row.size_bytes, format::size)),
+            ("Records in", format::figure(row.records_per_second, format::rate)),
             ("Partitions", row.partitions.to_string()),
             ("Replicas", row.replication_factor.to_string()),
         ]))
@@ -137,9 +147,10 @@ pub(super) async fn summary(visit: Visit, TopicPath(topic): TopicPath<String>) -
         }
         h2 { "Groups and queues" }
         @if readers.is_empty() {
-            p.muted { "No group has committed an offset in this topic." }
+            p.muted { (layout::nothing(listed, "groups that have committed an offset in this topic")) }
         } @else {
             (groups::short_table("Groups and queues", &readers))
+            @if listed != Coverage::Whole { p.muted { "The topic may have further groups, which are hidden from you or have no leader." } }
         }
         (charts)
     };
@@ -181,7 +192,7 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
             @for offset in [it.log_start_offset, it.high_watermark] {
                 td.number { @if let Some(offset) = offset { (offset) } @else { "unknown" } }
             }
-            td.number { (format::rate(it.records_per_second)) }
+            td.number { (format::figure(it.records_per_second, format::rate)) }
             td.number {
                 @if let Some(size) = it.size_bytes {
                     (format::size(size)) " " meter aria-hidden="true" max=(largest.max(1)) value=(size) {}
@@ -196,7 +207,7 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
             label { "To node" input name="to" type="number" min="1" required; }
         }))
         (layout::live("partitions", html! {
-            (layout::missing_nodes(&view.statistics.missing_nodes))
+            (layout::missing_nodes(&view.report.statistics.missing_nodes))
             (table::paged(&visit.params, "Partitions", &columns, rows))
         }))
     };
@@ -206,12 +217,16 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
 pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
     let described = visit.admin().describe_topic(&topic).await?;
     let warnings = visit.warnings(&topic).await;
-    let settings: BTreeMap<_, _> = described
-        .topic
-        .unwrap_or_default()
-        .config
-        .into_iter()
-        .collect();
+    let Figure::Known(settings) = views::settings(described.topic.unwrap_or_default().config)
+    else {
+        let hidden = html! { p.notice { "The settings are hidden. They need the right DescribeConfigs on the topic." } };
+        return with_tabs(
+            &visit,
+            &topic,
+            "/settings",
+            html! { (hidden) (delete_form(&visit, &topic)) },
+        );
+    };
     let mut names = BTreeSet::from([TopicNotes::PURPOSE, TopicNotes::TEAM]);
     names.extend(settings.keys().map(String::as_str));
     let defaults = TopicConfig::default().settings();
@@ -232,11 +247,18 @@ pub(super) async fn settings(visit: Visit, TopicPath(topic): TopicPath<String>) 
             label { "Value, such as 7d or 1GiB; empty for the default" input name="value"; }
         }))
         (table::table("Settings", &[text("Setting"), text("Value"), text("Default")], rows))
-        (layout::change_form(&visit, &[("action", "delete-topic"), ("topic", &topic)], html! {
-            button.danger { "Delete the topic…" }
-        }))
+        (delete_form(&visit, &topic))
     };
     with_tabs(&visit, &topic, "/settings", content)
+}
+
+fn delete_form(visit: &Visit, topic: &str) -> Markup {
+    let button = html! { button.danger { "Delete the topic…" } };
+    layout::change_form(
+        visit,
+        &[("action", "delete-topic"), ("topic", topic)],
+        button,
+    )
 }
 
 /// Shows a time or a size as people say it.

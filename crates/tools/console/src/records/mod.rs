@@ -11,13 +11,14 @@ mod read;
 mod replay;
 mod search;
 mod step;
+mod workbook;
 mod write;
 
 pub(crate) use self::{
     bookmark::{Bookmark, RANGE_PARAMETERS, consumer_config},
     cursor::Cursor,
     decoding::{Decoding, Fit, Part, Written},
-    download::download,
+    download::{FileFormat, download},
     encoding::{Encoded, SchemaChoice, encode, encodes_to, topic_schema},
     preview::Preview,
     read::{consume, record_at},
