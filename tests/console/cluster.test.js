@@ -31,16 +31,17 @@ test("an open page reports a dead node and keeps working", async (t) => {
     await page.locator(".notice.good").waitFor();
     await page.goto("/nodes");
     assert.equal(await page.getByText("Node 2 is in maintenance.").count(), count);
+    assert.equal(await page.getByRole("row", { name: /Node 2.*in maintenance/ }).count(), count);
     await page.goto("/nodes/2");
   }
   await page.getByRole("button", { name: "Drain…" }).click();
-  assert.match(await page.locator(".command").innerText(), /quipu cluster decommission 2/);
+  assert.match(await page.locator("form [role=alert]").innerText(), /Add a node first/);
 
   await page.goto("/");
   await page.getByText("The cluster is healthy").waitFor();
   third.process.kill("SIGKILL");
   const killed = Date.now();
-  await page.getByText("Node 3 does not respond").first().waitFor();
+  await page.getByText(/node 3 (is unreachable|does not respond)/i).first().waitFor();
   t.diagnostic(`the page named the dead node after ${Date.now() - killed} ms`);
   assert.equal(await page.getByText("The cluster is healthy").count(), 0);
 
@@ -51,4 +52,28 @@ test("an open page reports a dead node and keeps working", async (t) => {
   await page.getByRole("row", { name: /Node 3.*unreachable/ }).waitFor();
   first.process.kill("SIGKILL");
   await page.getByText("This page is out of date").waitFor();
+});
+
+test("a drain can be cancelled and finished", async () => {
+  const addresses = await Promise.all(range(3, freeAddress));
+  const voters = addresses.map((address, index) => `${index + 1}@${address}`).join(",");
+  const server = (id, ...rest) => ["server", "--node-id", `${id}`, "--console", "full", ...rest];
+  const [first] = await Promise.all(addresses.map((address, index) => Node.spawn(server(index + 1, "--voters", voters), address)));
+  await first.ready();
+  await Node.start(...server(4, "--join", addresses[0]));
+  first.sh("quipu cluster status --wait 2m; quipu topic create orders --partitions 4");
+  const page = await openTab(browser, first);
+  async function change(button) {
+    await eventually(async () => {
+      await page.goto("/nodes/4");
+      assert.equal(await page.getByRole("button", { name: button }).count(), 1);
+    });
+    if (button.startsWith("Finish")) await page.getByRole("row", { name: /Node 4.*drained/ }).waitFor();
+    await page.getByRole("button", { name: button }).click();
+    await page.getByRole("button", { name: "Apply" }).click();
+    return page.locator(".notice.good").innerText();
+  }
+  for (const button of ["Drain…", "Cancel the drain…", "Drain…"]) assert.match(await change(button), /applied/);
+  assert.match(await change("Finish the drain…"), /Node 4 is removed/);
+  await eventually(async () => assert.equal((await first.api("GET", "/nodes")).items.length, 3));
 });

@@ -54,10 +54,11 @@ export class Node {
     node.directory = mkdtempSync(`${SCRATCH}/node-`);
     node.grpc = grpc ?? (await freeAddress());
     node.http = await freeAddress();
+    node.kafka = await freeAddress();
     node.url = `http://${node.http}`;
     node.env = { ...process.env, QUIPU_BROKER: node.grpc, PATH: `${dirname(QUIPU)}:${process.env.PATH}` };
     const log = openSync(`${node.directory}/log`, "w");
-    const listeners = ["--grpc-listen", node.grpc, "--http-listen", node.http, "--kafka-listen", "127.0.0.1:0"];
+    const listeners = ["--grpc-listen", node.grpc, "--http-listen", node.http, "--kafka-listen", node.kafka];
     const options = [...args, "--data-dir", `${node.directory}/data`, ...listeners, "--sqs-listen", "127.0.0.1:0"];
     node.process = background(QUIPU, options, { stdio: ["ignore", log, log] });
     return node;

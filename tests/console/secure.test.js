@@ -1,11 +1,15 @@
 // On a secure node, the console has exactly the rights of its visitor.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
+import { generateKeyPairSync, sign } from "node:crypto";
+import { readFileSync, writeFileSync } from "node:fs";
 import { after, test } from "node:test";
 import { eventually, launchBrowser, Node, openTab } from "./lib.js";
 
-const node = await Node.spawn(["dev", "--secure"]);
+const issuer = generateKeyPairSync("rsa", { modulusLength: 2048 });
+const keys = `${process.env.SCRATCH}/issuer.json`;
+writeFileSync(keys, JSON.stringify({ keys: [{ ...issuer.publicKey.export({ format: "jwk" }), kid: "1", alg: "RS256" }] }));
+const node = await Node.spawn(["dev", "--secure", "--oidc-issuer", "https://issuer.example", "--oidc-audience", "quipu", "--oidc-keys", keys]);
 const certs = `${node.directory}/data/certs`;
 node.url = `https://${node.http}`;
 node.env.QUIPU_CERTS_DIR = `${certs}/users/admin`;
@@ -77,6 +81,37 @@ test("a search for fields fails for a visitor who may not read the schema", () =
   const status = (query) => curl(`-u '${ada}'`, `/api/v1/topics/cities/${query}`).status;
   assert.deepEqual(["search?where=city=Lima", "download?where=city=Lima", "search?where=key=a", "download?wher=a"].map(status), [403, 403, 200, 400]);
   node.sh("quipu topic delete cities; quipu acl remove ada --read --topic cities");
+});
+
+function token(user, seconds) {
+  const encode = (object) => Buffer.from(JSON.stringify(object)).toString("base64url");
+  const claims = { iss: "https://issuer.example", aud: "quipu", sub: user, exp: Math.floor(Date.now() / 1000) + seconds };
+  const signed = `${encode({ alg: "RS256", kid: "1" })}.${encode(claims)}`;
+  return `Bearer ${signed}.${sign("sha256", Buffer.from(signed), issuer.privateKey).toString("base64url")}`;
+}
+
+test("a visitor with a token has its user's rights, and no page takes hidden for none", async () => {
+  node.sh(`quipu topic create team; echo one | quipu produce team; quipu consume team --group auditors
+    quipu queue create team --group others; quipu queue create mine; quipu queue send mine <<< two
+    quipu queue receive mine --count 1 --action reject
+    quipu acl allow eve --read --topic team; quipu acl allow eve --describe --topic mine --group mine`);
+  assert.equal(curl(`-H 'Authorization: ${token("eve", -600)}'`, "/").status, 401);
+  const page = await openTab(browser, node, { ignoreHTTPSErrors: true, extraHTTPHeaders: { Authorization: token("eve", 600) } });
+  const shows = (path, pattern) => eventually(async () => {
+    assert.equal((await page.goto(path)).status(), 200, path);
+    const text = await page.locator("body").innerText();
+    assert.match(text, pattern);
+    assert.doesNotMatch(text, /There are no|payroll|auditors/);
+  }, 20_000);
+  await shows("/topics/team/records", /eve.*one/s);
+  await shows("/", /The health of the cluster is hidden.*The log is hidden/s);
+  await shows("/topics", /team\s+1\s+1\s.*(\s+hidden){3}/);
+  await shows("/topics/team", /Your rights show you no groups/);
+  await shows("/topics/team/settings", /The settings are hidden/);
+  await shows("/groups", /Your rights show you no consumer groups/);
+  await shows("/clients", /Your rights show you no clients/);
+  await shows("/queues/mine/mine", /Dead letters\s+1\s.*The settings are hidden/s);
+  await shows("/dead-letters/mine/mine", /The dead letters are hidden: .*Read/);
 });
 
 test("a prefix of topics that opens other resources gets a warning", () => {

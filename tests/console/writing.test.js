@@ -42,9 +42,9 @@ test("a schema is checked before it is registered", async () => {
   assert.match(await text(".notice:not([hidden])"), /compatible/);
   node.sh(await apply());
   const required = { "Schema text": schema({ name: "city", type: "string" }) };
-  await review("/schemas?subject=orders-value", "Check or register a new version", required);
-  assert.match(await text(".notice.bad:not([hidden])"), /refuses the schema.*city/);
-  await press("Apply");
+  await fill("/schemas?subject=orders-value", "Check or register a new version", required);
+  await page.getByRole("button", { name: "Review" }).click();
+  assert.match(await text("form [role=alert]"), /refuses the schema.*city/);
   assert.equal((await page.goto("/schemas?subject=orders-value&version=2")).status(), 404);
 });
 
