@@ -135,8 +135,7 @@ security:
   authorize: enforce
 
 # Backups and tiered storage: see docs/operations/bucket.md. The brokers read both Secrets only at
-# their start. A problem with the bucket makes the cluster unhealthy, so an upgrade that repairs it
-# needs --no-hooks.
+# their start.
 bucket:
   # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or a directory in
   # extraVolumeMounts that all brokers share. It applies only if the cluster has no bucket yet.
