@@ -43,7 +43,7 @@ use quipu_health::checks;
 use quipu_metadata::BrokerError;
 use quipu_model::{NodeId, TimestampMs};
 use quipu_replication::Opaque;
-use quipu_transport::{Acceptor, ConnectionSlots};
+use quipu_transport::{Acceptor, ClientBudget, ConnectionSlots, Shares};
 use uuid::Uuid;
 
 use crate::config::ListenerConfig;
@@ -111,7 +111,7 @@ pub use quipu_node::{
     MAX_SMALL_REQUEST_BYTES, MAX_TINY_REQUEST_BYTES, MemoryPermit, NodeDescription, NodeLoad,
     OffsetQuery, PartitionDescription, PartitionReader, Payload, PlannedMove, PollLimits, Prepared,
     Produce, RangeBound, RangeQuery, ReadStop, RebalancePlan, StandaloneCoordinator,
-    StandaloneRuntime, Streamed, Ticket, TransactionalProducer, Work, decode_baseline, decompress,
+    StandaloneRuntime, Streamed, Ticket, TransactionalProducer, Work, decode_baseline,
     encode_baseline, encode_gaps,
 };
 pub use quipu_plain::{
@@ -182,6 +182,20 @@ impl BrokerApi {
     /// Creates the slots of a port, and lists them among the budgets of the node.
     pub fn connection_slots(&self, max_connections: usize) -> ConnectionSlots {
         ConnectionSlots::new(max_connections, &self.services.health.budgets.clients)
+    }
+
+    /// Creates the shares of a port in its memory for incomplete messages, and lists them likewise.
+    pub fn arrival_shares(&self, bytes: usize) -> Shares {
+        self.services
+            .health
+            .budgets
+            .clients
+            .add(ClientBudget::Arrivals, bytes)
+    }
+
+    /// Returns the memory of the AMQP messages on their way to their queues.
+    pub fn amqp_memory(&self) -> &quipu_node::MemoryBudget {
+        &self.services.exchanges.publisher.memory
     }
 
     /// Returns the authenticator for a new connection.

@@ -2,6 +2,7 @@
 //! acknowledged record may be lost, and the broker must report the cause.
 
 mod records;
+pub(crate) mod stalls;
 
 use std::{
     io::{Read, Write},

@@ -231,3 +231,21 @@ async fn user_quota_overrides_client_ids_and_survives_a_restart() -> Result<()> 
     assert_eq!(produce_at_once(&broker, "quick", "t").await?, 0);
     Ok(())
 }
+
+#[test]
+fn basic_get_of_amqp_keeps_to_the_fetch_quota() -> Result<()> {
+    let dir = scratch()?;
+    let fronts = crate::roles::fronts::Fronts::start(dir.path())?;
+    fronts.cli("quota set --default --fetch 1kB")?;
+    let (mut channel, body) = (fronts.amqp()?, "x".repeat(4000));
+    channel.declare("q", &[])?;
+    channel.publish("q", &body)?;
+    channel.publish("q", &body)?;
+    let began = Instant::now();
+    for _ in 0..2 {
+        while channel.get("q", true)?.is_none() {}
+    }
+    // The first message is four seconds of the rate, of which one is the burst.
+    assert!(began.elapsed() >= Duration::from_millis(2500));
+    Ok(())
+}

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    future::poll_fn,
     pin::pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -9,8 +10,8 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
-use quipu_broker::api::{MemoryPermit, Origin, amqp::Message};
-use quipu_transport::{ConnectionSlot, Stream};
+use quipu_broker::api::{MAX_TINY_REQUEST_BYTES, MemoryPermit, Origin, amqp::Message};
+use quipu_transport::{ConnectionSlot, HolderShare, Progress, Stream};
 use tokio::{
     io::{AsyncReadExt, ReadHalf},
     sync::{Semaphore, mpsc, watch},
@@ -20,6 +21,7 @@ use tokio::{
 
 use crate::{
     channel::{Channel, Command, Publish},
+    content::{Content, Incomplete, Reserved},
     error::{Code, Error},
     handshake::{End, Handshake},
     link::{Link, Shared},
@@ -101,6 +103,8 @@ async fn run(link: Arc<Link>, stream: Stream, buffer: BytesMut) -> End {
         channels: HashMap::new(),
         tasks: JoinSet::new(),
         incomplete_bytes: 0,
+        share: link.shared.arrivals.of(link.session.caller().holder()),
+        progress: Progress::default(),
     };
     let api = &link.shared.api;
     let (hold, mut is_dismissed) = (api.drain().hold(), false);
@@ -168,16 +172,6 @@ async fn delete_exclusive_queues(link: &Link) {
     }
 }
 
-/// The message that a channel is receiving.
-enum Content {
-    None,
-    AwaitsHeader(Publish),
-    /// The size of the body, its first parts, and the time by which it must be complete.
-    AwaitsBody(Publish, usize, BytesMut, Instant),
-    /// The number of bytes that remain of a message that was refused.
-    Discarded(u64),
-}
-
 struct Inlet {
     commands: mpsc::UnboundedSender<Command>,
     content: Content,
@@ -192,12 +186,20 @@ struct Reader {
     channels: HashMap<u16, Inlet>,
     tasks: JoinSet<()>,
     incomplete_bytes: usize,
+    /// Counts the incomplete messages, unless they are tiny together.
+    share: HolderShare,
+    progress: Progress,
 }
 
 fn unexpected(expected: &str) -> End {
     Code::UnexpectedFrame
         .error(format!("expected {expected}"))
         .into()
+}
+
+fn stalled_error() -> End {
+    let text = "a message has stopped arriving, and other clients need its memory: send it again";
+    Code::ResourceError.error(text).during(PUBLISH).into()
 }
 
 impl Reader {
@@ -221,8 +223,8 @@ impl Reader {
             self.buffer.reserve(READ_BYTES);
         }
         let silence = self.link.terms.heartbeat.map(|it| Instant::now() + 2 * it);
-        let due = |inlet: &Inlet| match inlet.content {
-            Content::AwaitsBody(.., deadline) => Some(deadline),
+        let due = |inlet: &Inlet| match &inlet.content {
+            Content::AwaitsBody(message) => Some(message.deadline),
             _ => None,
         };
         // An incomplete message holds memory that other clients need.
@@ -243,9 +245,19 @@ impl Reader {
                     read => read?,
                 }
             };
+            let exceeds_share = || self.share.held() > self.link.shared.api.amqp_memory().free();
+            let stalled = poll_fn(|cx| self.progress.poll_stalled(cx, exceeds_share));
             tokio::select! {
-                count = reading => return if count? == 0 { Err(End::Lost) } else { Ok(()) },
+                biased;
                 Some(ended) = self.tasks.join_next() => ended.map_err(|_| Code::InternalError.error("a channel has failed: the broker's log has the cause"))?,
+                count = reading => return match count? {
+                    0 => Err(End::Lost),
+                    count => {
+                        self.progress.note_received(count);
+                        Ok(())
+                    }
+                },
+                () = stalled, if self.incomplete_bytes > MAX_TINY_REQUEST_BYTES => return Err(stalled_error()),
             }
         }
     }
@@ -286,9 +298,8 @@ impl Reader {
                 publish.message.properties = properties;
                 self.on_header(number, publish, body_bytes).await?
             }
-            (Frame::Body(part), Some(Content::AwaitsBody(publish, size, body, deadline))) => {
-                self.on_body(number, (publish, size, body, deadline), part)
-                    .await?
+            (Frame::Body(part), Some(Content::AwaitsBody(message))) => {
+                self.on_body(number, message, part).await?
             }
             (Frame::Body(part), Some(Content::Discarded(left))) => {
                 match left.saturating_sub(part.len() as u64) {
@@ -403,6 +414,10 @@ impl Reader {
                 memory: MemoryPermit::default(),
             }));
         }
+        // A channel that waited could not renew the locks of its open deliveries.
+        if matches!(method, Method::Get { .. }) {
+            self.link.throttle_fetch().await;
+        }
         let is_last = matches!(method, Method::ChannelClose | Method::ChannelCloseOk);
         self.pass(
             number,
@@ -417,7 +432,7 @@ impl Reader {
     async fn on_header(
         &mut self,
         number: u16,
-        mut publish: Publish,
+        publish: Publish,
         body_bytes: u64,
     ) -> Result<Content, Error> {
         let (size, max) = (body_bytes as usize, Message::MAX_BODY_BYTES);
@@ -427,13 +442,13 @@ impl Reader {
                     .error("too many large messages are incomplete: send each one whole")
                     .during(PUBLISH));
             }
-            true => self.reserve(publish.message.size() + size).await,
+            true => self.reserve(size, publish.message.size() + size).await,
             false => Err(Code::PreconditionFailed.error(format!(
                 "message size {body_bytes} is larger than configured max size {max}"
             ))),
         };
-        match reserved {
-            Ok(memory) => publish.memory = memory,
+        let reserved = match reserved {
+            Ok(reserved) => reserved,
             Err(error) => {
                 self.pass(
                     number,
@@ -445,23 +460,22 @@ impl Reader {
                     Content::Discarded(body_bytes)
                 });
             }
+        };
+        if reserved.share.is_some() {
+            self.progress.restart();
         }
         self.incomplete_bytes += size;
-        let awaited = (
-            publish,
-            size,
-            BytesMut::new(),
-            Instant::now() + CLIENT_TIMEOUT,
-        );
-        self.on_body(number, awaited, Bytes::new()).await
+        let message = Incomplete::new(publish, size, reserved, Instant::now() + CLIENT_TIMEOUT);
+        self.on_body(number, message, Bytes::new()).await
     }
 
     async fn on_body(
         &mut self,
         number: u16,
-        (mut publish, size, mut body, deadline): (Publish, usize, BytesMut, Instant),
+        mut message: Incomplete,
         part: Bytes,
     ) -> Result<Content, Error> {
+        let (size, body) = (message.size, &mut message.body);
         if body.len() + part.len() > size {
             return Err(Code::FrameError
                 .error(format!(
@@ -469,20 +483,19 @@ impl Reader {
                 ))
                 .during(PUBLISH));
         }
-        publish.message.body = match part {
+        let body = match part {
             whole if whole.len() == size => whole,
-            part if part.is_empty() => {
-                return Ok(Content::AwaitsBody(publish, size, body, deadline));
-            }
+            part if part.is_empty() => return Ok(Content::AwaitsBody(message)),
             part => {
                 body.reserve(size - body.len());
                 body.extend_from_slice(&part);
                 if body.len() < size {
-                    return Ok(Content::AwaitsBody(publish, size, body, deadline));
+                    return Ok(Content::AwaitsBody(message));
                 }
-                body.freeze()
+                std::mem::take(body).freeze()
             }
         };
+        let mut publish = message.into_publish(body);
         self.incomplete_bytes -= size;
         publish
             .memory
@@ -492,8 +505,9 @@ impl Reader {
     }
 
     /// Waits for the memory of a message, and until the disks have space.
-    async fn reserve(&mut self, bytes: usize) -> Result<MemoryPermit, Error> {
+    async fn reserve(&mut self, body_bytes: usize, bytes: usize) -> Result<Reserved, Error> {
         let (link, stalled) = (&*self.link, &mut self.stalled);
+        let (share, incomplete) = (&self.share, self.incomplete_bytes);
         let reason = if *stalled.borrow() > 0 {
             LOW_ON_DISK
         } else {
@@ -504,13 +518,20 @@ impl Reader {
                 // The sender lives as long as the node.
                 let _ = stalled.wait_for(|count| *count == 0).await;
             }
-            link.calls().reserve(bytes).await
+            let share = match incomplete {
+                _ if incomplete + body_bytes <= MAX_TINY_REQUEST_BYTES => None,
+                0 => Some(Box::pin(share.take(body_bytes)).await),
+                // The share could be full of messages whose rest follows this header.
+                _ => Some(share.count(body_bytes)),
+            };
+            let memory = link.calls().reserve(bytes).await?;
+            Ok(Reserved { memory, share })
         });
         if let Ok(reserved) = timeout(BLOCKED_DELAY, &mut reserving).await {
-            return Ok(reserved?);
+            return reserved;
         }
         let _blocked = Blocked::new(link, reason);
-        Ok(reserving.await?)
+        reserving.await
     }
 
     /// Lets the channels finish their work.

@@ -7,6 +7,7 @@
 
 mod channel;
 mod connection;
+mod content;
 mod credit;
 mod error;
 mod handshake;

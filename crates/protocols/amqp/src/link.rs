@@ -10,10 +10,10 @@ use std::{
 
 use parking_lot::Mutex;
 use quipu_broker::api::{
-    BrokerApi, Session,
+    BrokerApi, Session, Traffic,
     amqp::{AmqpCalls, Queue},
 };
-use quipu_transport::ConnectionSlots;
+use quipu_transport::{ConnectionSlots, Shares};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +26,8 @@ pub(crate) const MAX_TRANSACTION_BYTES: usize = 64 << 20;
 pub(crate) struct Shared {
     pub(crate) api: BrokerApi,
     pub(crate) slots: ConnectionSlots,
+    /// The parts of the memory for messages that the incomplete ones of each holder have.
+    pub(crate) arrivals: Shares,
     pub(crate) transaction_memory: Arc<Semaphore>,
     turns: Mutex<HashMap<u64, Weak<Turns>>>,
 }
@@ -34,6 +36,7 @@ impl Shared {
     pub(crate) fn new(api: BrokerApi, max_connections: usize) -> Self {
         Self {
             slots: api.connection_slots(max_connections),
+            arrivals: api.arrival_shares(api.amqp_memory().total()),
             api,
             transaction_memory: Arc::new(Semaphore::new(MAX_TRANSACTION_BYTES)),
             turns: Mutex::default(),
@@ -119,6 +122,14 @@ impl Link {
     pub(crate) async fn throttle(&self) {
         let delay = self.session.request_meter().map(|it| it.throttle_time());
         if let Some(delay) = delay.filter(|it| !it.is_zero()) {
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Waits until the client's quota allows it to take more messages.
+    pub(crate) async fn throttle_fetch(&self) {
+        let delay = self.session.records().throttle_time(Traffic::Fetch);
+        if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
     }

@@ -90,8 +90,13 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: Stream, origin: Origin) {
     let Connection {
         mut pipeline,
         slot: _slot,
+        decoder,
+        reserved,
         ..
     } = connection;
+    // The client can take seconds to close, and others may be waiting for this memory.
+    pipeline.discard_incomplete();
+    drop((decoder, reserved));
     if let Err(error) = result {
         tracing::debug!(%address, error = ?error.0, "a Redis connection was closed");
         pipeline.reply(Err(error));
@@ -133,11 +138,25 @@ impl Connection {
             match self.closes_at().or(self.deadline) {
                 _ if has_served => tokio::task::consume_budget().await,
                 Some(deadline) => {
-                    let _ = Box::pin(timeout_at(deadline, self.pipeline.socket.receive())).await;
+                    Box::pin(self.receive_until(deadline)).await?;
                     self.check_deadline()?;
                 }
                 None => self.pipeline.receive().await?,
             }
+        }
+    }
+
+    /// Waits for input. Fails if the reserved memory must go to other clients.
+    async fn receive_until(&mut self, deadline: Instant) -> Result<(), Error> {
+        let Pipeline { socket, client, .. } = &mut self.pipeline;
+        let holder = client.user.as_ref().filter(|_| self.reserved.1 > 0);
+        let memory = holder.map(|it| &it.memory);
+        let exceeds_share = || memory.is_some_and(|it| it.exceeds_request_share());
+        match timeout_at(deadline, socket.receive_rest(exceeds_share)).await {
+            Ok(false) => Err(Error::refused(
+                "a large command or transaction has stopped arriving, and other clients need its memory: send it again",
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -256,6 +275,7 @@ impl Connection {
                 .map_err(|_| no_memory())??;
             self.reserved.0.merge(permit);
             self.reserved.1 += MEMORY_STEP;
+            self.pipeline.socket.progress.restart();
             self.deadline
                 .get_or_insert_with(|| Instant::now() + REQUEST_TIMEOUT);
         }

@@ -70,6 +70,11 @@ impl Pipeline {
         self.transaction.is_some()
     }
 
+    /// Frees the open transaction and the unread input of a connection that ends.
+    pub(crate) fn discard_incomplete(&mut self) {
+        (self.transaction, self.socket.input) = Default::default();
+    }
+
     /// Returns the memory of the open transaction.
     pub(crate) fn queued_bytes(&self) -> usize {
         self.transaction.as_ref().map_or(0, |it| it.bytes)

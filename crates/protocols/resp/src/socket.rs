@@ -13,7 +13,7 @@ use std::{
 
 use bytes::{Buf, BytesMut};
 use quipu_broker::api::{MemoryPermit, redis::Popped};
-use quipu_transport::Stream;
+use quipu_transport::{Progress, Stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWrite, AsyncWriteExt},
     time::{Instant, Sleep, sleep, timeout},
@@ -41,6 +41,7 @@ pub(crate) struct Socket {
     pub(crate) input_limit: usize,
     /// Doubles whenever a read fills the buffer.
     read_bytes: usize,
+    pub(crate) progress: Progress,
     pub(crate) is_read_closed: bool,
     /// Later replies are discarded.
     pub(crate) is_write_closed: bool,
@@ -69,6 +70,7 @@ impl Socket {
             output: BytesMut::new(),
             input_limit: FREE_BYTES,
             read_bytes: FIRST_READ_BYTES,
+            progress: Progress::default(),
             is_read_closed: false,
             is_write_closed: false,
             needs_flush: false,
@@ -97,7 +99,9 @@ impl Socket {
                 .reserve(self.read_bytes.max(self.input.len()).min(room));
         }
         let spare = self.input.capacity() - self.input.len();
-        match ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx)) {
+        let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx));
+        self.progress.note_received(*read.as_ref().unwrap_or(&0));
+        match read {
             Ok(0) | Err(_) => {
                 self.is_read_closed = true;
                 self.left.cancel();
@@ -179,14 +183,28 @@ impl Socket {
 
     /// Writes replies until there is more input, or until there will be none.
     pub(crate) async fn receive(&mut self) {
-        poll_fn(|cx| {
-            let (output, input) = (self.poll_output(cx), self.poll_input(cx));
-            if output.is_ready() && input.is_pending() {
-                self.burst_bytes = 0;
-            }
-            input
+        poll_fn(|cx| self.poll_receive(cx)).await;
+    }
+
+    /// Like [`Self::receive`], for a request that holds memory. Returns `false` if it has stalled
+    /// while its holder `exceeds_share`.
+    pub(crate) async fn receive_rest(&mut self, exceeds_share: impl Fn() -> bool) -> bool {
+        poll_fn(|cx| match self.poll_receive(cx) {
+            Poll::Ready(()) => Poll::Ready(true),
+            Poll::Pending => self
+                .progress
+                .poll_stalled(cx, &exceeds_share)
+                .map(|()| false),
         })
-        .await;
+        .await
+    }
+
+    fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let (output, input) = (self.poll_output(cx), self.poll_input(cx));
+        if output.is_ready() && input.is_pending() {
+            self.burst_bytes = 0;
+        }
+        input
     }
 
     /// Reads before each step of a command, so that a pop knows whether its client has left.

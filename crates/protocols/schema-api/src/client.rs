@@ -96,10 +96,9 @@ impl Client {
     async fn handle(&self, request: Request<Incoming>) -> Result<Bytes> {
         let (head, body) = request.into_parts();
         let session = &self.authenticate(&head.headers).await?;
-        let (body, _memory) = read_body(body, CLIENT_TIMEOUT, |bytes| {
-            reserve(session, BODY_COPIES * bytes)
-        })
-        .await?;
+        let reserve = |bytes| reserve(session, BODY_COPIES * bytes);
+        let exceeds_share = || session.memory().exceeds_request_share();
+        let (body, _memory) = read_body(body, CLIENT_TIMEOUT, reserve, exceeds_share).await?;
         if !body.is_empty() {
             media::check_request(&head.headers)?;
         }

@@ -57,6 +57,7 @@ impl From<BodyError> for ApiError {
             BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             BodyError::Incomplete(_) => StatusCode::BAD_REQUEST,
             BodyError::Late => StatusCode::REQUEST_TIMEOUT,
+            BodyError::Stalled => StatusCode::TOO_MANY_REQUESTS,
         };
         Self::new(status, error.to_string())
     }

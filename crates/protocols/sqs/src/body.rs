@@ -1,13 +1,12 @@
 //! The memory for the body of a request.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use quipu_broker::api::{MAX_TINY_REQUEST_BYTES, MemoryPermit, Session};
-use quipu_transport::BodyError;
-use tokio::{
-    sync::{Semaphore, SemaphorePermit},
-    time::timeout,
-};
+use hyper::body::Incoming;
+use quipu_broker::api::{BrokerApi, MAX_TINY_REQUEST_BYTES, MemoryPermit, Session};
+use quipu_model::Holder;
+use quipu_transport::{ArrivalLimits, ArrivalPermit, BodyError, read_body};
+use tokio::time::timeout;
 
 use crate::error::{Code, Result, SqsError};
 
@@ -18,23 +17,39 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The memory for bodies whose signature is not verified yet. A signature covers the whole body.
 #[derive(Debug)]
-pub(crate) struct UnverifiedMemory(Semaphore);
+pub(crate) struct UnverifiedMemory(Arc<ArrivalLimits>);
 
 impl UnverifiedMemory {
     const TOTAL_BYTES: usize = 32 << 20;
     /// The connection limits bound steps of this size, so small requests always get through.
     const UNCOUNTED_BYTES: usize = 8 << 10;
 
-    pub(crate) fn new() -> Self {
-        Self(Semaphore::new(Self::TOTAL_BYTES))
+    pub(crate) fn new(api: &BrokerApi) -> Self {
+        Self(Arc::new(ArrivalLimits::new(
+            api.arrival_shares(Self::TOTAL_BYTES),
+        )))
     }
 
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Option<SemaphorePermit<'_>>> {
+    /// Reads a body of a holder within a time limit.
+    pub(crate) async fn read(
+        &self,
+        holder: &Holder,
+        body: Incoming,
+        limit: Duration,
+    ) -> Result<(Vec<u8>, Vec<Option<ArrivalPermit>>)> {
+        let reserve = |bytes| self.reserve(holder.clone(), bytes);
+        read_body(body, limit, reserve, || {
+            self.0.is_exceeded_by(holder.clone())
+        })
+        .await
+    }
+
+    async fn reserve(&self, holder: Holder, bytes: usize) -> Result<Option<ArrivalPermit>> {
         if bytes <= Self::UNCOUNTED_BYTES {
             return Ok(None);
         }
-        let permit = timeout(MEMORY_TIMEOUT, self.0.acquire_many(bytes as u32)).await;
-        permit.map_err(|_| busy())?.map(Some).map_err(|_| busy())
+        let permit = timeout(MEMORY_TIMEOUT, Arc::clone(&self.0).reserve(holder, bytes)).await;
+        permit.map(Some).map_err(|_| busy())
     }
 }
 
@@ -67,6 +82,7 @@ impl From<BodyError> for SqsError {
             BodyError::TooLarge => Code::RequestEntityTooLarge,
             BodyError::Incomplete(_) => Code::InvalidParameterValue,
             BodyError::Late => Code::RequestTimeout,
+            BodyError::Stalled => Code::RequestThrottled,
         };
         code.error(error.to_string())
     }

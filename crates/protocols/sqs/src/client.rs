@@ -11,6 +11,7 @@ use quipu_broker::{
     Reason,
     api::{Authenticator, BrokerApi, ExposeSecret, MemoryPermit, SecretString, Session},
 };
+use quipu_model::Holder;
 use quipu_transport::{ConnectionSlot, ConnectionSlots, PendingConnection, read_body};
 
 use crate::{
@@ -39,11 +40,11 @@ impl Shared {
     pub(crate) fn new(api: BrokerApi, config: SqsConfig, movers: Movers) -> Self {
         Self {
             slots: api.connection_slots(config.max_connections),
+            for_new_connections: UnverifiedMemory::new(&api),
+            for_authenticated_connections: UnverifiedMemory::new(&api),
             api,
             movers,
             config,
-            for_new_connections: UnverifiedMemory::new(),
-            for_authenticated_connections: UnverifiedMemory::new(),
         }
     }
 }
@@ -101,7 +102,8 @@ impl Client {
         let key_id = key_id.filter(|it| is_identifier(it)).unwrap_or("");
         let session = api.session(caller, key_id);
         let reserve = |bytes| body::reserve_copies(&session, bytes);
-        let (body, memory) = read_body(body, config.client_timeout, reserve).await?;
+        let exceeds_share = || session.memory().exceeds_request_share();
+        let (body, memory) = read_body(body, config.client_timeout, reserve, exceeds_share).await?;
         if let Some(key) = access_key {
             signature::verify(key, head, &body, api.now())?;
         }
@@ -120,8 +122,9 @@ impl Client {
             Some(_) => &self.shared.for_authenticated_connections,
             None => &self.shared.for_new_connections,
         };
-        let (body, _permits) =
-            read_body(body, config.client_timeout, |bytes| budget.reserve(bytes)).await?;
+        // The name in the signature proves nothing yet.
+        let holder = Holder::at(self.address);
+        let (body, _permits) = budget.read(&holder, body, config.client_timeout).await?;
         let is_signed_with = signature.verifier(head, &body, api.now())?;
         let mut secret = None;
         let caller = self

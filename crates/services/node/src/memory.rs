@@ -258,7 +258,8 @@ impl MemoryBudget {
         }
     }
 
-    fn free(&self) -> usize {
+    /// Returns the number of bytes that are neither in use nor set aside for a waiting request.
+    pub fn free(&self) -> usize {
         self.semaphore.available_permits()
     }
 

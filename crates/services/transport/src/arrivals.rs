@@ -40,7 +40,8 @@ pub const MAX_MESSAGE_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usi
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The memory of a message.
-struct MemoryPermit {
+#[derive(Debug)]
+pub struct ArrivalPermit {
     share: HolderShare,
     _lease: Lease,
     _memory: Option<OwnedSemaphorePermit>,
@@ -48,27 +49,32 @@ struct MemoryPermit {
 
 /// The memory for incomplete messages.
 #[derive(Debug)]
-pub(crate) struct ArrivalLimits {
+pub struct ArrivalLimits {
     budget: Arc<Semaphore>,
     shares: Shares,
 }
 
 impl ArrivalLimits {
-    pub(crate) fn new(shares: Shares) -> Self {
+    pub fn new(shares: Shares) -> Self {
         let budget = Arc::new(Semaphore::new(shares.total()));
         Self { budget, shares }
     }
 
+    /// Returns whether the messages of a holder have more memory than they leave free.
+    pub fn is_exceeded_by(&self, holder: Holder) -> bool {
+        self.shares.of(holder).is_exceeded()
+    }
+
     /// Waits for memory for a message of a client. A message that exceeds the budget needs all of
     /// it.
-    async fn reserve(self: Arc<Self>, holder: Holder, bytes: usize) -> MemoryPermit {
+    pub async fn reserve(self: Arc<Self>, holder: Holder, bytes: usize) -> ArrivalPermit {
         let bytes = bytes.min(self.shares.total());
         let share = self.shares.of(holder);
         let _lease = share.take(bytes).await;
         // The length of a gRPC message has 32 bits, and the semaphore is never closed.
         let taking = Arc::clone(&self.budget).acquire_many_owned(bytes as u32);
         let _memory = taking.await.ok();
-        MemoryPermit {
+        ArrivalPermit {
             share,
             _lease,
             _memory,
@@ -108,7 +114,7 @@ impl<S: Service<Request<Body>>> Service<Request<Body>> for LimitedArrivals<S> {
     }
 }
 
-type Reservation = BoxFuture<'static, Result<MemoryPermit, Elapsed>>;
+type Reservation = BoxFuture<'static, Result<ArrivalPermit, Elapsed>>;
 
 /// A request body that delivers a part of an incomplete message only when there is memory for the
 /// whole message.
@@ -119,7 +125,7 @@ struct ArrivingBody<H> {
     holder: H,
     message: Message,
     /// The memory of the current message.
-    held: Option<MemoryPermit>,
+    held: Option<ArrivalPermit>,
     progress: Progress,
     /// A part that waits for memory.
     waiting: Option<(Frame<Bytes>, Reservation)>,

@@ -14,7 +14,8 @@ pub enum ClientBudget {
     Connections,
     Requests,
     Responses,
-    /// The gRPC messages that have not arrived completely. Each port has its own.
+    /// The messages of gRPC and AMQP that have not arrived completely, and the bodies of SQS whose
+    /// signatures are not verified. Each port has its own.
     Arrivals,
 }
 

@@ -1,6 +1,6 @@
 //! Serves the HTTP/1 connections of a front.
 
-use std::{io, pin::pin, sync::Arc, time::Duration};
+use std::{future::poll_fn, io, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -17,7 +17,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use tokio::{sync::watch, time::timeout};
 
-use crate::stream::Stream;
+use crate::{progress::Progress, stream::Stream};
 
 /// The size of a connection's buffer, which limits the URL and the headers of a request.
 const MAX_HEAD_BYTES: usize = 32 << 10;
@@ -92,9 +92,12 @@ pub enum BodyError {
     Incomplete(hyper::Error),
     #[error("the body did not arrive in time: retry")]
     Late,
+    #[error("the body has stopped arriving, and other clients need its memory: retry")]
+    Stalled,
 }
 
-/// Reads a body within a time limit. Returns it with the permits that `reserve` has returned.
+/// Reads a body within a time limit. Returns it with the permits that `reserve` has returned. A
+/// body that stalls loses them as soon as its holder `exceeds_share`.
 ///
 /// # Errors
 /// Returns a [`BodyError`] or the error of `reserve`.
@@ -102,6 +105,7 @@ pub async fn read_body<P, E: From<BodyError>, F: Future<Output = Result<P, E>>>(
     mut body: Incoming,
     limit: Duration,
     reserve: impl Fn(usize) -> F,
+    exceeds_share: impl Fn() -> bool,
 ) -> Result<(Vec<u8>, Vec<P>), E> {
     // A chunked body has no declared length.
     let length = body.size_hint().exact().unwrap_or(MAX_BODY_BYTES as u64);
@@ -111,7 +115,15 @@ pub async fn read_body<P, E: From<BodyError>, F: Future<Output = Result<P, E>>>(
         .ok_or(BodyError::TooLarge)?;
     let reading = async {
         let (mut bytes, mut permits) = (Vec::new(), Vec::new());
-        while let Some(frame) = body.frame().await {
+        let mut progress = Progress::default();
+        loop {
+            let stalled = poll_fn(|cx| progress.poll_stalled(cx, &exceeds_share));
+            let frame = tokio::select! {
+                biased;
+                frame = body.frame() => frame,
+                () = stalled, if !bytes.is_empty() => return Err(E::from(BodyError::Stalled)),
+            };
+            let Some(frame) = frame else { break };
             let data = frame
                 .map_err(BodyError::Incomplete)?
                 .into_data()
@@ -124,7 +136,9 @@ pub async fn read_body<P, E: From<BodyError>, F: Future<Output = Result<P, E>>>(
                 let capacity = (2 * (bytes.len() + data.len())).min(length);
                 permits.push(reserve(capacity - bytes.capacity()).await?);
                 bytes.reserve_exact(capacity - bytes.len());
+                progress.restart();
             }
+            progress.note_received(data.len());
             bytes.extend_from_slice(&data);
         }
         Ok((bytes, permits))

@@ -39,7 +39,7 @@ mod tests;
 pub mod tls;
 
 pub use acceptor::Acceptor;
-pub use arrivals::MAX_MESSAGE_BYTES;
+pub use arrivals::{ArrivalLimits, ArrivalPermit, MAX_MESSAGE_BYTES};
 pub use client_budgets::{ClientBudget, ClientBudgets};
 pub use clock::{ClockProblem, ClusterClock};
 pub use company::wait_for_company;

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 
 use self::node::with_node;
 use super::{TIMEOUT, assert_code};
+use crate::limits::stalls::{receives, send_from};
 
 const SENDER: &[(ResourceType, Operation)] = &[(Topic, Write)];
 const MOVER: &[(ResourceType, Operation)] = &[(Topic, Read), (Group, Read), (Group, AlterConfigs)];
@@ -91,6 +92,26 @@ async fn unverified_bodies_have_their_own_limit() {
             (0..12).map(|_| node.endpoint.raw(&request)).collect();
         assert!(stalled.next().await.unwrap().contains("RequestThrottled"));
         let message = json!({"QueueUrl": "q", "MessageBody": "m"});
+        node.call("admin", "SendMessage", &message).await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn unverified_bodies_of_one_address_leave_memory_for_others() {
+    with_node(Enforce, async |node| {
+        node.create_queue("q", 0).await;
+        let (headers, part) = (node.sign("nobody", "SendMessage", ""), "x".repeat(3 << 20));
+        let request = format!("POST / HTTP/1.1\r\n{headers}Content-Length: 4194304\r\n\r\n{part}");
+        // A refusal can reset the connection before the client has sent its part.
+        let stall = async || {
+            if let Ok(mut stream) = send_from(2, node.endpoint.0, request.as_bytes()).await {
+                receives(&mut stream, b"RequestThrottled").await;
+            }
+        };
+        let mut stalled: FuturesUnordered<_> = (0..40).map(|_| stall()).collect();
+        stalled.next().await;
+        let message = json!({"QueueUrl": "q", "MessageBody": "m".repeat(900_000)});
         node.call("admin", "SendMessage", &message).await.unwrap();
     })
     .await;
