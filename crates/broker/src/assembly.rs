@@ -132,7 +132,7 @@ impl Parts {
             tracing::error!(error = %cause, "the store failed");
             failure.send_replace(Some(cause.into()));
         });
-        let node = Arc::new(node(&host, environment, &bootstrap));
+        let node = Arc::new(node(&host, environment, &bootstrap, config.memory_bytes));
         let services = Opaque::new(services(config, environment, &node, &host, registry));
         let parts = Self {
             services: services.clone(),
@@ -334,7 +334,12 @@ fn host(config: &BrokerConfig, environment: &Environment, bootstrap: &BootstrapC
     }
 }
 
-fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig) -> Node {
+fn node(
+    host: &NodeHost,
+    environment: &Environment,
+    bootstrap: &BootstrapConfig,
+    memory_bytes: usize,
+) -> Node {
     let stop = CancellationToken::new();
     Node {
         id: host.node,
@@ -357,6 +362,7 @@ fn node(host: &NodeHost, environment: &Environment, bootstrap: &BootstrapConfig)
         unconfirmed: watch::Sender::new(None),
         removed: watch::Sender::new(false),
         drain: quipu_node::Drain::new(&stop),
+        decompression: quipu_node::Decompression::new(memory_bytes / 4),
         stop,
         tasks: host.replicator.tasks().clone(),
         timing: Arc::clone(host.replicator.timing()),
@@ -397,7 +403,6 @@ fn services(
     let fetcher = Arc::new(Fetcher {
         node: node(),
         fetch_memory: fetch_memory.clone(),
-        decompression: quipu_node::Decompression::new(config.memory_bytes / 4),
         quotas: Quotas::new(metadata(), registry),
         metrics: Arc::clone(&metrics),
     });

@@ -1,6 +1,7 @@
 //! Exhausts resources: slow readers, file size limits, open files. Memory use must stay bounded, no
 //! acknowledged record may be lost, and the broker must report the cause.
 
+mod compressed;
 mod records;
 pub(crate) mod stalls;
 

@@ -165,7 +165,7 @@ impl<'a> RecordCalls<'a> {
         bytes: usize,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BrokerError> {
-        let decompression = &self.session.unrestricted().fetcher.decompression;
+        let decompression = &self.session.unrestricted().fetcher.node.decompression;
         decompression
             .run(self.session.caller().holder(), bytes, work)
             .await

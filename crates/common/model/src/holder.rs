@@ -18,6 +18,10 @@ pub enum Holder {
     RecordsClients,
     /// The queues of a node, which decode a batch once for all their consumers.
     Queues,
+    /// The readers of Redis streams. The leader of a stream does not know their names.
+    Streams,
+    /// The mirrors of a node.
+    Mirrors,
 }
 
 impl Holder {
@@ -42,6 +46,8 @@ impl fmt::Display for Holder {
             Self::Address(address) => write!(f, "the address {address}"),
             Self::RecordsClients => f.write_str("the service Records"),
             Self::Queues => f.write_str("the queues"),
+            Self::Streams => f.write_str("the streams"),
+            Self::Mirrors => f.write_str("the mirrors"),
         }
     }
 }

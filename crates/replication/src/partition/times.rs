@@ -131,12 +131,11 @@ impl Partition {
                 return Ok(offset);
             };
             let mut end = batch.header().base_offset;
-            for record in batch.records()? {
-                let record = record?;
-                if record.timestamp < time {
-                    end = record.offset.plus(1);
+            batch.visit_times(|offset, timestamp| {
+                if timestamp < time {
+                    end = offset.plus(1);
                 }
-            }
+            })?;
             Ok(end)
         };
         let found = self.blocking(move |_| Ok(search())).await?;

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use quipu_metadata::{BrokerError, Topic};
 use quipu_model::{
-    Isolation, Offset, PartitionId, PartitionKey, ProducerEpoch, ProducerId, RecordBatch, Sequence,
-    TimestampMs,
+    Holder, Isolation, Offset, PartitionId, PartitionKey, ProducerEpoch, ProducerId, RecordBatch,
+    Sequence, TimestampMs,
     batch::{BatchBuilder, Compression, Record, RecordHeader},
     headers::{LATE_RECORD, RETURNED_RECORD},
 };
@@ -316,8 +316,12 @@ impl Transfer<'_> {
         let wanted = position.0..Offset::new(range.until);
         let own = format!("{}/{}/", self.topic.name, self.key.partition);
         let (mut waiting, mut bytes, mut count) = (Vec::new(), 0, 0);
+        let decompression = &self.host.node.decompression;
         for batch in batches {
-            for record in batch.clone().into_pieces(MAX_FETCH_BYTES) {
+            let mut records = batch.clone().into_pieces(MAX_FETCH_BYTES);
+            loop {
+                decompression.load(&Holder::Mirrors, &mut records).await?;
+                let Some(record) = records.next() else { break };
                 let mut record = record?;
                 if !wanted.contains(&record.offset) || has_returned(&record, &own) {
                     continue;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use quipu_metadata::BrokerError;
-use quipu_model::{Isolation, Offset, PartitionId, RecordBatch, batch::BatchError};
+use quipu_model::{Holder, Isolation, Offset, PartitionId, RecordBatch, batch::BatchError};
 use quipu_node::{LogEnds, read_stored};
 use quipu_proto::v1::{VerifyMirrorRequest, VerifyMirrorResponse};
 use tokio::time::{Instant, timeout};
@@ -142,7 +142,17 @@ async fn verify_with(
     let until = Some(reached.fold(end, Offset::min))
         .filter(|it| *it > from)
         .ok_or_else(silent)?;
-    let mut response = compare(&sides, (from, until), topic.config.cleanup.compact)?;
+    let window_bytes = sides.iter().flatten().map(RecordBatch::window_bytes).max();
+    let is_compacted = topic.config.cleanup.compact;
+    let work = move |max_record| compare(&sides, (from, until), is_compacted, max_record);
+    let mut response = match window_bytes {
+        // Each side has a piece, and one of them decompresses at a time.
+        Some(window_bytes @ 1..) => {
+            let (decompression, bytes) = (&host.node.decompression, window_bytes + 4 * MAX_BYTES);
+            decompression.read(Holder::Mirrors, bytes, work).await?
+        }
+        _ => work(usize::MAX)?,
+    };
     response.next_offset = (until < end && response.difference.is_empty()).then_some(until.get());
     Ok(response)
 }
@@ -159,6 +169,7 @@ fn compare(
     sides: &[Vec<RecordBatch>; 2],
     (from, until): (Offset, Offset),
     is_compacted: bool,
+    max_record: usize,
 ) -> Result<VerifyMirrorResponse, BatchError> {
     let mut pairs = BTreeMap::<_, [Option<&RecordBatch>; 2]>::new();
     for (side, batches) in sides.iter().enumerate() {
@@ -174,12 +185,12 @@ fn compare(
         header if header.is_control() => 0,
         header if header.base_offset >= from => u64::from(header.record_count),
         // The first records of this batch are deleted.
-        _ => batch
-            .clone()
-            .into_pieces(MAX_BYTES)
-            .map_while(Result::ok)
-            .filter(|it| it.offset >= from)
-            .count() as u64,
+        _ => {
+            let mut count = 0;
+            // The records before an invalid one count.
+            let _ = batch.visit_times(|offset, _| count += u64::from(offset >= from));
+            count
+        }
     };
     let (mut response, mut end) = (VerifyMirrorResponse::default(), Offset::ZERO);
     for (base, pair) in pairs {
@@ -190,9 +201,8 @@ fn compare(
                 Some(count(ours))
             }
             _ if !is_compacted => None,
-            [Some(ours), Some(theirs)] => {
-                common_records(ours, theirs)?.map(|it| it.min(count(ours)).min(count(theirs)))
-            }
+            [Some(ours), Some(theirs)] => common_records(ours, theirs, max_record)?
+                .map(|it| it.min(count(ours)).min(count(theirs))),
             _ => Some(0),
         };
         let Some(equal) = equal else {
@@ -210,9 +220,18 @@ fn compare(
 }
 
 /// Returns the number of offsets that both batches have, or `None` if one of them differs.
-fn common_records(ours: &RecordBatch, theirs: &RecordBatch) -> Result<Option<u64>, BatchError> {
-    let (mut theirs, mut count) = (theirs.clone().into_pieces(MAX_BYTES).peekable(), 0);
-    for record in ours.clone().into_pieces(MAX_BYTES) {
+fn common_records(
+    ours: &RecordBatch,
+    theirs: &RecordBatch,
+    max_record: usize,
+) -> Result<Option<u64>, BatchError> {
+    let pieces = |it: &RecordBatch| {
+        it.clone()
+            .into_pieces(MAX_BYTES)
+            .with_max_record(max_record)
+    };
+    let (mut theirs, mut count) = (pieces(theirs).peekable(), 0);
+    for record in pieces(ours) {
         let record = record?;
         while let Some(other) =
             theirs.next_if(|it| !it.as_ref().is_ok_and(|it| it.offset > record.offset))
@@ -236,7 +255,13 @@ mod tests {
     fn compaction_may_remove_records_but_not_change_them() {
         let check = |theirs, is_compacted| {
             let sides = [vec![batch(0, "ab"), batch(2, "c")], theirs];
-            let found = compare(&sides, (Offset::ZERO, Offset::new(3)), is_compacted).unwrap();
+            let found = compare(
+                &sides,
+                (Offset::ZERO, Offset::new(3)),
+                is_compacted,
+                usize::MAX,
+            )
+            .unwrap();
             found
                 .difference
                 .is_empty()

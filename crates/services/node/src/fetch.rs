@@ -19,7 +19,6 @@ pub use self::{
     stream::{FetchStream, Streamed},
 };
 use crate::{
-    decompression::Decompression,
     isolation::{LogEnds, visible_batches},
     memory::MemoryBudget,
     metrics::Metrics,
@@ -174,7 +173,6 @@ pub struct Fetcher {
     pub node: Arc<Node>,
     /// Limits the memory of fetch responses that the clients have not received yet.
     pub fetch_memory: MemoryBudget,
-    pub decompression: Decompression,
     pub quotas: Quotas,
     pub metrics: Arc<Metrics>,
 }

@@ -41,7 +41,7 @@ pub use catalogs::{
 pub use coordinators::{
     CoordinatorHandle, Machine, NotificationHandler, Runtime, StandaloneRuntime,
 };
-pub use decompression::{Decompression, decompress};
+pub use decompression::Decompression;
 pub use drain::Drain;
 pub use fetch::{
     Fetch, FetchStream, Fetched, Fetcher, PartitionReader, PollLimits, ReadStop, Streamed,

@@ -48,7 +48,9 @@ fn encode_holder(holder: &Holder) -> String {
     match holder {
         Holder::User(user) => user.as_str().to_owned(),
         Holder::Address(address) => address.to_string(),
-        Holder::RecordsClients | Holder::Queues => String::new(),
+        Holder::RecordsClients | Holder::Queues | Holder::Streams | Holder::Mirrors => {
+            String::new()
+        }
     }
 }
 

@@ -86,7 +86,7 @@ impl Queues {
             node: Arc::clone(&appender.node),
             lanes: Lanes::new(writer),
             writer: Arc::clone(writer),
-            pages: PageCache::new(memory_bytes / 8, fetcher.decompression.clone()),
+            pages: PageCache::new(memory_bytes / 8, fetcher.node.decompression.clone()),
             appender,
             fetcher,
             cluster_ca,

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, ops::Range};
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
-    Isolation, Offset, RecordBatch,
+    Holder, Isolation, Offset, RecordBatch,
     batch::{BatchHeader, Record, RecordPieces},
 };
 use quipu_node::{LogEnds, read_visible};
@@ -60,8 +60,8 @@ impl Cursor {
             if self.position >= end {
                 return Ok(None);
             }
-            let buffered = self.buffered().inspect_err(|_| *self = Self::default())?;
-            match buffered {
+            let buffered = self.buffered(log).await;
+            match buffered.inspect_err(|_| *self = Self::default())? {
                 Some((ms, record)) if record.offset.get() < end => {
                     let offset = record.offset.get();
                     self.position = offset + 1;
@@ -77,10 +77,11 @@ impl Cursor {
         }
     }
 
-    fn buffered(&mut self) -> Result<Option<(u64, Record)>, BrokerError> {
+    async fn buffered(&mut self, log: &Log) -> Result<Option<(u64, Record)>, BrokerError> {
         loop {
             if let Some((records, ms)) = &mut self.records {
                 records.skip_to(Offset::new(self.position));
+                log.decompression.load(&Holder::Streams, records).await?;
                 if let Some(record) = records.next() {
                     return Ok(Some((*ms, record?)));
                 }

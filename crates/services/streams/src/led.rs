@@ -70,6 +70,7 @@ impl Streams {
             log: Log {
                 gaps: assignment.map(|it| it.gaps.clone()).unwrap_or_default(),
                 partition,
+                decompression: self.node.decompression.clone(),
                 has_times: topic.config.timestamp_type == TimestampType::LogAppendTime,
             },
             recovered: assignment.and_then(|it| it.recovered_end),

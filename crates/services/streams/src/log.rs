@@ -2,6 +2,7 @@
 
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Offset, OffsetGaps, TimestampMs, batch::BatchHeader};
+use quipu_node::Decompression;
 use quipu_proto::internal::v1::EntryId;
 use quipu_replication::Partition;
 
@@ -12,6 +13,7 @@ use crate::id::{IdExt, id_at};
 pub(crate) struct Log {
     pub(crate) partition: Partition,
     pub(crate) gaps: OffsetGaps,
+    pub(crate) decompression: Decompression,
     /// Whether the topic has `LogAppendTime`.
     pub(crate) has_times: bool,
 }

@@ -23,6 +23,11 @@ pub struct RecordPieces {
 }
 
 impl RecordBatch {
+    /// Returns the memory that the codec needs for this batch, which is 0 without compression.
+    pub fn window_bytes(&self) -> usize {
+        self.header.compression().window_bytes(self.bytes.len())
+    }
+
     /// Like [`Self::records`], but decompresses only about `piece_bytes` at a time, or one record.
     /// Each piece costs the decompression of all records before it.
     pub fn into_pieces(self, piece_bytes: usize) -> RecordPieces {
@@ -68,6 +73,25 @@ impl RecordPieces {
         }
     }
 
+    /// Returns the memory for the codec and a piece if the next record must be decompressed first.
+    /// The last record of the piece comes on top.
+    #[inline]
+    pub fn bytes_to_load(&self) -> Option<usize> {
+        let is_compressed = self.batch.header().compression() != Compression::None;
+        let needs_piece = self.piece.as_ref().is_none_or(RecordIter::needs_next_piece);
+        // The buffer of a piece grows by doubling.
+        (is_compressed && needs_piece).then(|| self.batch.window_bytes() + 2 * self.piece_bytes)
+    }
+
+    /// Returns an iterator at the same place that has decompressed the piece of its next record.
+    ///
+    /// # Errors
+    /// Returns the error that the next record would be.
+    pub fn loaded(self) -> Result<Self, BatchError> {
+        let piece = Some(self.next_piece()?);
+        Ok(Self { piece, ..self })
+    }
+
     fn read(&mut self) -> Result<Option<Record>, BatchError> {
         loop {
             // An old piece is freed first.
@@ -79,6 +103,7 @@ impl RecordPieces {
             }
             if !piece.needs_next_piece() {
                 let record = piece.next().transpose()?;
+                piece.free_if_read();
                 return Ok(record.inspect(|it| self.next = it.offset.plus(1)));
             }
         }
@@ -166,6 +191,21 @@ mod tests {
         let value = pieces.next().unwrap().unwrap().value.unwrap();
         drop(pieces);
         assert!(value.try_into_mut().unwrap().capacity() < 3 * 5000);
+    }
+
+    #[test]
+    fn a_reader_learns_when_it_decompresses_and_keeps_no_piece_that_it_has_read() {
+        assert_eq!(
+            batch(Compression::None).into_pieces(0).bytes_to_load(),
+            None
+        );
+        let mut pieces = batch(Compression::Zstd).into_pieces(1000);
+        pieces.skip_to(Offset::new(1050));
+        assert!(pieces.bytes_to_load().is_some());
+        let mut pieces = pieces.loaded().unwrap();
+        assert_eq!(pieces.bytes_to_load(), None);
+        let value = pieces.next().unwrap().unwrap().value.unwrap();
+        assert!(value.is_unique() && pieces.bytes_to_load().is_some());
     }
 
     #[test]

@@ -85,6 +85,14 @@ impl RecordIter {
         self.next == self.end && self.end < self.header.record_count
     }
 
+    /// Lets go of the buffer after its last record, which can be large.
+    #[inline]
+    pub(super) fn free_if_read(&mut self) {
+        if self.rest.is_empty() {
+            self.rest = Bytes::new();
+        }
+    }
+
     /// Passes over the records before an offset without decoding their headers. Stops at an
     /// invalid record, for which the iterator then returns its error.
     pub fn skip_to(&mut self, offset: Offset) {

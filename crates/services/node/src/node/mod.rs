@@ -30,6 +30,7 @@ use tokio::{sync::watch, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
+    decompression::Decompression,
     partitions::{PartitionTable, RunningReplica, TopicPartitions},
     routing::{LeaderTable, NodeAddresses, PeerConnections},
 };
@@ -68,6 +69,7 @@ pub struct Node {
     /// Whether the node was removed from the cluster.
     pub removed: watch::Sender<bool>,
     pub drain: crate::Drain,
+    pub decompression: Decompression,
     /// Cancelled when the node stops.
     pub stop: CancellationToken,
     pub tasks: TaskOwner,

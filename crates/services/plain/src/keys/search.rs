@@ -5,10 +5,10 @@ use std::{collections::VecDeque, ops::Range};
 use bytes::Bytes;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{
-    Isolation, Offset, RecordBatch,
-    batch::{BatchHeader, Compression, Record, RecordHeader, split_batches},
+    Holder, Isolation, Offset, RecordBatch,
+    batch::{BatchError, BatchHeader, MAX_UNCOMPRESSED_BYTES, Record, RecordHeader, split_batches},
 };
-use quipu_node::{LogEnds, Node, Records as _, decompress, read_visible};
+use quipu_node::{Decompression, LogEnds, Node, Records as _, read_visible};
 use quipu_replication::Partition;
 use quipu_storage::{Direction, KeyBatch, KeyQuery};
 use tokio::{task::yield_now, time::Instant};
@@ -43,22 +43,52 @@ struct Selected {
     rest: Range<Offset>,
 }
 
-/// Runs work on the records of a batch, beside the serving threads if they are compressed.
+/// A stored batch, with the budget in which its records are decompressed.
+pub(super) struct Packed<'a> {
+    batch: RecordBatch,
+    decompression: &'a Decompression,
+}
+
+impl Packed<'_> {
+    pub(super) fn header(&self) -> &BatchHeader {
+        self.batch.header()
+    }
+
+    async fn select(&self, query: KeyQuery) -> Result<Selected, BrokerError> {
+        let batch = self.batch.clone();
+        let window_bytes @ 1.. = batch.window_bytes() else {
+            return Ok(select(batch, &query, MAX_UNCOMPRESSED_BYTES)?);
+        };
+        // A record that is kept for a backward search also keeps its piece.
+        let bytes = window_bytes + 2 * PIECE_BYTES + query.max_bytes;
+        let work = move |max_record| select(batch.clone(), &query, max_record);
+        self.decompression
+            .read(Holder::RecordsClients, bytes, work)
+            .await
+    }
+}
+
+/// Runs work on the records of a batch. If they are compressed, it has the memory for any of them.
 pub(super) async fn unpack<T: Send + 'static>(
-    batch: &RecordBatch,
+    packed: &Packed<'_>,
     work: impl FnOnce(RecordBatch) -> Result<T, BrokerError> + Send + 'static,
 ) -> Result<T, BrokerError> {
-    let batch = batch.clone();
-    match batch.header().compression() {
-        Compression::None => work(batch),
-        _ => Box::pin(decompress(move || work(batch))).await,
-    }
+    let batch = packed.batch.clone();
+    let window_bytes @ 1.. = batch.window_bytes() else {
+        return work(batch);
+    };
+    let (holder, bytes) = (
+        Holder::RecordsClients,
+        window_bytes + MAX_UNCOMPRESSED_BYTES,
+    );
+    Box::pin(packed.decompression.run(holder, bytes, move || work(batch))).await?
 }
 
 /// Takes the last record of the key among the offsets of a query, or else the first ones until
 /// they exceed its size.
-fn select(batch: RecordBatch, query: &KeyQuery) -> Result<Selected, BrokerError> {
-    let mut pieces = batch.into_pieces(PIECE_BYTES).of_key(query.key.clone());
+fn select(batch: RecordBatch, query: &KeyQuery, max_record: usize) -> Result<Selected, BatchError> {
+    let pieces = batch.into_pieces(PIECE_BYTES).with_max_record(max_record);
+    let mut pieces = pieces.of_key(query.key.clone());
     pieces.skip_to(query.offsets.start);
     let end = query.offsets.end;
     let own = pieces.take_while(|it| it.as_ref().map_or(true, |it| it.offset < end));
@@ -222,17 +252,25 @@ impl<'a> KeyLog<'a> {
         }
     }
 
+    fn packed(self, batch: RecordBatch) -> Packed<'a> {
+        let decompression = &self.node.decompression;
+        Packed {
+            batch,
+            decompression,
+        }
+    }
+
     /// Returns the whole batch of found records.
-    pub(super) async fn stored_batch(self, found: &Found) -> Result<RecordBatch, BrokerError> {
+    pub(super) async fn stored_batch(self, found: &Found) -> Result<Packed<'a>, BrokerError> {
         let header = found.batch.header();
         if !header.has_offset_gaps() {
-            return Ok(found.batch.clone());
+            return Ok(self.packed(found.batch.clone()));
         }
         let read = Box::pin(self.partition.read(found.offset, 1)).await;
         let read = read.map_err(|it| self.read_error(it.into()))?;
         let first = split_batches(read.bytes).next().transpose()?;
         let same = first.filter(|it| it.header().base_offset == header.base_offset);
-        same.ok_or_else(|| self.overtaken_error())
+        Ok(self.packed(same.ok_or_else(|| self.overtaken_error())?))
     }
 
     /// Waits for the end of a batch's transaction, and returns whether it was committed.
@@ -273,7 +311,9 @@ impl Search<'_> {
                 offsets,
                 ..self.query.clone()
             };
-            let Selected { records, rest } = unpack(&batch, move |it| select(it, &query)).await?;
+            let packed = log.packed(batch);
+            let Selected { records, rest } = packed.select(query).await?;
+            let batch = packed.batch;
             let Some(offset) = records.first().map(|it| it.offset) else {
                 continue;
             };
@@ -295,5 +335,49 @@ impl Search<'_> {
             true => Step::Done,
             false => Step::Unfinished(self.query.offsets.clone()),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use futures::FutureExt;
+    use quipu_model::{
+        TimestampMs,
+        batch::{BatchBuilder, Compression},
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_search_waits_for_the_budget_and_finds_records_of_any_size() {
+        let (mut builder, sizes) = (BatchBuilder::new(Compression::Zstd), [10, 3 << 20, 20]);
+        for size in sizes {
+            builder.append(TimestampMs::new(1), Some(b"k"), Some(&vec![1; size]), &[]);
+        }
+        let packed = Packed {
+            batch: builder.build().unwrap(),
+            decompression: &Decompression::new(1 << 20),
+        };
+        let query = KeyQuery {
+            key: Bytes::from_static(b"k"),
+            offsets: Offset::ZERO..Offset::new(3),
+            direction: Direction::Forward,
+            max_bytes: 4 << 20,
+        };
+        let (release, released) = mpsc::channel::<()>();
+        let other = packed
+            .decompression
+            .run(Holder::Queues, 1, move || released.recv());
+        let (mut other, mut search) = (Box::pin(other), Box::pin(packed.select(query)));
+        assert!((&mut other).now_or_never().is_none());
+        assert!((&mut search).now_or_never().is_none());
+        drop((release, other));
+        let found = search.await.unwrap().records.into_iter();
+        assert_eq!(
+            Vec::from_iter(found.map(|it| it.value.unwrap().len())),
+            sizes
+        );
     }
 }

@@ -1,7 +1,5 @@
 //! Decodes records from the log into pages.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use quipu_coordinator::queue::OffsetRange;
 use quipu_metadata::BrokerError;
@@ -130,23 +128,14 @@ impl Batches {
         kept: Vec<OffsetRange>,
         decompression: &Decompression,
     ) -> Result<Vec<Page>, BrokerError> {
-        let window = |it: &RecordBatch| it.header().compression().window_bytes(it.bytes().len());
-        let window_bytes = self.batches.iter().map(window).max().unwrap_or(0);
-        let mut max_record = RecordPieces::USUAL_RECORD_BYTES;
-        if window_bytes == 0 {
-            return Ok(self.pages(&kept, max_record)?);
-        }
-        let shared = Arc::new((self, kept));
-        loop {
-            // The pages of both parts, the piece that is being copied into one, and the next piece.
-            let bytes = window_bytes + 4 * (MAX_DECODED_BYTES + max_record);
-            let shared = Arc::clone(&shared);
-            let work = move || shared.0.pages(&shared.1, max_record);
-            match Box::pin(decompression.run(Holder::Queues, bytes, work)).await? {
-                Err(BatchError::LargeRecord { bytes }) => max_record = bytes.max(2 * max_record),
-                pages => return Ok(pages?),
-            }
-        }
+        let windows = self.batches.iter().map(RecordBatch::window_bytes);
+        let Some(window_bytes @ 1..) = windows.max() else {
+            return Ok(self.pages(&kept, RecordPieces::USUAL_RECORD_BYTES)?);
+        };
+        // The pages of both parts, the piece that is being copied into one, and the next piece.
+        let bytes = window_bytes + 4 * MAX_DECODED_BYTES;
+        let work = move |max_record| self.pages(&kept, max_record);
+        decompression.read(Holder::Queues, bytes, work).await
     }
 
     fn pages(&self, kept: &[OffsetRange], max_record: usize) -> Result<Vec<Page>, BatchError> {
