@@ -156,6 +156,15 @@ impl<'a> QueueCalls<'a> {
         })
     }
 
+    /// Checks that each partition of a queue can have a leader.
+    ///
+    /// # Errors
+    /// Returns an error that names the missing nodes, or one for an unknown queue.
+    pub fn check_quorums(self, queue: &QueueName) -> Result<(), BrokerError> {
+        let services = self.session.authorize_queue(Operation::Describe, queue)?;
+        services.queues.check_quorums(queue)
+    }
+
     /// Finishes all messages of a queue, except dead letters. The records stay in the topic.
     ///
     /// # Errors

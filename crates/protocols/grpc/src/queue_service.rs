@@ -65,6 +65,7 @@ impl Queue for QueueService {
     async fn describe_queue(&self, request: Request<v1::QueueName>) -> Reply<v1::QueueDescription> {
         let (session, name) = accept(request)?;
         let name = QueueName::try_from(name)?;
+        session.queues().check_quorums(&name)?;
         let length = session.queues().queue_length(&name).await?;
         let settings = match session.may(Operation::DescribeConfigs, Resource::Group(&name.group)) {
             true => session.share_groups().group_settings(&name.group)?,

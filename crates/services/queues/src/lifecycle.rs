@@ -202,6 +202,22 @@ impl Queues {
             .ok_or_else(|| name.unknown_error())
     }
 
+    /// Fails at once if a partition of a queue has lost its quorum. A measurement would wait for a
+    /// leader longer than a client waits for this node, and the client would blame this node.
+    pub fn check_quorums(&self, name: &QueueName) -> Result<(), BrokerError> {
+        let topic = self.queue_topic(name)?;
+        for partition in (0..).take(topic.assignments.len()).map(PartitionId::new) {
+            if let Some(lost) = self.node.lost_quorum(topic.key(partition)) {
+                let message = format!(
+                    "partition {partition} of {} has no leader: {lost}",
+                    topic.name
+                );
+                return Err(BrokerError::new(Reason::NotLeader, message));
+            }
+        }
+        Ok(())
+    }
+
     pub async fn list_queues(
         self: &Arc<Self>,
         group: Option<&GroupId>,
@@ -222,10 +238,12 @@ impl Queues {
             if scheduled::target_of(&topic.name).is_some() || !is_visible(topic.name.as_str()) {
                 continue;
             }
-            match self
-                .lengths(&QueueName::new(topic.name.as_str(), "")?, true)
-                .await
-            {
+            let name = QueueName::new(topic.name.as_str(), "")?;
+            let measuring = async {
+                self.check_quorums(&name)?;
+                self.lengths(&name, true).await
+            };
+            match measuring.await {
                 // The topic was deleted in the meantime.
                 Err(error)
                     if matches!(error.reason, Reason::UnknownTopic | Reason::UnknownGroup) => {}
