@@ -94,15 +94,22 @@ fn overdue_node(
 fn outlook(layout: &Layout<'_>, node: NodeId, left: Duration) -> String {
     let limit = layout.image.cluster_config.disk_limit_percent;
     let partitions = &layout.nodes[&node].partitions;
+    let has_quorum = |it: &&usize| {
+        let (partition, lost) = (&layout.partitions[**it], BTreeSet::from([node]));
+        !layout
+            .seen
+            .lacks_majority(partition.key, partition.assignment, &lost)
+    };
     let has_place = |it: &&usize| layout.best_target(**it, Some(node), limit).is_some();
-    match (
-        partitions.iter().filter(has_place).count(),
-        partitions.len(),
-    ) {
+    let copyable = || partitions.iter().filter(has_quorum);
+    match (copyable().filter(has_place).count(), partitions.len()) {
         (movable, all) if movable == all => format!("its replicas are rebuilt in {left:?}"),
+        (0, _) if copyable().next().is_none() => {
+            "its replicas cannot be rebuilt without it: start it".to_owned()
+        }
         (0, _) => "no other node can take its replicas: start it, or add a node".to_owned(),
         (movable, all) => format!(
-            "{movable} of its {all} replicas are rebuilt in {left:?}; no other node can take the rest: start it, or add a node"
+            "{movable} of its {all} replicas are rebuilt in {left:?}; the rest have no quorum, or no other node can take them: start it, or add a node"
         ),
     }
 }

@@ -253,6 +253,27 @@ fn a_rebuild_is_announced_only_if_a_node_can_take_the_replicas() {
 }
 
 #[test]
+fn no_rebuild_is_announced_for_an_only_replica() {
+    let mut world = World::new(&["a"; 3], vec![GIB; 6]);
+    world.apply(Record::TopicCreated(TopicCreated {
+        name: "single".to_owned(),
+        topic_id: vec![8; 16].into(),
+        partitions: vec![PartitionAssignment {
+            pinned: false,
+            replication_factor: 1,
+            replicas: vec![2],
+        }],
+        ..TopicCreated::default()
+    }));
+    world.silent = vec![(2, minutes(1))];
+    let notes = world.settle();
+    assert!(
+        notes.contains("no other node can take its replicas"),
+        "{notes}"
+    );
+}
+
+#[test]
 fn replicas_are_rebuilt_after_the_delay_and_within_their_rack() {
     let mut world = World::new(&["a", "b", "c", "a", "b", "c"], vec![GIB; 60]);
     world.silent = vec![(2, minutes(14))];
