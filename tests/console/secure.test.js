@@ -111,13 +111,15 @@ test("a visitor with a token has its user's rights, and no page takes hidden for
   await shows("/groups", /Your rights show you no consumer groups/);
   await shows("/clients", /Your rights show you no clients/);
   await shows("/queues/mine/mine", /Dead letters\s+1\s.*The settings are hidden/s);
-  await shows("/dead-letters/mine/mine", /The dead letters are hidden: .*Read/);
+  await shows("/dead-letters/mine/mine", /The dead letters are hidden: .*not authorized for \w+ on/);
 });
 
-test("a prefix of topics that opens other resources gets a warning", () => {
-  assert.match(node.sh("quipu acl allow team --read --topic 'sub*' 2>&1"), /warning: .* also opens the schemas/);
-  assert.match(node.sh("quipu cluster status"), /also opens the schemas/);
-  assert.doesNotMatch(node.sh("quipu acl allow team --read --topic 'sub-*' --topic 'key:*' --topic 'keys*' 2>&1"), /warning/);
+test("a prefix of topics opens no schema", () => {
+  const seesSchema = () => curl(`-u '${ada}'`, "/schemas").body.includes("cities-value");
+  node.sh("quipu acl allow ada --read --topic 'sub*'");
+  assert.equal(seesSchema(), false);
+  node.sh("quipu acl allow ada --read --topic 'subject:*'");
+  assert.equal(seesSchema(), true);
 });
 
 test("the administrator sees users and ACLs, and a deleted user sees nothing", async () => {

@@ -1,5 +1,4 @@
-//! Finds ACLs that match no request, or more than they seem to. They are stored anyway, as Kafka's
-//! tools expect.
+//! Finds ACLs that match no request. They are stored anyway, as Kafka's tools expect.
 
 use std::{cell::LazyCell, collections::BTreeSet};
 
@@ -33,32 +32,6 @@ fn is_needed(acl: &Acl) -> bool {
     kinds.contains(&acl.resource_type)
 }
 
-/// Returns the other kinds of resources that a grant for a prefix of topics opens.
-fn also_opened(acl: &Acl) -> Vec<&'static str> {
-    let grant = (
-        ResourceType::Topic,
-        PatternType::Prefixed,
-        Permission::Allow,
-    );
-    if (acl.resource_type, acl.pattern_type, acl.permission) != grant {
-        return Vec::new();
-    }
-    let begins = |kind: &str| kind.starts_with(&acl.name);
-    let database = acl
-        .name
-        .strip_prefix("key")
-        .and_then(|it| it.parse::<u8>().ok());
-    let has_keys = begins("key") || matches!(database, Some(1..16));
-    let kinds = [
-        (has_keys, "the keys of Redis"),
-        (begins("channel"), "the channels of Redis"),
-        (begins("script"), "the scripts of Redis"),
-        (begins("subject"), "the schemas"),
-        (begins("exchange"), "the exchanges of AMQP"),
-    ];
-    kinds.iter().filter(|it| it.0).map(|it| it.1).collect()
-}
-
 fn aliases(image: &MetadataImage) -> BTreeSet<String> {
     let topics = image.topics().map(|it| it.name.as_str());
     let names = topics.chain(image.group_configs.groups().map(|it| it.as_str()));
@@ -68,7 +41,7 @@ fn aliases(image: &MetadataImage) -> BTreeSet<String> {
 }
 
 impl Access {
-    /// Returns a line for each of the first ACLs that have no effect at present, or too much.
+    /// Returns a line for each of the first ACLs that have no effect at present.
     pub(crate) fn review_acls(&self, acls: &[Acl]) -> Vec<String> {
         let image = self.metadata.image();
         let aliases = LazyCell::new(|| aliases(&image));
@@ -108,24 +81,18 @@ impl Access {
             } else if is_other_topic && has_vhost {
                 "matches only exchanges of the vhost /: for another vhost, write exchange:vh-VHOST.NAME"
             } else {
-                let (kinds, name) = (also_opened(acl), &acl.name);
-                return (!kinds.is_empty()).then(|| {
-                    format!(
-                        "the ACL `{acl}` also opens {}: end the prefix with a separator, such as {name}-*",
-                        kinds.join(" and ")
-                    )
-                });
+                return None;
             };
             Some(format!("the ACL `{acl}` {problem}"))
         };
         acls.iter().filter_map(warning).take(MAX_WARNINGS).collect()
     }
 
-    /// Returns the first denials without an effect and grants with too much, for the status of the
-    /// cluster. Unlike a grant without an effect, they go unnoticed.
+    /// Returns the first denials without an effect, for the status of the cluster. Unlike a grant
+    /// without an effect, they go unnoticed.
     pub(crate) fn notes(&self) -> Vec<String> {
         let mut unnoticed = self.metadata.policy().acls.list();
-        unnoticed.retain(|it| it.permission == Permission::Deny || !also_opened(it).is_empty());
+        unnoticed.retain(|it| it.permission == Permission::Deny);
         let mut notes = self.review_acls(&unnoticed);
         notes.truncate(MAX_NOTES);
         notes

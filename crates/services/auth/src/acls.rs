@@ -159,7 +159,7 @@ impl Rights {
         names: &ResourceNames<'_>,
     ) -> bool {
         let names = self.deciding_resource(operation, resource_type, names);
-        self.union(resource_type, |it| it.matching_any(names))
+        self.union(resource_type, |it| it.matching_any(resource_type, names))
             .allows(operation)
     }
 
@@ -171,7 +171,7 @@ impl Rights {
         names: &ResourceNames<'_>,
     ) -> bool {
         let names = self.deciding_resource(operation, resource_type, names);
-        self.union(resource_type, |it| it.matching_any(names))
+        self.union(resource_type, |it| it.matching_any(resource_type, names))
             .denies(operation)
     }
 
@@ -193,7 +193,7 @@ impl Rights {
         };
         successors(source_of(&names), source_of)
             .find(|source| {
-                self.union(resource_type, |it| it.matching_any(source))
+                self.union(resource_type, |it| it.matching_any(resource_type, source))
                     .denies(operation)
             })
             .unwrap_or(names)
@@ -229,7 +229,7 @@ impl Rights {
         let matching = acls.filter(|acl| {
             let mut alone = Rules::default();
             alone.toggle(acl);
-            let masks = alone.matching_any(names);
+            let masks = alone.matching_any(resource_type, names);
             acl.resource_type == resource_type
                 && (masks.allows(operation) || masks.denies(operation))
         });

@@ -13,6 +13,13 @@ fn is_reserved(name: &str) -> bool {
     })
 }
 
+/// Returns the length of the shortest prefix that allows something on such a resource. It includes
+/// the colon, because `sub*` is meant for topics, and not for all schemas.
+pub(crate) fn shortest_reserved_grant(name: &str) -> Option<usize> {
+    let colon = name.find(':')?;
+    is_reserved(name).then_some(colon + 1)
+}
+
 /// A name in which a dash stands for any character but an ASCII letter or digit.
 #[derive(Clone, Debug)]
 pub struct Outline {

@@ -3,9 +3,11 @@
 use std::ops::BitOr;
 
 use foldhash::HashMap;
-use quipu_model::acl::{Acl, Operation, PatternType, Permission, WILDCARD};
+use quipu_model::acl::{Acl, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
-use crate::resource_names::{ResourceNames, shortest_denial, shortest_grant};
+use crate::resource_names::{
+    ResourceNames, shortest_denial, shortest_grant, shortest_reserved_grant,
+};
 
 /// The allowed and the denied operations. Each operation has one bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -93,8 +95,14 @@ impl Rules {
     }
 
     /// Returns the union of all ACLs that match the name or an alias of a resource.
-    pub(crate) fn matching_any(&self, names: &ResourceNames<'_>) -> Masks {
+    pub(crate) fn matching_any(&self, kind: ResourceType, names: &ResourceNames<'_>) -> Masks {
         let mut masks = self.matching(names.name);
+        if kind == ResourceType::Topic
+            && let Some(shortest) = shortest_reserved_grant(names.name)
+        {
+            let meant = self.literal(names.name) | self.prefixes_of(names.name, shortest);
+            masks.allow = (meant | self.wildcard).allow;
+        }
         for alias in &names.aliases {
             let whole = match names.is_shortened {
                 true => self.denials_that_continue(alias),

@@ -222,6 +222,25 @@ fn an_alias_gains_no_right_that_is_meant_for_other_resources() {
 }
 
 #[test]
+fn a_prefix_of_topics_opens_no_schema_and_no_key() {
+    for (pattern, name, grants) in [
+        ("sub*", "subject:orders-value", false),
+        ("subject*", "subject:orders-value", false),
+        ("key*", "key3:jobs", false),
+        ("ex*", "exchange:logs", false),
+        ("subject:*", "subject:orders-value", true),
+        ("key3:j*", "key3:jobs", true),
+        ("key:jobs", "key:jobs", true),
+        ("*", "script:", true),
+        ("sub*", "subscriptions", true),
+    ] {
+        let names = ResourceNames::new(name);
+        assert_eq!(may_read(&names, pattern, "other"), grants, "{pattern}");
+        assert!(!may_read(&names, "*", pattern), "{pattern}");
+    }
+}
+
+#[test]
 fn a_shortened_alias_has_the_denials_of_each_possible_end() {
     let names = ResourceNames {
         aliases: vec!["pay:sl".to_owned()],
