@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use super::rows::{Row, is_blank};
+use super::rows::{Quoting, Row, is_blank};
 use crate::json::ParsedRecord;
 
 /// The name of a first column without one. Data frames write their index that way.
@@ -119,7 +119,12 @@ impl Header {
                 ),
                 name => name,
             };
-            let cell = text(cell, self.is_padded)?;
+            let cell = match row.quotings.get(column) {
+                Some(Quoting::Quoted { spaces_after }) if self.is_padded => {
+                    text(&cell[..cell.len().saturating_sub(*spaces_after)], false)?
+                }
+                _ => text(cell, self.is_padded)?,
+            };
             value.extend((value.len() > 1).then_some(b','));
             serde_json::to_writer(&mut value, name)?;
             value.push(b':');

@@ -10,9 +10,20 @@ use crate::produce::MAX_RECORD_BYTES;
 /// The limit of a spreadsheet.
 const MAX_CELLS: usize = 16_384;
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Quoting {
+    Bare,
+    /// The parser has removed the quotes, and has kept the spaces after them.
+    Quoted {
+        spaces_after: usize,
+    },
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Row {
     pub(super) cells: Vec<Vec<u8>>,
+    /// One for each cell.
+    pub(super) quotings: Vec<Quoting>,
     /// Whether a quote is not closed, or is closed in the middle of a cell.
     pub(super) has_stray_quote: bool,
     /// The size of the empty lines and rows above it. Only the rows of a sample have it.
@@ -59,7 +70,8 @@ impl Rows {
     pub(super) fn next(&mut self, input: &mut impl BufRead) -> Result<Option<Row>> {
         let (mut row, mut cell) = (Row::default(), Vec::new());
         let (mut bytes, mut quotes) = (0, 0);
-        let mut ends_with_quote = false;
+        // The spaces after the last other character of the cell.
+        let (mut ends_with_quote, mut spaces) = (false, 0);
         let mut output = [0; 1024];
         loop {
             let text = input.fill_buf()?;
@@ -68,6 +80,12 @@ impl Rows {
             let is_text = |byte: &&u8| **byte != self.delimiter && !is_blank(&[**byte]);
             if let Some(last) = text[..read].iter().rfind(is_text) {
                 ends_with_quote = *last == b'"';
+            }
+            for byte in text[..read]
+                .iter()
+                .filter(|it| ![self.delimiter, b'\r', b'\n'].contains(it))
+            {
+                spaces = if is_blank(&[*byte]) { spaces + 1 } else { 0 };
             }
             input.consume(read);
             cell.extend_from_slice(&output[..written]);
@@ -84,6 +102,12 @@ impl Rows {
                     let kept = count_quotes(&cell);
                     let is_enclosed = quotes == 2 * kept + 2 && ends_with_quote;
                     row.has_stray_quote |= quotes != kept && !is_enclosed;
+                    row.quotings.push(match is_enclosed {
+                        true => Quoting::Quoted {
+                            spaces_after: spaces,
+                        },
+                        false => Quoting::Bare,
+                    });
                     row.cells.push(std::mem::take(&mut cell));
                     quotes = 0;
                     if record_end {

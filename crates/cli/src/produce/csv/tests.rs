@@ -251,9 +251,12 @@ fn spaces_can_follow_a_closing_quote() {
 }
 
 #[test]
-fn a_padded_table_is_trimmed_inside_quotes_unless_a_space_precedes_them() {
-    let found = parse("a, b, c\n\" x \",\" y \", \" z \"\n", &CsvArgs::default());
-    assert_eq!(found, [r#"2 - {"a":"x","b":"y","c":" z "}"#]);
+fn a_padded_table_keeps_the_spaces_inside_quotes() {
+    let found = parse(
+        "a, b, c, d\n\" x \",\" y \"  , \" z \", w \n",
+        &CsvArgs::default(),
+    );
+    assert_eq!(found, [r#"2 - {"a":" x ","b":" y ","c":" z ","d":"w"}"#]);
 }
 
 #[test]
