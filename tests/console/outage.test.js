@@ -54,7 +54,7 @@ async function showsTheOutage() {
     await visit("/");
     const problems = await page.locator(".notice.bad:not([hidden])").allInnerTexts();
     assert.equal(problems.length, 1, problems.join("\n"));
-    assert.match(problems[0], /^node 3 is unreachable .*start it, or restore the network.*queue "far".*quipu cluster recover/s);
+    assert.match(problems[0], /^node 3 is unreachable .*start it, or restore the network.*far\/0, hooks\/0, split\/1.*quipu cluster recover/is);
     assert.doesNotMatch(problems[0], /os error|__queue_state|near/);
   });
   await checkAccessibility(page, "the overview");
@@ -66,7 +66,7 @@ async function showsTheOutage() {
   assert.match(queue, /Node 3 does not respond.*Waiting\s+unknown.*The settings are unknown/s);
   assert.doesNotMatch(queue, /Node [12]|may have taken effect|There are no/);
   const status = first.sh("quipu cluster status 2>&1 || true");
-  assert.match(status, /^node 3 is unreachable .*\n(  .*\n)*  the quorum is lost without it.*queue "far"/m);
+  assert.match(status, /^node 3 is unreachable .*\n(  .*\n)*  the quorum is lost without it.*far\/0, hooks\/0, split\/1/m);
   assert.match(status, /not healthy: 1 problem/);
   const { items } = await first.api("GET", "/queues?sort=name");
   assert.deepEqual(items.map((it) => it.is_complete), [false, false, true, false]);
@@ -82,7 +82,7 @@ test("the node that is cut off prints no figure of the others", async () => {
   const tab = await openTab(browser, third);
   await tab.goto("/");
   const overview = await tab.locator("main").innerText();
-  assert.match(overview, /node 1 is unreachable.*the metadata.*node 2 is unreachable/s);
+  assert.match(overview, /node 1 is unreachable.*the metadata.*node 2 is unreachable/is);
   await tab.goto("/queues");
   assert.match(await tab.getByRole("row", { name: /^near/ }).innerText(), /^near\s+near(\s+unknown){8}$/);
   await tab.close();
@@ -100,4 +100,13 @@ test("a hung node is one problem", async () => {
 test("a dead node is one problem", async () => {
   third.process.kill("SIGKILL");
   await showsTheOutage();
+  assert.doesNotMatch(await visit("/nodes"), /are rebuilt in/);
+  for (const path of ["/dead-letters/far/far", "/topics/split/records"]) {
+    assert.equal((await page.goto(path)).status(), 503, path);
+    // The last attempt has asked either the dead node, or another one about it.
+    assert.deepEqual((await page.locator("main").innerText()).match(/127\.0\.0\.1:\d+/g), [advertised[2]], path);
+  }
+  await page.getByLabel("Partition", { exact: true }).fill("0");
+  await page.getByRole("button", { name: "Search" }).click();
+  await page.getByText("Found 20").waitFor();
 });

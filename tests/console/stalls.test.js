@@ -50,7 +50,7 @@ test("a webhook that only fails is a problem until it delivers again", async (co
   await once(server, "listening");
   node.sh(`quipu topic create hooks; quipu push create hooks --url http://127.0.0.1:${server.address().port}/ --backoff 200ms --max-attempts 1000`);
   await node.produce("hooks", [{ value: "paid" }]);
-  await shows("/", /the webhook "hooks" of topic hooks has failed \d+ times in a row .*500/);
+  await shows("/", /the webhook "hooks" of topic hooks has failed \d+ times in a row .*500/i);
   await shows("/subscriptions", /failing \(\d+ in a row: .*500/);
   assert.match(node.sh("quipu cluster status"), /warning: the webhook "hooks".*\n(.*\n)*the cluster is healthy/);
   status = 204;

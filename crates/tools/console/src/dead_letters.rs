@@ -14,6 +14,8 @@ use crate::{
     visit::Visit,
 };
 
+pub(crate) const NO_LETTERS: &str = "the queue has no dead letters";
+
 #[derive(Debug)]
 pub(crate) struct Letter {
     pub(crate) partition: u32,
@@ -32,9 +34,15 @@ pub(crate) struct Letters {
 }
 
 /// Returns whether the queue exists and has no dead-letter topic.
-pub(crate) async fn are_dropped(visit: &Visit, QueueName { topic, group }: &QueueName) -> bool {
+pub(crate) async fn are_dropped(
+    visit: &Visit,
+    QueueName { topic, group }: &QueueName,
+) -> Result<bool> {
     let queue = Queue::with_group(visit.client(), topic, group);
-    matches!(queue.dead_letter_topic().await, Ok(None))
+    match queue.dead_letter_topic().await {
+        Err(error) if error.is_retryable() => Err(error.into()),
+        found => Ok(matches!(found, Ok(None))),
+    }
 }
 
 /// Applies the fields `page` and `q`, a text in the cause or the key.
@@ -172,7 +180,11 @@ impl Selection {
 pub(crate) async fn plan(visit: &Visit, queue: &QueueName) -> Result<Plan> {
     let _turn = visit.reader().await?;
     let source = DeadLetterQueue::new(visit.client(), topic_of(visit, queue).await?);
-    Ok(source.plan(&filter(queue)).await?)
+    match source.plan(&filter(queue)).await {
+        // The first dead letter creates the topic.
+        Err(error) if error.is(ErrorReason::UnknownTopic) => Err(Error::not_found(NO_LETTERS)),
+        plan => Ok(plan?),
+    }
 }
 
 /// The work continues if the visitor disconnects, because an interrupted redrive repeats records.

@@ -128,7 +128,7 @@ fn node_table(nodes: &[NodeRow], maintenance: &[u64], report: &Report) -> Markup
             }
             td { (state(node, maintenance)) }
             td { (node.address) @if !node.rack.is_empty() { " " span.badge { (node.rack) } } }
-            td.number { (node.leaders) }
+            td.number { @if node.state == "unreachable" { "unknown" } @else { (node.leaders) } }
             td.number { (node.replicas) }
             @if let Some(usage) = &node.usage {
                 td.number { (format::size(usage.disk_free_bytes)) " of " (format::size(usage.disk_bytes)) }

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     change::Change,
+    dead_letters,
     error::{Error, Result},
     feasibility,
     listing::PAGE_ROWS,
@@ -134,7 +135,7 @@ async fn review(
     if matches!(change, Change::Redrive(..) | Change::Discard(..))
         && plan.as_ref().and_then(Plan::records) == Some(0)
     {
-        return Err(Error::not_found("the queue has no dead letters any more"));
+        return Err(Error::not_found(dead_letters::NO_LETTERS));
     }
     let producer = match change {
         Change::Produce { .. } | Change::CopyRecord { .. } => {

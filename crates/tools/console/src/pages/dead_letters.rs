@@ -63,7 +63,7 @@ pub(super) async fn page(
         true => format!("Dead letters of {}", queue.group),
         false => format!("Dead letters of {} in {}", queue.group, queue.topic),
     };
-    if dead_letters::are_dropped(&visit, &queue).await {
+    if dead_letters::are_dropped(&visit, &queue).await? {
         let content = html! { p.empty { "This queue has no dead-letter topic, so it keeps no dead letters." } (exchange) };
         return layout::page(&visit, "/dead-letters", &title, content);
     }

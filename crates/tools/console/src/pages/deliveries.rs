@@ -34,7 +34,7 @@ pub(super) async fn subscriptions(visit: Visit) -> Page {
             td { a href=(links::queue(&it.topic, &it.group)) { (it.group) } }
             td { a href=(links::topic(&it.topic)) { (it.topic) } }
             td.value { code { (it.origin) } }
-            td {
+            td.key {
                 @match &it.delivery {
                     Figure::Known(Delivery::Active) => span.good { "active" },
                     Figure::Known(Delivery::Disabled) => span.bad { "disabled by status 410" },

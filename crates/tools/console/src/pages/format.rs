@@ -9,6 +9,7 @@ use serde::de::IgnoredAny;
 /// Deeper levels of JSON are not indented further, so the text grows by a bounded factor.
 const MAX_INDENT: usize = 12;
 const HASH_DIGITS: usize = 32;
+pub(super) const AT_LEAST: &str = "at least ";
 
 /// Cuts off the hash in the name of an AMQP queue's topic, which would push columns out of view.
 pub(super) fn name(name: &str) -> Markup {
@@ -24,7 +25,7 @@ pub(super) fn name(name: &str) -> Markup {
 pub(super) fn figure<T>(figure: Figure<T>, unit: fn(T) -> String) -> String {
     match figure {
         Figure::Known(value) => unit(value),
-        Figure::Partial(value) => format!("at least {}", unit(value)),
+        Figure::Partial(value) => format!("{AT_LEAST}{}", unit(value)),
         Figure::Unknown => "unknown".to_owned(),
         Figure::Hidden => "hidden".to_owned(),
     }

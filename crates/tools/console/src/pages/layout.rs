@@ -4,6 +4,7 @@ use axum::response::Html;
 use maud::{DOCTYPE, Markup, html};
 use quipu_client::{Outcome, monitor::Coverage};
 
+use super::format::AT_LEAST;
 use crate::{
     config::Mode,
     error::{Error, Result},
@@ -120,7 +121,14 @@ pub(super) fn nothing(coverage: Coverage, noun: &str) -> Markup {
 
 pub(super) fn figures(figures: &[(&str, String)]) -> Markup {
     html! {
-        dl.figures { @for (name, value) in figures { div { dt { (name) } dd { (value) } } } }
+        dl.figures {
+            @for (name, value) in figures {
+                div {
+                    dt { (name) }
+                    dd { @if let Some(rest) = value.strip_prefix(AT_LEAST) { small { (AT_LEAST) } (rest) } @else { (value) } }
+                }
+            }
+        }
     }
 }
 

@@ -79,7 +79,7 @@ pub(super) async fn page(visit: Visit) -> Page {
         }
         (blockers)
         @for webhook in broken.iter().take(MAX_PROBLEMS) {
-            p.notice.bad { (sentence(&webhook.to_string())) " " a href=(links::queue(&webhook.queue.topic, &webhook.queue.group)) { "Show its queue" } }
+            p.notice.bad.sentence { (sentence(&webhook.to_string())) " " a href=(links::queue(&webhook.queue.topic, &webhook.queue.group)) { "Show its queue" } }
         }
         @if dead_letters.lower_bound() > 0 {
             p.notice { a href="/dead-letters" { "Dead letters that were not sent back: " (format::figure(dead_letters, format::count)) } }
@@ -109,8 +109,8 @@ fn verdict(problems: &[Problem], missing: &[u64]) -> Markup {
         }
         @for problem in problems.iter().take(MAX_PROBLEMS) {
             div.notice.bad {
-                b { (sentence(&problem.summary)) }
-                @for effect in &problem.effects { div { (sentence(effect)) } }
+                div.sentence[problem.summary.starts_with("node ")] { b { (sentence(&problem.summary)) } }
+                @for effect in &problem.effects { div.sentence { (sentence(effect)) } }
             }
         }
         @if problems.len() > MAX_PROBLEMS {

@@ -3,17 +3,18 @@
 //! The page shows one step of a search. `records.js` requests the following steps, and moves their
 //! rows into the first page.
 
+use axum::response::{IntoResponse, Response};
+use http::StatusCode;
 use maud::{Markup, html};
 use tokio::join;
 
 use super::{
-    format,
-    layout::{self, Page},
-    links,
+    format, layout, links,
     table::{number, table, text},
     topics::with_tabs,
 };
 use crate::{
+    error::Result,
     params::Params,
     record_form::RecordForm,
     records::{self, Encoded, Fit, Found, Part, SearchStep},
@@ -21,22 +22,27 @@ use crate::{
     visit::Visit,
 };
 
-pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> Page {
+pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> Result<Response> {
     // A page must also appear beside an open transaction, and while the quorum is lost.
     let config = quipu_client::ConsumerConfig {
         awaits_transactions: false,
         allow_stale: true,
         ..records::consumer_config(&visit.params)?
     };
-    // The visitor needs the form to correct a condition.
+    // The visitor needs the form to correct a condition, or to choose a partition that is up.
     let (step, schema) = join!(
         records::search(&visit, &topic, config),
         records::topic_schema(&visit, &topic, Part::Value)
     );
     let has_schema = matches!(schema, Ok(Encoded::With(_)));
+    let mut status = StatusCode::OK;
     let results = match step {
         Ok(step) => results(&visit.params, &topic, &step, has_schema),
-        Err(error) if error.status == http::StatusCode::BAD_REQUEST => {
+        Err(error) if error.status == StatusCode::BAD_REQUEST => {
+            html! { p.notice.bad role="alert" { (error.message) } }
+        }
+        Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
+            status = error.status;
             html! { p.notice.bad role="alert" { (error.message) } }
         }
         Err(error) => return Err(error),
@@ -54,7 +60,7 @@ pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> P
         (conditions(&visit.params))
         (results)
     };
-    with_tabs(&visit, &topic, "/records", content)
+    Ok((status, with_tabs(&visit, &topic, "/records", content)?).into_response())
 }
 
 /// A text area drops a line break at its start, so each one gets an extra one.

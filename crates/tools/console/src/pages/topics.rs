@@ -184,6 +184,7 @@ pub(super) async fn partitions(visit: Visit, TopicPath(topic): TopicPath<String>
             td {
                 @match it.leader {
                     Some(node) => a href={ "/nodes/" (node) } { "Node " (node) },
+                    None if it.damage.is_some() => {}
                     None => b.bad { "none" },
                 }
                 @if let Some(damage) = &it.damage { " " b.bad { (damage) } }
