@@ -1,11 +1,12 @@
 //! Tells a client that its connection is beyond the limit.
 //!
 //! The protocol has no message for this. Libraries show an error in ApiVersions, with which they
-//! begin, and then retry as they do after a closed connection.
+//! begin, or in the last answer of SASL. They then retry as they do after a closed connection.
 
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use quipu_broker::api::NO_SLOT;
 use quipu_transport::Stream;
 use tokio::{io::AsyncReadExt, time::timeout};
 
@@ -13,11 +14,24 @@ use crate::{
     dispatch::{Body, Request},
     error::ErrorCode,
     frame::{HEADER_BYTES, MAX_AUTHENTICATION_BYTES, check_length},
-    reply::write_all,
-    wire::messages::api_versions_response::ApiVersionsResponse,
+    reply::{Outcome, write_all},
+    wire::messages::{
+        api_versions_response::ApiVersionsResponse,
+        sasl_authenticate_response::SaslAuthenticateResponse,
+    },
 };
 
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Replaces the answer that completes a login. Clients would give up after the code of a failed
+/// authentication.
+pub(crate) fn of_login() -> Outcome<SaslAuthenticateResponse> {
+    Outcome::LastResponse(SaslAuthenticateResponse {
+        error_code: ErrorCode::ThrottlingQuotaExceeded.code(),
+        error_message: Some(NO_SLOT.into()),
+        ..SaslAuthenticateResponse::default()
+    })
+}
 
 /// Answers the next request if it is ApiVersions. The caller then closes the connection.
 pub(crate) async fn explain(stream: &mut Stream, peer: SocketAddr) {

@@ -111,6 +111,8 @@ impl Shared {
                 peer,
                 api,
                 config,
+                slots: &self.slots,
+                slot: &mut slot,
             };
             let (caller, received) = connection.authenticate().await?;
             (caller, FrameReader::after_authentication(stream, &received))

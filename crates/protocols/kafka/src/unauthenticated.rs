@@ -8,7 +8,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use quipu_broker::api::{BrokerApi, Caller};
-use quipu_transport::Stream;
+use quipu_transport::{ConnectionSlot, ConnectionSlots, Stream};
 use tokio::{io::AsyncReadExt, time::timeout};
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     connection::ConnectionError,
     dispatch::{Body, Request, SUPPORTED_APIS},
     frame::{FrameError, HEADER_BYTES, MAX_AUTHENTICATION_BYTES, check_length},
+    refusal,
     reply::{Outcome, Reply, write_all},
     sasl::{RAW_HANDSHAKE_VERSION, Sasl},
     wire::messages::{
@@ -45,6 +46,9 @@ pub(crate) struct Unauthenticated<'a> {
     pub(crate) peer: SocketAddr,
     pub(crate) api: &'a BrokerApi,
     pub(crate) config: &'a KafkaConfig,
+    pub(crate) slots: &'a ConnectionSlots,
+    /// It is taken before the last answer of SASL, which can still say that there is none.
+    pub(crate) slot: &'a mut Option<ConnectionSlot>,
 }
 
 impl Unauthenticated<'_> {
@@ -89,7 +93,13 @@ impl Unauthenticated<'_> {
                 format.reply(outcome, SaslHandshakeResponse::encode)
             }
             Body::SaslAuthenticate(request) => {
-                let outcome = self.sasl.authenticate(&request.auth_bytes).await;
+                let mut outcome = self.sasl.authenticate(&request.auth_bytes).await;
+                if let Some(caller) = self.sasl.caller().filter(|_| self.slot.is_none()) {
+                    *self.slot = self.slots.take(caller.holder());
+                    if self.slot.is_none() {
+                        outcome = refusal::of_login();
+                    }
+                }
                 format.reply(outcome, SaslAuthenticateResponse::encode)
             }
             _ => Reply::close(),
@@ -102,7 +112,10 @@ impl Unauthenticated<'_> {
             if has_response {
                 let _ = self.read(&mut [0], LINGER_TIMEOUT).await;
             }
-            return Err(ConnectionError::RequestFailed);
+            return Err(match self.sasl.caller() {
+                Some(_) => ConnectionError::NoSlot,
+                None => ConnectionError::RequestFailed,
+            });
         }
         // Every mechanism succeeds or fails with its second message at the latest.
         while is_raw && self.sasl.caller().is_none() {

@@ -66,6 +66,14 @@ fn with_secure_node(test: impl AsyncFnOnce(SecureNode)) {
 }
 
 fn with_security(change: impl FnOnce(&mut SecurityConfig), test: impl AsyncFnOnce(SecureNode)) {
+    with_secure_port(KafkaConfig::default(), change, test);
+}
+
+fn with_secure_port(
+    port: KafkaConfig,
+    change: impl FnOnce(&mut SecurityConfig),
+    test: impl AsyncFnOnce(SecureNode),
+) {
     let authority = CertificateAuthority::generate(in_hours(0)).unwrap();
     let hosts = ["localhost", "127.0.0.1"].map(String::from);
     let node = authority
@@ -89,7 +97,7 @@ fn with_security(change: impl FnOnce(&mut SecurityConfig), test: impl AsyncFnOnc
     change(&mut security);
     with_broker(
         |config| config.security = Some(security),
-        KafkaConfig::default(),
+        port,
         |address| async move {
             let testing = test(SecureNode { address, authority });
             timeout(Duration::from_secs(900), testing).await.unwrap();

@@ -21,7 +21,7 @@ use tokio::{
 use super::{
     ADMIN_PASSWORD, NO_ERRORS, add, build, codes, in_hours,
     requests::{Target, produce},
-    with_secure_node, with_security,
+    with_secure_node, with_secure_port, with_security,
 };
 use crate::{
     KafkaConfig,
@@ -158,6 +158,27 @@ fn all_wrong_credentials_get_the_same_response() {
             assert!(first.is_closed().await && second.is_closed().await);
         }
     });
+}
+
+#[test]
+fn a_login_beyond_the_connection_limit_is_told_the_reason() {
+    let port = KafkaConfig {
+        max_connections: 2,
+        ..KafkaConfig::default()
+    };
+    with_secure_port(
+        port,
+        |_| {},
+        async |node| {
+            let mut first = node.admin().await;
+            assert!(first.is_admin().await);
+            let mut second = node.connect(None).await;
+            let refused = second.plain("admin", ADMIN_PASSWORD).await;
+            assert_eq!(refused.error_code, 89);
+            assert!(refused.error_message.unwrap().contains("--max-connections"));
+            assert!(second.is_closed().await);
+        },
+    );
 }
 
 #[test]
