@@ -4,12 +4,18 @@
 //! stop until the application has taken half of them. The rest is for the messages that are being
 //! received, and for the flow-control windows of the connections.
 //!
+//! The fetchers of a slow program request single messages in turns, up to a third of the limit. So
+//! they fetch at the pace of the program, and do not stop the streams of other partitions.
+//!
 //! Space that is reserved for a requested message stops only further requests. An open stream that
 //! stopped for it could fill the window through which that message must come.
 
 use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
-use tokio::{sync::watch, time::timeout};
+use tokio::{
+    sync::{Mutex, watch},
+    time::timeout,
+};
 
 use crate::{Result, dial::CONNECTION_WINDOW_BYTES, error::Error};
 
@@ -19,7 +25,11 @@ const MIN_MESSAGE_BYTES: usize = 16 << 10;
 const MIN_WINDOW_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
-pub(super) struct Buffer(watch::Sender<Usage>);
+pub(super) struct Buffer {
+    usage: watch::Sender<Usage>,
+    /// Orders the fetchers that wait for a reservation, so that new room wakes only one.
+    turn: Mutex<()>,
+}
 
 #[derive(Debug)]
 struct Usage {
@@ -32,7 +42,7 @@ struct Usage {
 
 impl Usage {
     fn can_reserve(&self) -> bool {
-        !self.is_full && self.queued + self.reserved < self.limit / 2
+        !self.is_full && self.queued + self.reserved < self.limit / 3
     }
 }
 
@@ -64,13 +74,15 @@ impl Drop for Space {
 
 impl Default for Buffer {
     fn default() -> Self {
-        Self(watch::Sender::new(Usage {
+        let usage = watch::Sender::new(Usage {
             limit: DEFAULT_LIMIT_BYTES,
             partitions: 0,
             queued: 0,
             reserved: 0,
             is_full: false,
-        }))
+        });
+        let turn = Mutex::new(());
+        Self { usage, turn }
     }
 }
 
@@ -91,14 +103,14 @@ impl Buffer {
 
     /// Returns the size of a message at which each partition can receive one at the same time.
     pub(super) fn message_bytes(&self) -> u32 {
-        let usage = self.0.borrow();
+        let usage = self.usage.borrow();
         let share = usage.limit / 4 / usage.partitions.max(1);
         u32::try_from(share.max(MIN_MESSAGE_BYTES)).unwrap_or(u32::MAX)
     }
 
     /// Returns the window for one more connection. Open connections cannot give up any of theirs.
     pub(super) fn window_bytes(&self, open: usize) -> u32 {
-        let share = self.0.borrow().limit / 8 / (open + 1);
+        let share = self.usage.borrow().limit / 8 / (open + 1);
         share.clamp(MIN_WINDOW_BYTES, CONNECTION_WINDOW_BYTES as usize) as u32
     }
 
@@ -110,8 +122,9 @@ impl Buffer {
 
     /// Waits for room, and takes the space of a message that is about to be requested.
     pub(super) async fn reserve(self: &Arc<Self>, bytes: usize) -> Reservation {
+        let _turn = self.turn.lock().await;
         // This cannot fail while the sender exists.
-        let _ = self.0.subscribe().wait_for(Usage::can_reserve).await;
+        let _ = self.usage.subscribe().wait_for(Usage::can_reserve).await;
         self.update(|it| it.reserved += bytes);
         let buffer = Arc::clone(self);
         Reservation { buffer, bytes }
@@ -119,7 +132,7 @@ impl Buffer {
 
     pub(super) async fn has_room(&self) {
         // This cannot fail while the sender exists.
-        let _ = self.0.subscribe().wait_for(|it| !it.is_full).await;
+        let _ = self.usage.subscribe().wait_for(|it| !it.is_full).await;
     }
 
     /// Polls `receive` only while there is room. Returns `None` if there was none for `patience`.
@@ -132,7 +145,7 @@ impl Buffer {
         let mut receive = pin!(receive);
         loop {
             let received = poll_fn(|cx| {
-                if self.0.borrow().is_full {
+                if self.usage.borrow().is_full {
                     return Poll::Ready(None);
                 }
                 receive.as_mut().poll(cx).map(Some)
@@ -145,7 +158,7 @@ impl Buffer {
     }
 
     fn update(&self, change: impl FnOnce(&mut Usage)) {
-        self.0.send_if_modified(|usage| {
+        self.usage.send_if_modified(|usage| {
             let (was_full, could_reserve) = (usage.is_full, usage.can_reserve());
             change(usage);
             usage.is_full = usage.queued >= usage.limit / if was_full { 4 } else { 2 };

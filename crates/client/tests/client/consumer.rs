@@ -303,7 +303,7 @@ async fn slow_consumer_fetches_ahead_only_up_to_its_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn slow_consumer_downloads_each_record_once() {
+async fn slow_consumer_downloads_each_record_once_and_at_its_own_pace() {
     const RECORD_BYTES: usize = 32 << 10;
     let broker = Broker::start(12, |_| ProduceBehavior::Normal);
     let (client, value) = (broker.client(), vec![0; RECORD_BYTES]);
@@ -318,10 +318,16 @@ async fn slow_consumer_downloads_each_record_once() {
     consumer.assign(all).await.unwrap();
     let (mut next, mut sent_before) = ([0; 12], 0);
     for number in 0..1200 {
+        let before_record = broker.sent_bytes();
         let record = consumer.recv().await.unwrap().unwrap();
         assert_eq!(record.offset.get(), next[record.partition as usize]);
         next[record.partition as usize] += 1;
         tokio::time::sleep(Duration::from_millis(500)).await;
+        let burst = broker.sent_bytes() - before_record;
+        assert!(
+            number < 200 || burst < 4 * RECORD_BYTES,
+            "{burst} bytes for record {number}"
+        );
         // The first streams show that the program is slow.
         if number == 199 {
             sent_before = broker.sent_bytes();
