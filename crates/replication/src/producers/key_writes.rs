@@ -19,7 +19,6 @@ use quipu_model::RecordBatch;
 
 use crate::protocol::pending_append::PendingAppend;
 
-const PIECE_BYTES: usize = 4 << 20;
 /// An idle partition keeps room for so many batches.
 const IDLE_CAPACITY: usize = 4;
 
@@ -136,12 +135,13 @@ fn hash_of(key: &[u8]) -> u64 {
 fn hashes_of(batch: &RecordBatch) -> Option<Vec<u64>> {
     let mut hashes = Vec::new();
     if !batch.header().is_control() {
-        for record in batch.clone().into_pieces(PIECE_BYTES) {
-            let hash = record.ok()?.key.as_deref().map(hash_of);
-            if hash != hashes.last().copied() {
-                hashes.extend(hash);
+        let visit = |key: &[u8], _| {
+            let hash = hash_of(key);
+            if hashes.last() != Some(&hash) {
+                hashes.push(hash);
             }
-        }
+        };
+        batch.visit_keys(visit).ok()?;
     }
     hashes.sort_unstable();
     hashes.dedup();

@@ -10,6 +10,7 @@ mod compression;
 mod error;
 mod excerpt;
 mod header;
+mod keys;
 mod marker;
 mod pieces;
 mod reader;
