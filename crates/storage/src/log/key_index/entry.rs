@@ -7,7 +7,7 @@ use quipu_model::{
 };
 use twox_hash::XxHash3_64;
 
-const DECOMPRESSED_PIECE_BYTES: usize = 4 << 20;
+const BUCKETS_PER_ENTRY: usize = 2;
 /// To read a record apart from its batch costs about as much as to read a batch of this size.
 pub(in crate::log) const RECORD_COST_BYTES: usize = 2 << 10;
 
@@ -119,18 +119,15 @@ pub(in crate::log) fn visit_entries(
         position: u32::try_from(position.get()).unwrap_or(u32::MAX),
         ..Entry::bound(hash_of(key), base.plus(offset.since(header.base_offset)))
     };
-    if is_compressed(batch) {
-        let records = batch.clone().into_pieces(DECOMPRESSED_PIECE_BYTES);
-        let valid = records.map_while(Result::ok);
-        let entries = valid.filter_map(|it| Some(entry_of(&it.key?, it.offset)));
-        return entries.for_each(visit);
+    if is_compressed(batch) || header.record_count == 1 || bytes.len() <= RECORD_COST_BYTES {
+        let _ = batch.visit_keys(|key, offset| visit(entry_of(key, offset)));
+        return;
     }
-    let is_divided = header.record_count > 1 && bytes.len() > RECORD_COST_BYTES;
-    let digest = is_divided.then(|| HeaderDigest::of(bytes, base));
+    let digest = HeaderDigest::of(bytes, base);
     let _ = batch.visit_stored(|record, range| {
         let Some(key) = record.key else { return };
         let mut entry = entry_of(key, record.offset);
-        if let Some((digest, range)) = digest.zip(range) {
+        if let Some(range) = range {
             entry.start = range.start as u32;
             entry.check = digest.check_of(&bytes[range]);
         }
@@ -138,25 +135,57 @@ pub(in crate::log) fn visit_entries(
     });
 }
 
-/// Sorts entries of which those with one hash are in order already. Hashes are uniform, so a radix
-/// sort does so with few branches.
-pub(in crate::log) fn sort(entries: &mut Vec<Entry>) {
-    const DIGIT_BITS: usize = 11;
-    const DIGITS: usize = 1 << DIGIT_BITS;
+/// Sorts entries of which those with one hash are in order already. Hashes are uniform in their
+/// range, so one pass into many buckets puts nearly each entry in its place.
+pub(in crate::log) fn sorted(entries: &[Entry]) -> Vec<Entry> {
+    let widen = |(least, most): (u32, u32), it: &Entry| (least.min(it.hash), most.max(it.hash));
+    let (least, most) = entries.iter().fold((u32::MAX, 0), widen);
+    let buckets = entries.len() * BUCKETS_PER_ENTRY;
+    let scale = ((buckets as u64) << 32) / (u64::from(most.saturating_sub(least)) + 1);
+    let bucket_of = |it: &Entry| ((u64::from(it.hash - least) * scale) >> 32) as usize;
+
+    // Each bucket first has its size, then its end, and at last its start.
+    let mut places = vec![0_u32; buckets + 1];
+    entries.iter().for_each(|it| places[bucket_of(it)] += 1);
+    let mut end = 0;
+    for place in &mut places {
+        end += *place;
+        *place = end;
+    }
     let mut sorted = vec![Entry::default(); entries.len()];
-    for shift in (0..u32::BITS).step_by(DIGIT_BITS) {
-        let digit = |entry: &Entry| (entry.hash >> shift) as usize % DIGITS;
-        let mut places = [0_u32; DIGITS];
-        entries.iter().for_each(|it| places[digit(it)] += 1);
-        let mut next = 0;
-        for place in &mut places {
-            next += std::mem::replace(place, next);
+    for entry in entries.iter().rev() {
+        let place = &mut places[bucket_of(entry)];
+        *place -= 1;
+        sorted[*place as usize] = *entry;
+    }
+
+    for at in 1..sorted.len() {
+        if sorted[at - 1].hash > sorted[at].hash {
+            let bucket = bucket_of(&sorted[at]);
+            sorted[places[bucket] as usize..places[bucket + 1] as usize].sort_unstable();
         }
-        for entry in &*entries {
-            let place = &mut places[digit(entry)];
-            sorted[*place as usize] = *entry;
-            *place += 1;
+    }
+    sorted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hashes_of_any_range_and_frequency_are_sorted() {
+        for (count, keys) in [(0, 1), (1, 1), (5000, 1), (5000, 7), (5000, 5000)] {
+            for (least, bits) in [(0, 32), (1 << 31, 12), (u32::MAX - 1, 1)] {
+                let hash = |key: u32| least + (hash_of(&key.to_le_bytes()) >> (32 - bits));
+                let entry = |it: u32| Entry::bound(hash(it % keys), Offset::new(it.into()));
+                let mut entries = Vec::from_iter((0..count).map(entry));
+                let found = sorted(&entries);
+                entries.sort();
+                assert!(
+                    found == entries,
+                    "{count} entries, {keys} keys, {bits} bits"
+                );
+            }
         }
-        std::mem::swap(entries, &mut sorted);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use super::{
-    entry::sort,
+    entry::sorted,
     parts::Part,
     query::Reach,
     run::{PAGE_ENTRIES, Run, RunWriter},
@@ -88,8 +88,7 @@ impl Merge {
                     .filter(|it| offsets.contains(&it.offset)),
             );
         }
-        sort(&mut merged);
-        self.writer.write(&merged).map(|()| read)
+        self.writer.write(&sorted(&merged)).map(|()| read)
     }
 
     pub(in crate::log) fn finish(self) -> io::Result<Run> {

@@ -10,11 +10,14 @@ use super::{
     source::Source,
 };
 
-/// A merge must multiply the size of its largest run by this, which bounds how often an entry is
-/// written.
-const MIN_GROWTH: usize = 3;
-const MIN_MERGED_RUNS: usize = 4;
-const MAX_MERGED_RUNS: usize = 16;
+/// A merge that no searches have paid for must multiply the size of its largest run by this, which
+/// bounds how often an entry is written.
+const MIN_GROWTH: usize = 16;
+/// The same for a merge that reaches half of [`MAX_MERGED_ENTRIES`], which can be the last one.
+const MIN_LAST_GROWTH: usize = 3;
+/// To merge so many entries costs about as much as to search one run.
+const ENTRIES_PER_VISIT: u64 = 64;
+const MAX_MERGED_RUNS: usize = 256;
 /// The deletion of a record makes the store rewrite its run, so the size of a run is limited.
 const MAX_MERGED_ENTRIES: usize = 32 << 20;
 
@@ -39,6 +42,44 @@ impl Part {
             segment: source.segment,
         });
         sources.filter(|it| !it.offsets.is_empty())
+    }
+}
+
+/// The sums of consecutive runs, which decide whether they are merged.
+///
+/// A merge only makes searches cheaper. So a replica that nobody searches merges just enough to
+/// limit its files, and any other one spends on merges what its searches have lost without them.
+#[derive(Clone, Copy, Debug, Default)]
+struct Candidate {
+    runs: usize,
+    entries: usize,
+    most_entries: usize,
+    visits: u64,
+    most_visits: u64,
+}
+
+impl Candidate {
+    fn with(self, entries: usize, visits: u64) -> Self {
+        let entries = entries.max(PAGE_ENTRIES);
+        Self {
+            runs: self.runs + 1,
+            entries: self.entries + entries,
+            most_entries: self.most_entries.max(entries),
+            visits: self.visits + visits,
+            most_visits: self.most_visits.max(visits),
+        }
+    }
+
+    fn is_due(self) -> bool {
+        let growth = match self.entries >= MAX_MERGED_ENTRIES / 2 {
+            true => MIN_LAST_GROWTH,
+            false => MIN_GROWTH,
+        };
+        // The merged run would have had about as many visits as the busiest one.
+        let lost_visits = self.visits - self.most_visits;
+        let is_paid = lost_visits * ENTRIES_PER_VISIT >= self.entries as u64;
+        self.entries <= MAX_MERGED_ENTRIES
+            && (is_paid || self.entries >= self.most_entries * growth)
     }
 }
 
@@ -121,23 +162,25 @@ impl Parts {
         self.0.iter().filter(|it| it.is_cut() && !it.is_stale)
     }
 
-    /// Returns the consecutive parts whose merge is the cheapest of those that are worth it.
+    /// Returns the most consecutive parts whose merge is due.
     pub(in crate::log) fn next_merge(&self) -> Option<&[Part]> {
-        let size = |part: &Part| part.run.entries.max(PAGE_ENTRIES);
-        let total = |parts: &&[Part]| parts.iter().map(size).sum::<usize>();
         let is_whole = |part: &Part| !part.is_stale && !part.is_cut();
         let can_join =
             |a: &Part, b: &Part| a.offsets.end == b.offsets.start && is_whole(a) && is_whole(b);
-        let windows = self.0.chunk_by(can_join).flat_map(|parts| {
+        let mut longest: &[Part] = &[];
+        for parts in self.0.chunk_by(can_join) {
             // The newest parts suffice if the upkeep has fallen behind: they merge first.
-            let parts = &parts[parts.len().saturating_sub(MAX_MERGED_RUNS.pow(2))..];
-            (MIN_MERGED_RUNS..=MAX_MERGED_RUNS).flat_map(move |count| parts.windows(count))
-        });
-        let is_worth_it = |parts: &&[Part]| {
-            let largest = parts.iter().map(size).max().unwrap_or(0);
-            (largest * MIN_GROWTH..=MAX_MERGED_ENTRIES).contains(&total(parts))
-        };
-        windows.filter(is_worth_it).min_by_key(total)
+            for first in parts.len().saturating_sub(MAX_MERGED_RUNS)..parts.len() {
+                let mut candidate = Candidate::default();
+                for Part { run, .. } in &parts[first..] {
+                    candidate = candidate.with(run.entries, run.visits());
+                    if candidate.runs > longest.len() && candidate.is_due() {
+                        longest = &parts[first..first + candidate.runs];
+                    }
+                }
+            }
+        }
+        Some(longest).filter(|it| !it.is_empty())
     }
 
     /// Splits parts at both ends of `offsets`, and returns the places of those in between.
@@ -158,5 +201,32 @@ impl Parts {
 
     fn count_before(&self, offset: Offset) -> usize {
         self.0.partition_point(|it| it.offsets.end <= offset)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_merge_is_due_if_it_multiplies_the_size_or_searches_have_paid_for_it() {
+        const MI: usize = 1 << 20;
+        // Each run has its entries and its visits.
+        let cases: [(&[(usize, u64)], bool); 9] = [
+            (&[(640, 0); 15], false),
+            (&[(640, 0); 16], true),
+            (&[(6 * MI, 0); 3], true),
+            (&[(9 * MI, 0); 2], false),
+            (&[(640, 1000)], false),
+            (&[(640, 1000), (640, 19)], false),
+            (&[(640, 1000), (640, 20)], true),
+            (&[(16 * MI, 1 << 30); 2], true),
+            (&[(17 * MI, 1 << 30); 2], false),
+        ];
+        for (runs, is_due) in cases {
+            let add = |sums: Candidate, run: &(usize, u64)| sums.with(run.0, run.1);
+            let candidate = runs.iter().fold(Candidate::default(), add);
+            assert_eq!(candidate.is_due(), is_due, "{runs:?}");
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -66,6 +66,8 @@ pub(in crate::log) struct Run {
     /// They are consecutive.
     pub(in crate::log) sources: Vec<Source>,
     is_damaged: AtomicBool,
+    /// The searches that have read the run since it was opened.
+    visits: AtomicU64,
 }
 
 impl Run {
@@ -105,6 +107,7 @@ impl Run {
             file,
             entries: entries as usize,
             is_damaged: false.into(),
+            visits: 0.into(),
         })
     }
 
@@ -123,6 +126,15 @@ impl Run {
 
     pub(in crate::log) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Relaxed)
+    }
+
+    pub(in crate::log) fn visits(&self) -> u64 {
+        self.visits.load(Relaxed)
+    }
+
+    /// Returns the new number of visits.
+    pub(in crate::log) fn count_visit(&self) -> u64 {
+        self.visits.fetch_add(1, Relaxed) + 1
     }
 
     /// Returns the first `limit` entries with a hash, in the order of the search.
@@ -278,6 +290,7 @@ impl RunWriter {
             entries: 0,
             sources,
             is_damaged: false.into(),
+            visits: 0.into(),
         };
         let pending = Vec::new();
         Ok(Self { run, pending })

@@ -75,8 +75,12 @@ impl Table {
             return;
         }
         let removed = self.count_before(start);
-        self.entries = self.entries[removed..].to_vec();
-        self.hashes = self.hashes[removed..].to_vec();
+        // The lists keep the room that they have needed, because they will need it again.
+        let room = self.entries.len() + self.entries.len() / 2;
+        self.entries.drain(..removed);
+        self.entries.shrink_to(room);
+        self.hashes.drain(..removed);
+        self.hashes.shrink_to(room);
         self.offsets = start..self.offsets.end.max(start);
         self.batch_bytes = 0;
     }

@@ -24,6 +24,8 @@ const MAX_WORK_BYTES: usize = 8 << 20;
 /// The work that a step counts beside its batches.
 const STEP_BYTES: usize = 4 << 10;
 const SCANNED_PIECE_BYTES: usize = 192 << 10;
+/// After so many visits of a run, the upkeep checks whether they have paid for a merge.
+const VISITS_PER_CHECK: u64 = 256;
 
 impl Reach {
     fn allows(self, search: &KeySearch) -> bool {
@@ -192,6 +194,9 @@ impl PartitionLog {
                 return Err(ReadError::Io { path, error });
             }
         };
+        if run.count_visit().is_multiple_of(VISITS_PER_CHECK) {
+            self.context.indexing.request(self.key);
+        }
         let hits = {
             let core = &self.inner.lock().core;
             let is_used = core.keys.as_ref().is_some_and(|it| it.parts.uses(run));

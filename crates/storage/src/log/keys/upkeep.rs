@@ -16,7 +16,7 @@ use crate::log::{
     core::LogCore,
     key_index::{
         KeyIndex,
-        entry::{Entry, sort},
+        entry::{Entry, sorted},
         merge::{Merge, merged_sources},
         query::overlap,
         run::{Run, RunWriter, is_lost, number_of, path_of},
@@ -96,7 +96,7 @@ impl PartitionLog {
             let Some(offsets) = missing(&self.inner.lock().core) else {
                 return Ok(());
             };
-            let (entries, segment) = (table.entries_in(&offsets).to_vec(), SegmentId::BUCKET);
+            let (entries, segment) = (table.entries_in(&offsets), SegmentId::BUCKET);
             upkeep.write_run(entries, vec![Source { offsets, segment }])
         });
         self.context.indexing.request(self.key);
@@ -210,7 +210,7 @@ impl Upkeep<'_> {
         let Some((entries, end, sources)) = taken.flatten() else {
             return Ok(());
         };
-        self.write_run(entries, sources)?;
+        self.write_run(&entries, sources)?;
         self.with_index(|index, core| index.table.remove_before(end.min(core.end_offset)));
         Ok(())
     }
@@ -262,7 +262,7 @@ impl Upkeep<'_> {
             offsets: table.offsets.clone(),
             segment: stretch.segment_id(),
         };
-        self.write_run(table.entries_in(&table.offsets).to_vec(), vec![source])
+        self.write_run(table.entries_in(&table.offsets), vec![source])
     }
 
     /// Reads the first batches that a stretch has of `offsets`, until they have a weight.
@@ -330,19 +330,16 @@ impl Upkeep<'_> {
         Ok(Some(Box::new(Merge::new(inputs.to_vec(), writer))))
     }
 
-    fn write_run(
-        &mut self,
-        mut entries: Vec<Entry>,
-        sources: Vec<Source>,
-    ) -> Result<(), ReadError> {
+    fn write_run(&mut self, entries: &[Entry], sources: Vec<Source>) -> Result<(), ReadError> {
         self.note_work(0);
         if sources.is_empty() {
             return Ok(());
         }
-        sort(&mut entries);
         let mut writer = self.create(sources)?;
         let path = path_of(&self.dir, writer.number());
-        let run = writer.write(&entries).and_then(|()| writer.finish());
+        let run = writer
+            .write(&sorted(entries))
+            .and_then(|()| writer.finish());
         self.admit(run.map_err(|error| failed(&path, error))?);
         Ok(())
     }

@@ -17,7 +17,7 @@ struct Costs {
 }
 
 /// Each key has the same number of records, which are spread over the whole log.
-fn costs(keys: u32) -> Costs {
+fn filled(keys: u32) -> Harness {
     let config = TopicConfig {
         segment_bytes: 1 << 20,
         ..indexed()
@@ -31,6 +31,10 @@ fn costs(keys: u32) -> Costs {
     }
     log.restart();
     log.finish(INDEXER);
+    log
+}
+
+fn costs(log: &Harness, keys: u32) -> Costs {
     let mean = |first_key: u32, direction, limit: u32| {
         let before = log.disk.read_bytes();
         for key in (first_key..first_key + keys).step_by((keys / SEARCHES) as usize) {
@@ -50,12 +54,39 @@ fn costs(keys: u32) -> Costs {
     }
 }
 
+/// Searches all runs so often that this pays for any merge.
+fn search_often(log: &Harness, keys: u32) {
+    for key in keys + 1..=5 * keys {
+        let found = log.search(log.query(key, Direction::Backward, 0), 1);
+        assert_eq!(found.unwrap(), []);
+        log.finish(INDEXER);
+    }
+}
+
 #[test]
 fn ten_times_the_records_cost_little_more() {
-    let (small, large) = (costs(200), costs(2000));
-    println!("bytes for each search: {small:?}, and with ten times the records {large:?}");
+    let [(first, small), (first_of_large, large)] = [200, 2000].map(|keys| {
+        let log = filled(keys);
+        let first = costs(&log, keys);
+        search_often(&log, keys);
+        (first, costs(&log, keys))
+    });
+    println!("first searches read {first:?}, and with ten times the records {first_of_large:?}");
+    println!("later ones read {small:?} and {large:?}");
+    assert!(2 * first_of_large.history <= 3 * first.history);
+    // This search reads a few pages of each run, whose number grows with the logarithm.
+    assert!(first_of_large.unknown_key <= 3 * first.unknown_key);
     assert!(2 * large.last <= 3 * small.last);
     assert!(2 * large.history <= 3 * small.history);
-    // This search reads a few pages of each run, whose number grows with the logarithm.
-    assert!(large.unknown_key <= 3 * small.unknown_key);
+    assert!(2 * large.unknown_key <= 3 * small.unknown_key);
+}
+
+#[test]
+fn only_searches_make_a_replica_merge_a_few_runs() {
+    let log = filled(40);
+    let runs = log.key_files().len();
+    assert!((10..16).contains(&runs), "{runs} runs");
+    search_often(&log, 200);
+    assert_eq!(log.key_files().len(), 1);
+    log.check_all_keys();
 }
