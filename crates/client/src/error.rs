@@ -211,6 +211,12 @@ impl Error {
         Self { message, ..self }
     }
 
+    /// Puts what to do after the message.
+    pub(crate) fn with_remedy(self, advice: impl fmt::Display) -> Self {
+        let message = format!("{}; {advice}", self.message).into();
+        Self { message, ..self }
+    }
+
     /// Combines the outcome with that of the earlier attempts of the same call.
     pub(crate) fn after(self, earlier: Outcome) -> Self {
         match earlier {

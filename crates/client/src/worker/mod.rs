@@ -176,8 +176,11 @@ impl Worker {
     /// worker creates, and from which the next owner of a partition restores its state.
     ///
     /// This worker has no dead letters, because its state would lack their records. It stops if a
-    /// call fails permanently or in its last attempt. It also stops if the state no longer fits the
-    /// input: after partitions are added, or if the group's offsets have moved back.
+    /// call fails permanently or in its last attempt, or if a topic rejects the result. The error
+    /// names the record, before which all others are committed, and the command that skips it.
+    ///
+    /// The worker also stops if the state no longer fits the input: after partitions are added, or
+    /// if the group's offsets have moved back.
     ///
     /// # Errors
     /// Returns the errors of [`Worker::transform`]. Also returns an error unless the input is one

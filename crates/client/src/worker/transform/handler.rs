@@ -97,11 +97,11 @@ impl Call {
     }
 
     /// Returns the error with which a worker stops after the last attempt.
-    pub(super) fn into_error(self, failure: &Failure) -> Error {
+    pub(super) fn error(&self, failure: &Failure) -> Error {
         let (partition, cause) = (self.partition(), failure.cause());
         match self {
             Self::Record(work) => Error::invalid(format_args!(
-                "the handler has failed for {}/{partition} at offset {}: {cause}; to skip the record, let the handler return `Ok`",
+                "the handler has failed for {}/{partition} at offset {}: {cause}",
                 work.record.topic, work.record.offset
             )),
             Self::Tick(_) => Error::invalid(format_args!(

@@ -4,7 +4,8 @@
 //! therefore neither blocks the consumers of the output nor reaches the transaction timeout.
 //!
 //! A broker rejects whole batches. To find the input whose output is at fault, the task halves its
-//! transactions until one with a single input fails.
+//! transactions until one with a single input fails. Ticks have transactions of their own, so that
+//! no input is blamed for them.
 //!
 //! The changes of a handler's state are further output. The transaction has the offsets of all
 //! partitions of the member, so it commits only while the member owns each state that it writes.
@@ -34,7 +35,7 @@ pub use self::{
 use self::{
     handler::{Call, Caller},
     redriven::RedriveTopics,
-    rejected::{is_fault_of_record, is_rejection, name_input},
+    rejected::{is_fault_of_record, is_rejection, name_input, with_way_on},
     state::{StateTopic, Store},
 };
 use super::{
@@ -42,8 +43,8 @@ use super::{
     work::{Failure, Work},
 };
 use crate::{
-    Client, GroupConsumer, NewTopic, OwnedRecord, Result, StatisticsHandle, TransactionError,
-    TransactionalProducer,
+    Client, ConsumerRecord, GroupConsumer, NewTopic, OwnedRecord, Result, StartOffset,
+    StatisticsHandle, TransactionError, TransactionalProducer,
     backoff::backoff,
     dead_letter_topic,
     dead_letters::ensure_topic,
@@ -58,18 +59,16 @@ struct Output {
     records: Vec<OwnedRecord>,
     bytes: usize,
     dead_letter_topics: BTreeSet<String>,
-    /// The number of input records that have output.
+    /// The number of input records that have output, or that can have changed the state.
     inputs: usize,
     last_input: Option<Arc<Work>>,
 }
 
 impl Output {
     fn add(&mut self, input: Arc<Work>, records: Vec<OwnedRecord>) {
-        if !records.is_empty() {
-            self.inputs += 1;
-            self.last_input = Some(input);
-            self.extend(records);
-        }
+        self.inputs += 1;
+        self.last_input = Some(input);
+        self.extend(records);
     }
 
     fn extend(&mut self, records: Vec<OwnedRecord>) {
@@ -115,6 +114,10 @@ enum Collected {
     /// The worker was closed before a retry. The positions include the unfinished record, so they
     /// must not be committed.
     Interrupted,
+    /// The handler of a worker with state has failed for a record, which is at the position again.
+    /// The worker stops after it has committed the earlier records, so that a skip loses only that
+    /// one.
+    Failed(Error),
 }
 
 /// The kind of worker to start.
@@ -144,6 +147,8 @@ pub(super) struct TransformTask<H> {
     output: Output,
     /// The most inputs with output that one transaction may have.
     max_inputs: usize,
+    /// Whether ticks have become due while the last records were collected.
+    are_ticks_next: bool,
     is_closing: bool,
     closed: oneshot::Receiver<()>,
 }
@@ -189,6 +194,7 @@ impl<H: StatefulHandler> TransformTask<H> {
             producer,
             output: Output::default(),
             max_inputs: usize::MAX,
+            are_ticks_next: false,
             is_closing: false,
             closed,
         })
@@ -219,6 +225,10 @@ impl<H: StatefulHandler> TransformTask<H> {
             let mut result = match self.collect(max_bytes).await? {
                 Collected::Due => self.commit().await,
                 Collected::Interrupted => return Ok(()),
+                Collected::Failed(error) => match self.commit().await {
+                    Ok(()) => return Err(error),
+                    failed => failed,
+                },
                 Collected::Closed => {
                     self.is_closing = true;
                     return match self.commit().await {
@@ -237,6 +247,8 @@ impl<H: StatefulHandler> TransformTask<H> {
             } else {
                 // Under a low quota, the same amount of output would time out again.
                 max_bytes = max_bytes.div_ceil(2);
+                // The ticks must not take the lag from before the rewind for the present one.
+                self.are_ticks_next = false;
             }
             while let Err(error) = result {
                 if !can_recover(&error) {
@@ -260,8 +272,11 @@ impl<H: StatefulHandler> TransformTask<H> {
         }
     }
 
-    /// Processes records until a transaction is due, and then the ticks that are due.
+    /// Processes records until a transaction is due, or else the ticks that are due.
     async fn collect(&mut self, max_bytes: usize) -> Result<Collected> {
+        if std::mem::take(&mut self.are_ticks_next) {
+            return self.tick(max_bytes).await;
+        }
         let mut due = pin!(sleep(self.config.commit_interval));
         if let Kind::Stateful(store) = &self.kind {
             let deadline = due.deadline().min(store.ticks_at());
@@ -282,15 +297,17 @@ impl<H: StatefulHandler> TransformTask<H> {
                 redrive_topics.restore_origin(&mut record);
             }
             if !dead_letter::is_for_other_group(&record, &self.config.group.group)
-                && !self.process(Call::first_for(record)).await?
+                && let Some(end) = self.process(Call::first_for(record)).await?
             {
-                return Ok(Collected::Interrupted);
+                return Ok(end);
             }
             if Instant::now() >= due.deadline() {
                 break;
             }
         }
-        self.tick(max_bytes).await
+        self.are_ticks_next =
+            matches!(&self.kind, Kind::Stateful(store) if Instant::now() >= store.ticks_at());
+        Ok(Collected::Due)
     }
 
     /// Runs the ticks that are due, until they have `max_bytes` of output.
@@ -302,8 +319,7 @@ impl<H: StatefulHandler> TransformTask<H> {
             return Ok(Collected::Due);
         };
         let caught_up = store.caught_up(&self.consumer);
-        let limit = self.output.bytes.saturating_add(max_bytes);
-        while self.output.bytes < limit
+        while self.output.bytes < max_bytes
             && let Kind::Stateful(store) = &mut self.kind
             && let Some(partition) = store.next_tick()
         {
@@ -312,34 +328,54 @@ impl<H: StatefulHandler> TransformTask<H> {
                 now: now(),
                 is_caught_up: caught_up.contains(&partition),
             };
-            if !self.process(Call::Tick(tick)).await? {
-                return Ok(Collected::Interrupted);
+            if let Some(end) = self.process(Call::Tick(tick)).await? {
+                return Ok(end);
             }
         }
         Ok(Collected::Due)
     }
 
-    /// Adds the output of a call, or the dead letter of its record. Returns `false` if the worker
-    /// was closed before that.
-    async fn process(&mut self, mut call: Call) -> Result<bool> {
+    /// Adds the output of a call, or the dead letter of its record. Returns the reason if the
+    /// collection ends instead.
+    async fn process(&mut self, mut call: Call) -> Result<Option<Collected>> {
         let state = match &mut self.kind {
             Kind::Stateless { .. } => &mut State::empty(),
             Kind::Stateful(store) => store.state(call.partition())?,
         };
         let calling = (self.caller).call(&self.config, &mut call, state, &mut self.closed);
         let Some(outcome) = calling.await else {
-            return Ok(false);
+            return Ok(Some(Collected::Interrupted));
         };
         self.output.bytes += state.take_added_bytes();
         match (outcome, call, &self.kind) {
+            (Ok(records), _, Kind::Stateless { .. }) if records.is_empty() => {}
             (Ok(records), Call::Record(work), _) => self.output.add(work, records),
             (Ok(records), Call::Tick(_), _) => self.output.extend(records),
             (Err(failure), Call::Record(work), Kind::Stateless { .. }) => {
                 self.output.add_dead_letter(&self.config, work, &failure)?;
             }
-            (Err(failure), call, _) => return Err(call.into_error(&failure)),
+            (Err(failure), call, _) => {
+                let error = call.error(&failure);
+                let Call::Record(work) = call else {
+                    return Err(error);
+                };
+                if self.return_to(&work.record).await.is_err() {
+                    return Err(error);
+                }
+                let error = with_way_on(error, &self.config.group.group, &work.record);
+                return Ok(Some(Collected::Failed(error)));
+            }
         }
-        Ok(true)
+        Ok(None)
+    }
+
+    /// Makes a record the next one of its partition again.
+    async fn return_to(&mut self, record: &ConsumerRecord) -> Result<()> {
+        let (topic, partition) = (&*record.topic, record.partition);
+        let mut cursor = self.consumer.cursor(topic, partition).unwrap_or_default();
+        cursor.offset = record.offset;
+        let start = StartOffset::Cursor(cursor);
+        Box::pin(self.consumer.seek(topic, partition, start)).await
     }
 
     /// Commits the output, and makes the state agree with the outcome.
@@ -396,9 +432,12 @@ impl<H: StatefulHandler> TransformTask<H> {
     /// # Errors
     /// Returns an error that allows a retry if the input at fault is not known yet.
     fn replace_rejected(&mut self, output: Output, error: Error) -> Result<Output> {
-        let Kind::Stateless { on_rejected, .. } = self.kind else {
-            // The record at fault can also come from a tick, or be a value of the state.
-            return Err(error.context("the output or the state cannot be written"));
+        let on_rejected = match self.kind {
+            Kind::Stateless { on_rejected, .. } => on_rejected,
+            Kind::Stateful(_) if output.inputs == 0 => {
+                return Err(error.context("the output or the state of a tick cannot be written"));
+            }
+            Kind::Stateful(_) => RejectedOutput::Stop,
         };
         let (1, Some(input)) = (output.inputs, output.last_input) else {
             if self.is_closing && on_rejected == RejectedOutput::Stop {
@@ -408,6 +447,9 @@ impl<H: StatefulHandler> TransformTask<H> {
             return Err(Error::refused(ErrorReason::TransactionAborted, error));
         };
         let error = name_input(error, &input.record);
+        if matches!(self.kind, Kind::Stateful(_)) && is_fault_of_record(&error) {
+            return Err(with_way_on(error, &self.config.group.group, &input.record));
+        }
         let is_dead_letter = !output.dead_letter_topics.is_empty();
         if on_rejected == RejectedOutput::Stop || is_dead_letter || !is_fault_of_record(&error) {
             return Err(error);

@@ -1,5 +1,7 @@
 //! Output that a transforming worker cannot write, however often it tries.
 
+use quipu_model::shell_word;
+
 use crate::{
     ConsumerRecord,
     error::{Error, ErrorKind, ErrorReason},
@@ -42,5 +44,16 @@ pub(super) fn name_input(error: Error, input: &ConsumerRecord) -> Error {
     error.context(format_args!(
         "the output for {}/{} at offset {} cannot be written",
         input.topic, input.partition, input.offset
+    ))
+}
+
+/// Adds the ways to continue to the error for an input before which all others are committed.
+pub(super) fn with_way_on(error: Error, group: &str, input: &ConsumerRecord) -> Error {
+    error.with_remedy(format_args!(
+        "correct the handler, or stop all workers and skip only this record with `quipu group reset-offsets {} --topic {} --partition {} --to {}`",
+        shell_word(group),
+        input.topic,
+        input.partition,
+        input.offset.plus(1)
     ))
 }

@@ -27,6 +27,7 @@ impl StatefulHandler for Counter {
             "flaky" if work.attempt == 1 => return Err(Failure::transient("busy")),
             "panic" if work.attempt == 1 => panic!("expected"),
             "invalid" => return Err(Failure::permanent("no such wallet")),
+            "huge" => state.set("huge", vec![0; 4 << 20]),
             "last" => state.remove(key),
             _ => {}
         }

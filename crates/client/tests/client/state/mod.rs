@@ -5,8 +5,10 @@ mod guide;
 mod large;
 mod misfits;
 mod outcomes;
+mod poison;
 mod tables;
 mod transform;
+mod wallet;
 mod windowed_sum;
 
 use std::time::Duration;
