@@ -1,9 +1,9 @@
-//! The connections on which the real links between nodes run.
+//! The connections on which the real links between nodes run, and the real Rust client.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream};
-use http::{Request, Uri};
+use http::{Request, Response, Uri};
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quipu_model::NodeId;
@@ -12,8 +12,8 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split},
     time::timeout,
 };
-use tonic::{body::Body, service::Routes};
-use tower::{BoxError, ServiceExt};
+use tonic::body::Body;
+use tower::{BoxError, Service, ServiceExt};
 
 use super::{calls::Servers, node::node_at};
 use crate::network::Link;
@@ -42,30 +42,57 @@ impl peer::Network for Sockets {
                 to: to.ok_or("the address is unknown")?,
                 ..self.own.clone()
             };
-            let handshake =
-                async { deliver(&link, link.from).await && deliver(&link, link.to).await };
-            if timeout(within, handshake).await != Ok(true) || !link.is_sender_up() {
-                return Err("the connection timed out".into());
-            }
-            let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-            let boot = link.network.boot(link.to).ok_or_else(refused)?;
-            let routes = self.servers.routes(link.to).ok_or("the node is starting")?;
-            let ((client, near), (far, server)) = (duplex(SOCKET_BYTES), duplex(SOCKET_BYTES));
-            tokio::spawn(serve(routes, server));
-            tokio::spawn(async move {
-                let (near, far) = (split(near), split(far));
-                tokio::select! {
-                    () = carry(&link, (link.from, link.boot), near.0, far.1) => {}
-                    () = carry(&link, (link.to, boot), far.0, near.1) => {}
-                }
-            });
-            Ok(Box::new(client) as Box<dyn Io>)
+            let to = link.to;
+            let socket = connect(link, within, || self.servers.routes(to)).await?;
+            Ok(Box::new(socket) as Box<dyn Io>)
         })
     }
 }
 
-async fn serve(routes: Routes, socket: DuplexStream) {
-    let call = move |request: Request<Incoming>| routes.clone().oneshot(request.map(Body::new));
+/// What answers the requests of a connection.
+pub(crate) trait Server:
+    Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+    + Clone
+    + Send
+    + 'static
+{
+}
+
+impl<S> Server for S where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible, Future: Send>
+        + Clone
+        + Send
+        + 'static
+{
+}
+
+/// Opens a connection of HTTP/2. `accept` runs when its handshake has reached a running process.
+pub(crate) async fn connect<S: Server>(
+    link: Link,
+    within: Duration,
+    accept: impl FnOnce() -> Option<S>,
+) -> Result<DuplexStream, BoxError> {
+    let handshake = async { deliver(&link, link.from).await && deliver(&link, link.to).await };
+    if timeout(within, handshake).await != Ok(true) || !link.is_sender_up() {
+        return Err("the connection timed out".into());
+    }
+    let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
+    let boot = link.network.boot(link.to).ok_or_else(refused)?;
+    let service = accept().ok_or("the node is starting")?;
+    let ((client, near), (far, server)) = (duplex(SOCKET_BYTES), duplex(SOCKET_BYTES));
+    tokio::spawn(serve(service, server));
+    tokio::spawn(async move {
+        let (near, far) = (split(near), split(far));
+        tokio::select! {
+            () = carry(&link, (link.from, link.boot), near.0, far.1) => {}
+            () = carry(&link, (link.to, boot), far.0, near.1) => {}
+        }
+    });
+    Ok(client)
+}
+
+async fn serve(service: impl Server, socket: DuplexStream) {
+    let call = move |request: Request<Incoming>| service.clone().oneshot(request.map(Body::new));
     let mut server = http2::Builder::new(TokioExecutor::new());
     // The real date would make two runs differ.
     server.auto_date_header(false);

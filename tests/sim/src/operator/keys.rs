@@ -1,5 +1,6 @@
 //! Conditional writers race for a few keys beside a producer and transactions, while one machine
-//! after another fails. They give up an attempt early, and repeat it on a random machine.
+//! after another fails. Most writers share two Rust clients, so their calls form bundles. The
+//! others give up an attempt early, and repeat it on a random machine, which forwards it.
 //!
 //! The offsets order the calls for a key. So its history is linearizable if each result fits the
 //! final log, and no read ends before a record that was known when it began.
@@ -8,14 +9,13 @@
 //! |---|---|
 //! | `served` | A repeated call succeeds in time |
 //! | `conditional` | No record of the key is between the offset of a condition and its append |
-//! | `once` | The records of an append are stored once, or not at all after a conflict |
+//! | `once` | The records of an append are stored once, or not at all after a definite error |
 //! | `conflict` | A conflict names the first committed record from the offset of the condition on |
 //! | `linearizable` | A read returns the records of its range, which includes all known ones |
-//! | `raced` | The run has had appends, conflicts and repetitions |
+//! | `raced` | The run has had appends, conflicts, repetitions and bundles |
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
     time::Duration,
 };
 
@@ -24,22 +24,26 @@ use futures::future::try_join_all;
 use quipu_broker::{
     BrokerError,
     api::{
-        Acks, KeyAppend, KeyAppended, KeyCondition, KeyRange, KeyRead, KeyRecords, PartitionRead,
-        Payload, Produce, ReadFrom, Session, TopicKey, TransactionVersion, TransactionalProducer,
+        Acks, KeyAppend, KeyCondition, KeyRange, KeyRead, PartitionRead, Payload, Produce,
+        ReadFrom, Session, TopicKey, TransactionVersion, TransactionalProducer,
     },
 };
+use quipu_client::{Client, Condition, KeyStart, Outcome};
 use quipu_model::{
     Baseline, Decision, Isolation, Offset, PartitionId, Sequence, TransactionalId,
     batch::{BatchBuilder, Compression, Record, split_batches},
     partition_for_key,
 };
 use quipu_storage::io::Clock;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{
     Operator,
+    key_history::{Appended, Call, Page, Values, check},
+    key_port::{PAGE_BYTES, Ports},
     plain::{fail_machines, install, repeat},
     site::Site,
+    until,
 };
 use crate::{
     cluster::Cluster,
@@ -51,26 +55,11 @@ use crate::{
 const TOPIC: &str = "keys";
 const PARTITIONS: u32 = 2;
 const KEYS: [&str; 4] = ["ada", "bob", "cy", "dee"];
-const WRITERS: usize = 5;
+const WRITERS_OF_A_CLIENT: usize = 5;
+const FORWARDED_WRITERS: usize = 2;
+/// The second client gives up within many outages.
+const REQUEST_TIMEOUTS: [Duration; 2] = [Duration::from_secs(30), Duration::from_secs(2)];
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// The values of a key's records.
-type Values = BTreeMap<Offset, Bytes>;
-
-enum Call {
-    Read {
-        range: KeyRange,
-        /// The end of the records that some client knew when the call began.
-        known: Offset,
-        read: KeyRecords,
-    },
-    Append {
-        since: Offset,
-        values: Vec<Bytes>,
-        /// The error is the offset of a conflict.
-        result: Result<KeyAppended, Offset>,
-    },
-}
 
 struct Stream {
     key: &'static str,
@@ -92,6 +81,12 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
     );
     let settings = [index, ("segment.bytes", "16384")];
     install(&mut operator, TOPIC, PARTITIONS, &settings).await?;
+    let ports = Ports::open(&operator.site);
+    let clients = REQUEST_TIMEOUTS.map(|it| ports.client(it));
+    let writers = clients
+        .iter()
+        .flat_map(|it| [Some(it); WRITERS_OF_A_CLIENT]);
+    let writers = writers.chain([None; FORWARDED_WRITERS]);
     let race = Race {
         site: &operator.site.clone(),
         streams: KEYS.map(|key| Stream {
@@ -103,7 +98,7 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
     };
     futures::try_join!(
         fail_machines(&mut operator, &race.goes_on),
-        try_join_all((0..WRITERS).map(|_| race.write())),
+        try_join_all(Vec::from_iter(writers.map(|it| race.write(it)))),
         race.produce(),
         race.run_transactions(),
     )?;
@@ -115,7 +110,7 @@ pub(crate) async fn run(cluster: &Cluster, seed: u64) -> Check {
             })?;
         }
     }
-    race.check_coverage()
+    race.check_coverage(ports.bundles())
 }
 
 impl Stream {
@@ -129,6 +124,25 @@ impl Stream {
 
     fn partition(&self) -> PartitionId {
         PartitionId::new(partition_for_key(self.key.as_bytes(), PARTITIONS))
+    }
+
+    async fn read(&self, client: &Client, range: KeyRange) -> quipu_client::Result<Page> {
+        let key = client.key(TOPIC, self.key);
+        let (records, next_offset, has_more) = match range {
+            KeyRange::Last => {
+                let last = key.last().await?;
+                (Vec::from_iter(last.record), last.next_offset, false)
+            }
+            KeyRange::From(from) | KeyRange::Retained(from) => {
+                let page = key.read_page(KeyStart::Offset(from)).await?;
+                (page.records, page.next_offset, page.has_more)
+            }
+        };
+        Ok(Page {
+            records: Vec::from_iter(records.into_iter().map(|it| (it.offset, it.value))),
+            next_offset,
+            has_more,
+        })
     }
 
     fn learn(&self, record: Offset) {
@@ -159,46 +173,79 @@ impl Race<'_> {
         sleep(Duration::from_millis(rest)).await;
     }
 
-    async fn read(&self, stream: &Stream, range: KeyRange) -> Result<KeyRecords, Violation> {
-        let (known, max_bytes) = (stream.known.get(), 2000);
+    async fn read(
+        &self,
+        client: Option<&Client>,
+        stream: &Stream,
+        range: KeyRange,
+    ) -> Result<Page, Violation> {
+        let known = stream.known.get();
+        let page = match client {
+            Some(client) => {
+                let read = async || {
+                    stream
+                        .read(client, range)
+                        .await
+                        .map_err(|it| it.to_string())
+                };
+                until("served", read).await?
+            }
+            None => self.read_anywhere(stream, range).await?,
+        };
+        if let Some((last, _)) = page.records.last() {
+            stream.learn(*last);
+        }
+        let read = page.clone();
+        let call = Call::Read { range, known, read };
+        stream.calls.borrow_mut().push(call);
+        Ok(page)
+    }
+
+    async fn read_anywhere(&self, stream: &Stream, range: KeyRange) -> Result<Page, Violation> {
         let request = KeyRead {
             range,
-            max_bytes,
+            max_bytes: PAGE_BYTES,
             partition: None,
         };
         let read = async |it: Session| it.plain().read_key(stream.name(), request).await;
-        let result = repeat(self.site, read).await?.result;
-        if let Some(last) = result.records.last() {
-            stream.learn(Offset::new(last.offset));
-        }
-        let read = result.clone();
-        let call = Call::Read { range, known, read };
-        stream.calls.borrow_mut().push(call);
-        Ok(result)
+        let read = repeat(self.site, read).await?.result;
+        let records = read.records.into_iter();
+        Ok(Page {
+            records: Vec::from_iter(records.map(|it| (Offset::new(it.offset), it.value))),
+            next_offset: read.next_offset,
+            has_more: read.has_more,
+        })
     }
 
-    async fn write(&self) -> Check {
+    async fn write(&self, client: Option<&Client>) -> Check {
         while self.goes_on.get() {
             self.pause(3).await;
             let stream = self.any_stream();
             let recent = Offset::new(stream.known.get().get().saturating_sub(40));
+            let read = |range| self.read(client, stream, range);
             let since = match self.site.random() % 8 {
                 0 => Offset::ZERO,
-                1..4 => self.read(stream, KeyRange::Last).await?.next_offset,
-                _ => self.read(stream, KeyRange::From(recent)).await?.next_offset,
+                1..4 => read(KeyRange::Last).await?.next_offset,
+                _ => read(KeyRange::From(recent)).await?.next_offset,
             };
             let records = (0..=self.site.random() % 3).map(|_| self.record(stream));
             let records = Vec::from_iter(records);
             let values = Vec::from_iter(records.iter().filter_map(|it| it.value.clone()));
-            let result = match self.site.mutant {
-                Some(Mutant::ChecksOnlyCommitted) => {
-                    self.check_then_append(stream, since, records).await?
+            let result = match (self.site.mutant, client) {
+                (Some(Mutant::ChecksOnlyCommitted), _) => {
+                    self.check_then_append(client, stream, since, records)
+                        .await?
                 }
-                _ => self.append(stream, since, records).await?,
+                (_, Some(client)) => self.append(client, stream, since, &values).await?,
+                (_, None) => self.append_anywhere(stream, since, records).await?,
             };
-            stream.learn(result.map_or_else(|conflict| conflict, |it| it.offset));
-            if result.is_ok() {
-                self.site.invariants.count_acknowledged(values.len() as _);
+            match &result {
+                Appended::Stored { offsets, .. } => {
+                    stream.learn(offsets.start);
+                    self.site.invariants.count_acknowledged(values.len() as _);
+                }
+                Appended::Conflict(offset) => stream.learn(*offset),
+                Appended::Failed(_) => {}
             }
             stream.calls.borrow_mut().push(Call::Append {
                 since,
@@ -209,12 +256,42 @@ impl Race<'_> {
         Ok(())
     }
 
+    /// Either leaves all attempts to the client, or cancels and repeats the call with an own id.
     async fn append(
+        &self,
+        client: &Client,
+        stream: &Stream,
+        since: Offset,
+        values: &[Bytes],
+    ) -> Result<Appended, Violation> {
+        let key = client.key(TOPIC, stream.key);
+        let records = || values.iter().map(|it| key.record().value(it));
+        let condition = match since {
+            Offset::ZERO => Condition::NoRecord,
+            since => Condition::UnchangedSince(since),
+        };
+        if self.site.random().is_multiple_of(2) {
+            return Ok(key.append(records(), condition).await.into());
+        }
+        let id = self.site.random().to_string();
+        until("served", async || {
+            let patience = [0, 2, 5, 3000, 3000, 3000, 3000][self.site.random() as usize % 7];
+            let appending = key.append_with_id(&id, records(), condition);
+            let answer = timeout(Duration::from_millis(patience), appending).await;
+            match answer.map_err(|it| it.to_string())? {
+                Err(error) if error.outcome() == Outcome::Indefinite => Err(error.to_string()),
+                result => Ok(result.into()),
+            }
+        })
+        .await
+    }
+
+    async fn append_anywhere(
         &self,
         stream: &Stream,
         since: Offset,
         records: Vec<Record>,
-    ) -> Result<Result<KeyAppended, Offset>, Violation> {
+    ) -> Result<Appended, Violation> {
         let append = KeyAppend {
             records,
             condition: match since {
@@ -225,36 +302,37 @@ impl Race<'_> {
             is_first_attempt: false,
         };
         let call = async |it: Session| {
-            let appended = it
-                .plain()
-                .append_to_key(stream.name(), append.clone())
-                .await;
-            match appended {
-                Ok(answer) => Ok(Ok(answer.result)),
-                Err(error) => error.conflict.map(Err).ok_or(error),
+            let calls = it.plain();
+            let appended = calls.append_to_key(stream.name(), append.clone()).await;
+            match appended.map(|it| it.result) {
+                Ok(it) => Ok(Appended::Stored {
+                    offsets: it.offset..it.next_offset,
+                    is_duplicate: it.is_duplicate,
+                }),
+                Err(error) => error.conflict.map(Appended::Conflict).ok_or(error),
             }
         };
         repeat(self.site, call).await
     }
 
-    /// The mutant of [`Self::append`]. It does not see the records in flight.
+    /// The mutant of an append. It does not see the records in flight.
     async fn check_then_append(
         &self,
+        client: Option<&Client>,
         stream: &Stream,
         since: Offset,
         records: Vec<Record>,
-    ) -> Result<Result<KeyAppended, Offset>, Violation> {
-        let committed = self.read(stream, KeyRange::From(since)).await?;
-        if let Some(other) = committed.records.first() {
-            return Ok(Err(Offset::new(other.offset)));
+    ) -> Result<Appended, Violation> {
+        let committed = self.read(client, stream, KeyRange::From(since)).await?;
+        if let Some((other, _)) = committed.records.first() {
+            return Ok(Appended::Conflict(*other));
         }
         let count = records.len() as u64;
         let offset = self.append_always(records).await?;
-        Ok(Ok(KeyAppended {
-            offset,
-            next_offset: offset.plus(count),
+        Ok(Appended::Stored {
+            offsets: offset..offset.plus(count),
             is_duplicate: false,
-        }))
+        })
     }
 
     async fn append_always(&self, records: Vec<Record>) -> Result<Offset, Violation> {
@@ -390,63 +468,26 @@ impl Race<'_> {
         }
     }
 
-    fn check_coverage(&self) -> Check {
-        let (mut stored, mut repeated, mut conflicts) = (0, 0, 0);
+    fn check_coverage(&self, bundles: u64) -> Check {
+        let (mut stored, mut repeated, mut conflicts, mut failures) = (0, 0, 0, 0);
         for call in self.streams.iter().flat_map(|it| it.calls.take()) {
-            match call {
-                Call::Append { result: Ok(it), .. } if it.is_duplicate => repeated += 1,
-                Call::Append { result: Ok(_), .. } => stored += 1,
-                Call::Append { .. } => conflicts += 1,
-                Call::Read { .. } => {}
+            let Call::Append { result, .. } = call else {
+                continue;
+            };
+            match result {
+                Appended::Stored { is_duplicate, .. } if is_duplicate => repeated += 1,
+                Appended::Stored { .. } => stored += 1,
+                Appended::Conflict(_) => conflicts += 1,
+                Appended::Failed(_) => failures += 1,
             }
         }
-        let counts = format!("{stored} appends, {repeated} repetitions, {conflicts} conflicts");
+        let counts = format!(
+            "{stored} appends, {repeated} repetitions, {conflicts} conflicts, {failures} failures, {bundles} bundles"
+        );
         note!(self.site.trace, "{counts}");
-        match stored.min(repeated).min(conflicts) {
+        match stored.min(repeated).min(conflicts).min(bundles) {
             0 => violated("raced", counts),
             _ => Ok(()),
         }
     }
-}
-
-/// Compares the result of a call with the final log of its key. Returns the broken invariant.
-fn check(call: &Call, log: &Values) -> Result<(), (&'static str, String)> {
-    match call {
-        Call::Read { range, known, read } => {
-            let entry = |(offset, value): (&Offset, &Bytes)| (offset.get(), Some(value.clone()));
-            let end = read.next_offset;
-            let expected = match *range {
-                KeyRange::From(from) | KeyRange::Retained(from) => {
-                    Vec::from_iter(log.range(from..end).map(entry))
-                }
-                KeyRange::Last => Vec::from_iter(log.range(..end).next_back().map(entry)),
-            };
-            let found = Vec::from_iter(read.records.iter().map(|it| (it.offset, it.value.clone())));
-            if found != expected || !read.has_more && end < *known {
-                let fact =
-                    format!("{range:?} is {found:?} up to {end}, not {expected:?} up to {known}");
-                return Err(("linearizable", fact));
-            }
-        }
-        Call::Append {
-            since,
-            values,
-            result,
-        } => {
-            let first = log.range(since..).next().map(|it| *it.0);
-            let stored = log.iter().filter(|it| values.contains(it.1));
-            let stored = Vec::from_iter(stored.map(|it| it.0.get()));
-            let expected = result.map_or(0..0, |it| it.offset.get()..it.next_offset.get());
-            if !stored.iter().copied().eq(expected) {
-                return Err(("once", format!("{result:?} has stored {stored:?}")));
-            }
-            let fact = format!("{result:?} since {since}, but the next record is {first:?}");
-            match result {
-                Ok(it) if first != Some(it.offset) => return Err(("conditional", fact)),
-                Err(conflict) if first != Some(*conflict) => return Err(("conflict", fact)),
-                _ => {}
-            }
-        }
-    }
-    Ok(())
 }

@@ -24,6 +24,8 @@ mod commands;
 mod crowd;
 mod disks;
 mod fleet;
+mod key_history;
+mod key_port;
 mod keys;
 mod machine;
 mod mistakes;
