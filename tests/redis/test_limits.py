@@ -30,10 +30,10 @@ def refusal(reply):
 
 
 @pytest.fixture
-def node(tmp_path):
+def node(request, tmp_path):
     """A node with little memory that a test can restart."""
-    port = free_port()
-    started = Node(os.environ["QUIPU"], tmp_path, arguments=("dev", "--memory", "128MiB", *servers.flags(port)))
+    port, memory = free_port(), getattr(request, "param", "128MiB")
+    started = Node(os.environ["QUIPU"], tmp_path, arguments=("dev", "--memory", memory, *servers.flags(port)))
     started.port = port
     started.spawn()
     started.wait()
@@ -160,6 +160,11 @@ def test_subscriber_that_falls_behind_is_disconnected_and_misses_nothing_before(
     eventually(lambda: wire.call("PUBLISH", "news", "") == 0, "the subscription stays", 30)
 
 
+# The replies of a client may take a quarter of the memory.
+with_16_mib_for_replies = pytest.mark.parametrize("node", ["64MiB"], indirect=True)
+
+
+@with_16_mib_for_replies
 def test_range_that_exceeds_the_memory_is_an_error(node, connect):
     wire = connect(node.port)
     wire.pipeline([("XADD", "s", "*", "a", b"x" * 10**6)] * 30)
@@ -167,6 +172,7 @@ def test_range_that_exceeds_the_memory_is_an_error(node, connect):
     assert len(wire.call("XRANGE", "s", "-", "+", "COUNT", 5)) == 5
 
 
+@with_16_mib_for_replies
 def test_pending_entries_that_exceed_the_memory_stay_as_they_are(node, connect):
     def state():
         pending = wire.call("XPENDING", "s", "g", "-", "+", 99)
