@@ -1,7 +1,7 @@
 //! Entries in memory, in the order of their offsets.
 //!
-//! A search compares all hashes in its range. This takes microseconds, and an append needs neither
-//! a hash table nor a sort.
+//! A search compares the tags of all entries in its range. This takes microseconds, and an append
+//! needs neither a hash table nor a sort.
 
 use std::ops::Range;
 
@@ -15,16 +15,16 @@ use super::{
 /// This many bytes of batches weigh as much as an entry. A start reads the batches that the table
 /// had, so it must also fill if the records are large.
 const BYTES_PER_WEIGHT: usize = 512;
-/// The hashes that are compared without a branch.
-const CHUNK_HASHES: usize = 64;
+/// The tags that are compared without a branch.
+const CHUNK_TAGS: usize = 64;
 
 #[derive(Debug)]
 pub(in crate::log) struct Table {
     /// The table has an entry for each record with a key among these offsets.
     pub(in crate::log) offsets: Range<Offset>,
     entries: Vec<Entry>,
-    /// A copy of the hashes of the entries, which lies in fewer lines of the processor's cache.
-    hashes: Vec<u32>,
+    /// The low half of each entry's hash, which lies in fewer lines of the processor's cache.
+    tags: Vec<u16>,
     batch_bytes: usize,
 }
 
@@ -33,7 +33,7 @@ impl Table {
         Self {
             offsets: start..start,
             entries: Vec::new(),
-            hashes: Vec::new(),
+            tags: Vec::new(),
             batch_bytes: 0,
         }
     }
@@ -48,7 +48,7 @@ impl Table {
         visit_entries(batch, base, position, |entry| {
             if entry.offset >= self.offsets.end {
                 self.entries.push(entry);
-                self.hashes.push(entry.hash);
+                self.tags.push(entry.hash as u16);
             }
         });
         self.offsets.end = base.plus(u64::from(batch.header().last_offset_delta) + 1);
@@ -58,7 +58,7 @@ impl Table {
     /// Adds a table that begins at the end of this one.
     pub(in crate::log) fn extend(&mut self, next: &Self) {
         self.entries.extend_from_slice(&next.entries);
-        self.hashes.extend_from_slice(&next.hashes);
+        self.tags.extend_from_slice(&next.tags);
         self.offsets.end = next.offsets.end;
         self.batch_bytes += next.batch_bytes;
     }
@@ -66,7 +66,7 @@ impl Table {
     pub(in crate::log) fn remove_from(&mut self, end: Offset) {
         let kept = self.count_before(end);
         self.entries.truncate(kept);
-        self.hashes.truncate(kept);
+        self.tags.truncate(kept);
         self.offsets = self.offsets.start.min(end)..self.offsets.end.min(end);
     }
 
@@ -79,8 +79,8 @@ impl Table {
         let room = self.entries.len() + self.entries.len() / 2;
         self.entries.drain(..removed);
         self.entries.shrink_to(room);
-        self.hashes.drain(..removed);
-        self.hashes.shrink_to(room);
+        self.tags.drain(..removed);
+        self.tags.shrink_to(room);
         self.offsets = start..self.offsets.end.max(start);
         self.batch_bytes = 0;
     }
@@ -98,10 +98,10 @@ impl Table {
         limit: usize,
     ) -> Vec<Entry> {
         let places = self.places_of(offsets);
-        let hashes = self.hashes[places.clone()].chunks(CHUNK_HASHES);
-        let found = hashes
-            .zip(self.entries[places].chunks(CHUNK_HASHES))
-            .filter(|(hashes, _)| hashes.contains(&hash))
+        let tags = self.tags[places.clone()].chunks(CHUNK_TAGS);
+        let found = tags
+            .zip(self.entries[places].chunks(CHUNK_TAGS))
+            .filter(|(tags, _)| tags.contains(&(hash as u16)))
             .flat_map(|(_, entries)| entries)
             .filter(|entry| entry.hash == hash)
             .copied();
