@@ -253,6 +253,18 @@ async fn a_repetition_for_a_new_key_does_not_store_deleted_records_again() {
     let hidden = repeat().await.unwrap_err();
     assert!(hidden.is(ErrorReason::KeyConflict), "{hidden}");
     assert_eq!(hidden.outcome(), Outcome::Indefinite);
+    create_with_own_id(&setup.key("bob")).await;
+}
+
+/// After deletions, the offset of a read lets a caller with its own id create a key once.
+async fn create_with_own_id(stream: &KeyStream) {
+    let last = stream.last().await.unwrap();
+    assert_eq!(last.record, None);
+    for is_duplicate in [false, true] {
+        let records = [stream.record().value("created")];
+        let appended = stream.append_with_id("2", records, UnchangedSince(last.next_offset));
+        assert_eq!(appended.await.unwrap().is_duplicate, is_duplicate);
+    }
 }
 
 #[tokio::test]
@@ -343,6 +355,7 @@ async fn a_compacted_topic_stays_a_store_and_admits_what_it_has_forgotten() {
         ErrorReason::OffsetOutOfRange,
     );
     put(&bob, "again", NoRecord).await.unwrap();
+    create_with_own_id(&setup.key("dee")).await;
     // Its record shows that the removed tombstone was of another key.
     put(&ada, "set", since(3)).await.unwrap();
     assert_eq!(conflict(put(&cy, "x", NoRecord).await), 1);
