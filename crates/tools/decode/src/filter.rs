@@ -108,7 +108,14 @@ impl Condition {
                 "join conditions with `and`, and write alternatives as name~^(a|b)$. Put such words of a value in quotes".into(),
             );
         }
-        let name = name.trim().trim_start_matches("$.").trim_start_matches('.');
+        let name = name.trim();
+        if name.starts_with('(') || name.to_ascii_lowercase().starts_with("not ") {
+            return Err("conditions have no parentheses and no `not`: negate one with !=, and join them with `and`".into());
+        }
+        if rest.trim_end().to_ascii_lowercase().ends_with(" and") {
+            return Err("write a condition after `and`, or put the value in quotes".into());
+        }
+        let name = name.trim_start_matches("$.").trim_start_matches('.');
         let subject = match name.split_once('.') {
             None if ["timestamp", "offset", "partition"].contains(&name) => {
                 return Err(format!(
@@ -343,6 +350,11 @@ mod tests {
             "n>1,000",
             "at>@-1h",
             "offset>1",
+            "10<n<20",
+            "not n=1",
+            "(n=1)",
+            "n=1 and",
+            "city=“Lima”",
         ] {
             assert!(Filter::default().add(text).is_err(), "{text}");
         }

@@ -77,6 +77,15 @@ impl Comparison {
         if !operand.is_quoted && !operator.ends_with('~') && has_condition(&operand.text) {
             return Err("join conditions with `and`, or put the value in quotes".into());
         }
+        if !operand.is_quoted
+            && operator.starts_with(['<', '>'])
+            && operand.text.contains(['<', '>'])
+        {
+            return Err("write a range as n>10 and n<20, or put the value in quotes".into());
+        }
+        if !operand.is_quoted && operand.text.starts_with(['“', '„', '‘']) {
+            return Err("use straight quotes around the value".into());
+        }
         let is_text = !operand.is_quoted && operand.number.is_none() && operand.micros.is_none();
         let looks_ordered = operand
             .text
