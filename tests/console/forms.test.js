@@ -110,3 +110,38 @@ test("the groups . and .. have pages", async () => {
     await page.getByRole("heading", { name: `Group ${group}`, exact: true }).waitFor();
   }
 });
+
+test("a cancelled review returns to what was typed", async () => {
+  await open("/topics/orders/records/0/0", "Edit and send again");
+  await page.getByLabel("Record value").fill("two\nlines");
+  await page.getByLabel("Store as typed").check();
+  await press("Review");
+  await page.getByRole("link", { name: "Cancel" }).click();
+  await page.getByLabel("Record value").waitFor();
+  assert.equal(await page.getByLabel("Record value").inputValue(), "two\nlines");
+  assert.ok(await page.getByLabel("Store as typed").isChecked());
+});
+
+test("each time and size in the table of settings can be typed", async () => {
+  await page.goto("/topics/orders/settings");
+  const rows = await page.locator("tbody tr").evaluateAll((all) => all.map((row) => [...row.cells].map((it) => it.textContent)));
+  const printed = rows.filter(([, value]) => value.endsWith(")"));
+  assert.ok(printed.length > 5);
+  for (const [name, whole] of printed) {
+    for (const value of [whole, whole.match(/\((.*)\)/)[1]]) {
+      const review = await page.request.post("/change", { form: { action: "alter-topic", topic: "orders", name, value } });
+      assert.equal(review.status(), 200, `${name}=${value}`);
+    }
+  }
+});
+
+test("older records account for a deletion, and a hopeless condition gets a hint", async () => {
+  node.sh("quipu topic create old --partitions 1; seq 1000 | quipu produce old");
+  await page.goto("/topics/old/records");
+  await page.getByText("900 remain").waitFor();
+  node.sh("quipu topic delete-records old --partition 0 --before 850 --yes");
+  await page.getByRole("link", { name: "Continue with older records" }).click();
+  await page.getByText("Found 50 in 50 offsets; none remain. Offsets deleted before they were read: 850.").waitFor();
+  await page.goto("/topics/old/records?where=value=9*");
+  await page.getByText("= has no wildcards").waitFor();
+});

@@ -25,6 +25,7 @@ first.sh(`quipu cluster status --wait 2m
   quipu topic create split --partitions 2 --replication-factor 1
   place far 0 3; place hooks 0 3; place near 0 1; place split 0 1; place split 1 3
   for queue in far near split; do quipu queue create $queue; done
+  quipu topic create everywhere --partitions 1; seq 3 | quipu produce everywhere
   quipu push create hooks --url http://127.0.0.1:9/
   quipu cluster status --wait 2m`);
 await first.produce("far", range(900, (n) => ({ value: `${n}` })));
@@ -59,7 +60,7 @@ async function showsTheOutage() {
   });
   await checkAccessibility(page, "the overview");
   assert.deepEqual(await column("/queues", "Waiting"), { far: "unknown", hooks: "unknown", near: "0", split: "at least 20" });
-  assert.deepEqual(await column("/topics", "Records"), { far: "unknown", hooks: "unknown", near: "0", split: "at least 20" });
+  assert.deepEqual(await column("/topics", "Records"), { everywhere: "3", far: "unknown", hooks: "unknown", near: "0", split: "at least 20" });
   assert.deepEqual(await column("/subscriptions", "State"), { hooks: "unknown" });
   assert.doesNotMatch(await visit("/dead-letters"), /There are no/);
   const queue = await visit("/queues/far/far");
@@ -85,6 +86,15 @@ test("the node that is cut off prints no figure of the others", async () => {
   assert.match(overview, /node 1 is unreachable.*the metadata.*node 2 is unreachable/is);
   await tab.goto("/queues");
   assert.match(await tab.getByRole("row", { name: /^near/ }).innerText(), /^near\s+near(\s+unknown){8}$/);
+  await tab.goto("/topics/far/records");
+  await tab.getByText("Found 100").waitFor();
+  assert.equal(await tab.getByText("No quorum confirms").count(), 0);
+  await tab.goto("/topics/everywhere/records");
+  await tab.getByText("No quorum confirms the end of this topic").waitFor();
+  await tab.getByRole("button", { name: "Follow new records" }).click();
+  await tab.getByText("Following. Newer matches may be missing.").waitFor();
+  const review = await tab.request.post("/change", { form: { action: "create-topic", topic: "new" } });
+  assert.match(await review.text(), /without a quorum: start the nodes \[1, 2\]/);
   await tab.close();
   network.send({});
   await isWhole();
@@ -101,6 +111,8 @@ test("a dead node is one problem", async () => {
   third.process.kill("SIGKILL");
   await showsTheOutage();
   assert.doesNotMatch(await visit("/nodes"), /are rebuilt in/);
+  const review = await page.request.post("/change", { form: { action: "delete-records", topic: "split", before: "latest" } });
+  assert.match(await review.text(), /partition 1 is unavailable: .* start node 3/);
   for (const path of ["/dead-letters/far/far", "/topics/split/records"]) {
     assert.equal((await page.goto(path)).status(), 503, path);
     // The last attempt has asked either the dead node, or another one about it.

@@ -134,7 +134,8 @@ test("a queue lists its consumers, and subscriptions and schedules have pages", 
   await page.getByRole("row", { name: /empty\s+127\.0\.0\.1\s+0\.\d/ }).waitFor();
   node.sh("quipu topic create hooks; quipu push create hooks --url http://127.0.0.1:9/token-in-path");
   await page.goto("/subscriptions");
-  assert.match(await text("tbody tr"), /hooks\s+http:\/\/127\.0\.0\.1:9\s+active/);
+  // The state is unknown until the first measurement of the new queue.
+  await page.getByRole("row", { name: /hooks\s+http:\/\/127\.0\.0\.1:9\s+active/ }).waitFor();
   node.sh("quipu schedule create mails hello --cron '0 9 29 2 *' --name leap-day");
   await page.goto("/topics/mails/schedules");
   assert.match(await text("tbody tr"), /leap-day\s+0 9 29 2 \*/);
@@ -298,7 +299,12 @@ test("a long name leaves the figures of its row in view", async () => {
   node.sh(`quipu topic create ${name}`);
   await page.goto("/topics?q=nnn");
   assert.ok(await page.locator(".scroll").evaluate((it) => it.scrollWidth <= it.clientWidth));
-  node.sh(`quipu topic delete ${name} --yes`);
+  node.sh(`quipu topic delete ${name} --yes; quipu queue create ${name.slice(90)}`);
+  await eventually(async () => {
+    await page.goto("/queues?q=nnn");
+    assert.equal(await page.locator("tbody tr").count(), 1);
+  });
+  assert.ok(await page.locator(".scroll").evaluate((it) => it.scrollWidth <= it.clientWidth));
 });
 
 test("times can be shown in the local zone", async () => {

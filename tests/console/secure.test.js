@@ -109,6 +109,8 @@ test("a visitor with a token has its user's rights, and no page takes hidden for
   await shows("/topics/team", /Your rights show you no groups/);
   await shows("/topics/team/settings", /The settings are hidden/);
   await shows("/groups", /Your rights show you no consumer groups/);
+  await shows("/amqp", /Your rights show you no entries/);
+  await shows("/", /Topics\s+at least 2\s.*only what eve may describe/s);
   await shows("/clients", /Your rights show you no clients/);
   await shows("/queues/mine/mine", /Dead letters\s+1\s.*The settings are hidden/s);
   await shows("/dead-letters/mine/mine", /The dead letters are hidden: .*not authorized for \w+ on/);

@@ -33,6 +33,8 @@ test("a transaction that blocks a queue is named, and its messages do not count 
   node.sh("seq 5 | quipu queue send jobs");
   await shows("/", /Transaction till has been open since .* partition 0 of jobs/);
   await shows("/queues", /Transaction till.*jobs\s+jobs\s+unknown\s+unknown/s);
+  await shows("/topics", /jobs\s.*\s1\s+unknown\s+unknown/);
+  for (const list of ["/topics", "/queues"]) assert.equal((await node.api("GET", list)).items[0].is_complete, false);
   await shows("/queues/jobs/jobs", /Transaction till.*Waiting\s+unknown/s);
   assert.match(node.sh("quipu cluster status"), /warning: the open transaction "till" holds back .* jobs\/0/);
   await shows("/transactions", /till\s+ongoing.*jobs/s);

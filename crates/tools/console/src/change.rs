@@ -3,9 +3,7 @@
 use std::collections::HashMap;
 
 use quipu_client::{Applied, DeleteBefore, NewTopic, Plan, QueueName, Schema, TimestampMs};
-use quipu_model::{
-    ProducerId, batch::Record, partition_for_key, shell_word as word, units::parse_setting_value,
-};
+use quipu_model::{ProducerId, batch::Record, partition_for_key, shell_word as word};
 use quipu_notation::{deletion::parse_before, record_json::ParsedRecord};
 
 use crate::{
@@ -15,6 +13,7 @@ use crate::{
     params::Params,
     record_form::NewRecord,
     records::{self, Decoding, Encoded, Fit, Part},
+    setting_text,
     visit::Visit,
 };
 
@@ -102,7 +101,7 @@ impl Change {
             }),
             "alter-topic" => {
                 let name: String = form.require("name")?;
-                let value = form.parse_with("value", |it| parse_setting_value(&name, it))?;
+                let value = form.parse_with("value", |it| setting_text::parse(&name, it))?;
                 Self::AlterTopic {
                     topic: topic?,
                     name,
@@ -469,7 +468,7 @@ pub(crate) async fn copy_of(
         && let Fit::Plain = Decoding::new(visit, topic).apply(&mut record.clone()).await
     {
         return Err(Error::invalid(format_args!(
-            "nothing was stored: the value has no schema, but topic {to} expects one of the subject {}. Use \"Edit and send again\" to encode it",
+            "nothing was stored: the value has no schema, but topic {to} expects one of the subject {}. Paste it into \"Produce a record\" of {to}, which encodes it",
             schema.subject
         )));
     }

@@ -43,6 +43,14 @@ impl Error {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, message)
     }
 
+    /// Marks the error of a step that changes nothing.
+    pub(crate) fn definite(self) -> Self {
+        Self {
+            outcome: Outcome::Definite,
+            ..self
+        }
+    }
+
     /// Marks the error of a change that has partly taken effect, or may have.
     pub(crate) fn indefinite(self) -> Self {
         Self {

@@ -1,6 +1,6 @@
 //! Refuses the review of a change that can only fail, so that its form can still be corrected.
 //!
-//! The broker checks each change again. These checks cover the kinds that have no plan.
+//! The broker checks each change again. These checks cover what its plans do not.
 
 use http::StatusCode;
 use quipu_client::{NodeState, Schema, TimestampMs, TopicDescription};
@@ -37,6 +37,15 @@ pub(crate) async fn check(visit: &Visit, change: &Change) -> Result<()> {
         } => {
             let record = copy_of(visit, topic, *partition, *offset, to).await?;
             check_record(visit, to, &record).await
+        }
+        Change::DeleteRecords {
+            topic, partition, ..
+        }
+        | Change::ResetOffsets {
+            topic, partition, ..
+        } => check_leaders(&visit.admin().describe_topic(topic).await?, *partition),
+        Change::PurgeQueue(queue) => {
+            check_leaders(&visit.admin().describe_topic(&queue.topic).await?, None)
         }
         Change::RegisterSchema { subject, schema } => check_schema(visit, subject, schema).await,
         Change::AbortTransaction { id, started_at } => {
@@ -75,7 +84,22 @@ fn ensure(holds: bool, refusal: impl FnOnce() -> String) -> Result<()> {
 
 async fn check_new_topic(visit: &Visit, name: &str) -> Result<()> {
     let is_internal = TopicName::new(name).map_err(Error::invalid)?.is_internal();
-    let exists = visit.admin().describe_topic(name).await.is_ok();
+    let states = visit.admin().describe_cluster().await?.states;
+    let voters = || states.iter().filter(|it| it.metadata_voter);
+    let missing = Vec::from_iter(voters().filter(|it| !it.reached).map(|it| it.id));
+    ensure(
+        missing.is_empty() || 2 * missing.len() < voters().count(),
+        || {
+            format!(
+                "no topic can be created without a quorum: start the nodes {missing:?}, or restore the network"
+            )
+        },
+    )?;
+    // Whoever may not describe the name could not use the topic either.
+    let exists = match visit.admin().describe_topic(name).await {
+        Err(error) if error.is_unknown_resource() => false,
+        described => described.map(|_| true)?,
+    };
     ensure(!is_internal && !exists, || {
         format!("topic {name} already exists, or the cluster reserves its name: choose another one")
     })
@@ -91,9 +115,27 @@ fn replicas(topic: &TopicDescription, partition: u32) -> Result<Vec<u64>> {
     })
 }
 
+/// The change would wait for such a partition until its request times out.
+fn check_leaders(topic: &TopicDescription, only: Option<u32>) -> Result<()> {
+    let mut selected = topic
+        .partitions
+        .iter()
+        .filter(|it| only.is_none_or(|only| only == it.partition));
+    match selected.find(|it| it.leader.is_none() && !it.damage.is_empty()) {
+        Some(it) => Err(Error::unavailable(format_args!(
+            "partition {} is unavailable: {}",
+            it.partition, it.damage
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn check_record(visit: &Visit, topic: &str, record: &ParsedRecord) -> Result<()> {
     let described = visit.admin().describe_topic(topic).await?;
-    replicas(&described, record.partition.unwrap_or(0))?;
+    if let Some(partition) = record.partition {
+        replicas(&described, partition)?;
+        check_leaders(&described, Some(partition))?;
+    }
     let config = described.topic.unwrap_or_default().config;
     let is_compacted = config
         .get("cleanup.policy")

@@ -20,6 +20,7 @@ mod pages;
 mod params;
 mod record_form;
 mod records;
+mod setting_text;
 mod subscriptions;
 mod topic_path;
 mod views;

@@ -8,7 +8,10 @@ use quipu_client::{
         Coverage, Figure, GroupKind, GroupReport, NodeUsage, Report, Statistics, TopicStatistics,
     },
 };
-use quipu_notation::{Owners, blockers::Blocker};
+use quipu_notation::{
+    Owners,
+    blockers::{self, Blocker},
+};
 use serde::{Serialize, Serializer};
 use tokio::try_join;
 
@@ -78,12 +81,24 @@ pub(crate) async fn topics(visit: &Visit, owners: &Owners) -> Result<Listing<Top
     let names = async { Ok(visit.admin().list_topics(false).await?) };
     let (topics, report) = try_join!(names, visit.report("", ""))?;
     let mut rows = topic_rows(&topics, &report);
+    let blockers = queue_blockers(visit, &report).await.unwrap_or_default();
     for row in &mut rows {
+        if blockers.iter().any(|it| it.topics.contains(&row.name)) {
+            row.lag = Coverage::Partial.of(row.lag.lower_bound());
+            row.lag_seconds = Coverage::Partial.of(row.lag_seconds.lower_bound());
+            row.is_complete = false;
+        }
         row.role = owners.role(&row.name).map(str::to_owned);
         row.owner = owners.name(&row.name).map(str::to_owned);
     }
     let owner = |row: &TopicRow| owners.name(&row.name);
     Listing::with_aliases(rows, &report.statistics.missing_nodes, &visit.params, owner)
+}
+
+/// Returns the transactions that hold back queues, or `None` if they are unknown.
+pub(crate) async fn queue_blockers(visit: &Visit, report: &Report) -> Option<Vec<Blocker>> {
+    let queues = report.statistics.groups.iter().filter(|it| it.queue);
+    blockers::find(visit.client(), &Vec::from_iter(queues.cloned())).await
 }
 
 pub(crate) fn topic_rows(topics: &[Topic], report: &Report) -> Vec<TopicRow> {
@@ -238,6 +253,7 @@ impl GroupRow {
         if is_held && self.kind == GroupKind::Queue {
             self.lag = Coverage::Partial.of(self.lag.lower_bound());
             self.lag_seconds = Coverage::Partial.of(self.lag_seconds.lower_bound());
+            self.is_complete = false;
         }
     }
 }

@@ -94,11 +94,34 @@ async function checkBeforeReview(event) {
     const body = new URLSearchParams([...fields].map(([name, value]) => [name, String(value)]));
     await load("/change", AbortSignal.timeout(REVIEW_TIMEOUT_MS), { method: "POST", body });
     reviewable.add(form);
+    sessionStorage.setItem("typed", JSON.stringify({ address: location.href, fields: body.toString() }));
     form.requestSubmit(event.submitter);
   } catch (error) {
     const refusal = Object.assign(document.createElement("p"), { className: "notice bad", role: "alert" });
     refusal.textContent = error instanceof Error ? error.message : String(error);
     form.prepend(refusal);
+  }
+}
+
+/** Fills in the form whose review was cancelled. Browsers keep no page that must not be stored. */
+function restoreTyped() {
+  const { address, fields, isCancelled } = JSON.parse(sessionStorage.getItem("typed") ?? "{}");
+  if (location.pathname === "/change") {
+    if (!address) return;
+    document.getElementById("cancel")?.setAttribute("href", address);
+    document.getElementById("cancel")?.addEventListener("click", () => {
+      sessionStorage.setItem("typed", JSON.stringify({ address, fields, isCancelled: true }));
+    });
+    return;
+  }
+  if (!isCancelled || address !== location.href) return;
+  sessionStorage.removeItem("typed");
+  const typed = new URLSearchParams(fields);
+  const form = document.querySelector(`[name=action][value="${CSS.escape(typed.get("action") ?? "")}"]`)?.closest("form");
+  form?.closest("details")?.setAttribute("open", "");
+  for (const field of form?.elements ?? []) {
+    if (field instanceof HTMLInputElement && field.type === "checkbox") field.checked = typed.getAll(field.name).includes(field.value);
+    else if (field.matches("input:not([type=hidden]), select, textarea")) Object.assign(field, { value: typed.get(field.getAttribute("name") ?? "") ?? "" });
   }
 }
 
@@ -112,6 +135,7 @@ if (document.querySelector("[data-live]")) {
 }
 if (document.getElementById("results")) enhanceRecords();
 document.addEventListener("submit", checkBeforeReview);
+restoreTyped();
 
 // Otherwise, reloading the result of a change would send its form again.
 const next = document.getElementById("continue")?.getAttribute("href");

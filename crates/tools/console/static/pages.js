@@ -7,7 +7,9 @@
  * @param {RequestInit} request
  */
 export async function load(address, signal, request = {}) {
-  const response = await fetch(address, { ...request, signal });
+  const response = await fetch(address, { ...request, signal }).catch((error) => {
+    throw error.name === "AbortError" ? error : new Error("the node that serves this page does not respond");
+  });
   const text = await response.text();
   const page = new DOMParser().parseFromString(text, "text/html");
   if (!response.ok) throw new Error(page.querySelector("[role=alert]:not([hidden])")?.textContent ?? text);

@@ -9,11 +9,11 @@ const MAX_ROWS = 500;
 const TAIL_INTERVAL_MS = 500;
 
 export function enhanceRecords() {
-  const [results, progress, older, stop, tail] = ["results", "progress", "older", "stop", "tail"].map((id) => byId(id));
+  const [results, doubts, progress, older, stop, tail] = ["results", "doubts", "progress", "older", "stop", "tail"].map((id) => byId(id));
   const body = results.getElementsByTagName("tbody")[0];
   let searched = Number(results.dataset.searched);
   /** What the table lacks between its rows, and below them. */
-  const missing = { skipped: 0, deleted: 0, dropped: 0 };
+  const missing = { skipped: 0, deleted: Number(results.dataset.deleted), dropped: 0 };
   let running = new AbortController();
   let isFollowing = false;
 
@@ -49,6 +49,20 @@ export function enhanceRecords() {
     tail.textContent = following ? "Pause" : "Follow new records";
   }
 
+  /**
+   * Loads a further step, and shows why its end is uncertain, if it is.
+   * @param {string} address
+   * @param {AbortSignal} signal
+   */
+  async function loadStep(address, signal) {
+    const page = await load(address, signal);
+    const step = byId("results", page);
+    missing.deleted += Number(step.dataset.deleted);
+    // The steps of a search are older than the end that its first one has seen.
+    if (isFollowing) doubts.replaceChildren(...byId("doubts", page).childNodes);
+    return step;
+  }
+
   function describeGaps() {
     const unsearched = results.dataset.older ? Number(results.dataset.remaining) : 0;
     const gaps = Object.entries({
@@ -58,7 +72,8 @@ export function enhanceRecords() {
       "Older offsets not searched": unsearched,
     });
     const texts = gaps.filter(([, number]) => number > 0).map(([name, number]) => `${name}: ${count(number)}.`);
-    return texts.length > 0 ? `${texts.join(" ")} Search again to see all that exist.` : "No match is left out.";
+    if (texts.length > 0) return `${texts.join(" ")} Search again to see all that exist.`;
+    return doubts.hasChildNodes() ? "Newer matches may be missing." : "No match is left out.";
   }
 
   function showProgress() {
@@ -66,6 +81,7 @@ export function enhanceRecords() {
     const isIncomplete = results.dataset.older && stop.hidden;
     progress.textContent = `Found ${body.rows.length} in ${count(searched)} offsets; ${rest}.`;
     if (isIncomplete) progress.textContent += " The search is not complete.";
+    if (missing.deleted > 0) progress.textContent += ` Offsets deleted before they were read: ${count(missing.deleted)}.`;
   }
 
   /** @param {AbortSignal} signal */
@@ -74,7 +90,7 @@ export function enhanceRecords() {
     while (results.dataset.older && body.rows.length < MAX_MATCHES && Date.now() < deadline) {
       showButtons(true, false);
       showProgress();
-      const step = byId("results", await load(results.dataset.older, signal));
+      const step = await loadStep(results.dataset.older, signal);
       body.append(...step.querySelectorAll("tbody tr"));
       searched += Number(step.dataset.searched);
       Object.assign(results.dataset, { older: step.dataset.older ?? "", remaining: step.dataset.remaining });
@@ -88,12 +104,11 @@ export function enhanceRecords() {
     showButtons(false, true);
     for (; ; await sleep(TAIL_INTERVAL_MS)) {
       if (document.hidden) continue;
-      const step = byId("results", await load(results.dataset.newer ?? "", signal));
+      const step = await loadStep(results.dataset.newer ?? "", signal);
       body.prepend(...step.querySelectorAll("tbody tr"));
       for (; body.rows.length > MAX_ROWS; missing.dropped++) body.deleteRow(-1);
       results.dataset.newer = step.dataset.newer;
       missing.skipped += Number(step.dataset.remaining);
-      missing.deleted += Number(step.dataset.deleted);
       progress.textContent = `Following. ${describeGaps()}`;
     }
   }

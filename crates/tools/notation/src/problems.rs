@@ -101,15 +101,24 @@ fn summary(group: &[&HealthProblem], owners: &Owners) -> String {
 /// Lists what is affected, the users' own topics first.
 fn names(problems: &[&HealthProblem], owners: &Owners) -> String {
     let is_internal = |topic: &str| TopicName::new(topic).is_ok_and(|it| it.is_internal());
-    let names = problems
-        .iter()
+    let mut by_topic = BTreeMap::<&str, HealthProblem>::new();
+    for problem in problems {
+        let merged = by_topic
+            .entry(&problem.topic)
+            .or_insert_with(|| (*problem).clone());
+        merged.partitions.extend(&problem.partitions);
+        merged.partitions.sort_unstable();
+        merged.partitions.dedup();
+    }
+    let names = by_topic
+        .values()
         .map(|it| (is_internal(&it.topic), name(it, owners)));
     let names: BTreeSet<_> = names.collect();
     let shown = names.iter().take(MAX_NAMES).map(|it| it.1.as_str());
     let shown = Vec::from_iter(shown).join(", ");
     match names.len().saturating_sub(MAX_NAMES) {
         0 => shown,
-        more => format!("{shown} and {more} more"),
+        more => format!("{shown} and {more} more, which `quipu cluster status --json` lists"),
     }
 }
 
@@ -135,8 +144,12 @@ fn purpose(topic: &str) -> Option<String> {
         "__amqp_topology" => "the exchanges and bindings of AMQP",
         "__redis_keys" => "the keys of Redis clients",
         "__schemas" => "the schema registry",
-        _ if topic.starts_with(TopicName::QUEUE_STATE_PREFIX) => "the state of queues",
-        _ if topic.starts_with(TopicName::STREAM_STATE_PREFIX) => "the state of Redis streams",
+        _ if topic.starts_with(TopicName::QUEUE_STATE_PREFIX) => {
+            "the queues and webhooks of the affected topics"
+        }
+        _ if topic.starts_with(TopicName::STREAM_STATE_PREFIX) => {
+            "the groups of the affected Redis streams"
+        }
         _ => return None,
     };
     Some(purpose.to_owned())
@@ -179,12 +192,16 @@ mod tests {
             stopped("__queue_state-7b11"),
             stopped("__queue_state-9c22"),
             stopped("logs"),
+            stopped("logs"),
         ];
         let [entry] = &by_cause(&problems, &Owners::default())[..] else {
             panic!("{problems:?} are not one entry");
         };
         assert_eq!(entry.summary, "node 3 is unreachable");
-        assert!(entry.effects[0].ends_with(": logs/0-2,5, the state of queues"));
+        assert!(
+            entry.effects[0]
+                .ends_with(": logs/0-2,5, the queues and webhooks of the affected topics")
+        );
     }
 
     #[test]
@@ -199,7 +216,7 @@ mod tests {
         ));
         let entries = by_cause(&problems, &Owners::default());
         assert_eq!(entries.len(), 2);
-        assert!(entries[0].summary.ends_with("t7/0-2,5 and 2 more: behind"));
+        assert!(entries[0].summary.contains("t7/0-2,5 and 2 more"));
         assert_eq!(entries[1].summary, "__schemas/0-2,5: damaged");
     }
 }

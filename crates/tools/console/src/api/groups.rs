@@ -35,7 +35,15 @@ pub(super) async fn list(visit: Visit) -> Result<Response> {
 
 pub(super) async fn queues(visit: Visit) -> Result<Response> {
     let report = visit.report("", "").await?;
-    reply(views::queues(&visit, &report, &visit.owners().await?)?)
+    let mut listing = views::queues(&visit, &report, &visit.owners().await?)?;
+    let blockers = views::queue_blockers(&visit, &report)
+        .await
+        .unwrap_or_default();
+    listing
+        .items
+        .iter_mut()
+        .for_each(|it| it.hold_back(&blockers));
+    reply(listing)
 }
 
 pub(super) async fn describe(visit: Visit, Path(group): Path<String>) -> Result<Response> {

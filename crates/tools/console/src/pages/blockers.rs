@@ -10,7 +10,7 @@ use crate::{views::GroupRow, visit::Visit};
 const MAX_NOTICES: usize = 10;
 
 /// `None` if they are unknown.
-pub(super) struct Blockers(Option<Vec<Blocker>>);
+pub(super) struct Blockers(pub(super) Option<Vec<Blocker>>);
 
 impl Blockers {
     pub(super) async fn find(visit: &Visit, groups: &[GroupStatistics]) -> Self {

@@ -7,7 +7,7 @@ use axum::{
 use bytes::Bytes;
 use http::StatusCode;
 use maud::{Markup, html};
-use quipu_client::{Outcome, Plan};
+use quipu_client::{DeleteBefore, Outcome, Plan};
 
 use super::{
     format, layout, links,
@@ -46,12 +46,16 @@ pub(super) async fn page(visit: Visit, body: Result<Bytes, BytesRejection>) -> R
             format_args!("the form did not arrive whole: {advice}"),
         )
     })?);
-    let change = Change::from_form(&visit, &form).await?;
+    let change = Change::from_form(&visit, &form)
+        .await
+        .map_err(Error::definite)?;
     let (title, back) = describe(&change);
     let Answer { status, content } = match form.get("confirm") {
         None => Answer {
             status: StatusCode::OK,
-            content: review(&visit, &change, &form, &back, false).await?,
+            content: review(&visit, &change, &form, &back, false)
+                .await
+                .map_err(Error::definite)?,
         },
         Some(_) => apply(&visit, &change, &form, &back).await?,
     };
@@ -101,7 +105,7 @@ fn failure(visit: &Visit, change: &Change, form: &Params, back: &str, error: &Er
         (command(change))
         (layout::change_form(visit, &Vec::from_iter(form.fields()), html! {
             @if error.status == StatusCode::SERVICE_UNAVAILABLE { button.primary { "Try again" } }
-            a.button href=(back) { "Back" }
+            a #cancel .button href=(back) { "Back" }
         }))
     }
 }
@@ -159,7 +163,7 @@ async fn review(
             } @else {
                 button.primary name="confirm" value="true" { "Apply" }
             }
-            a.button href=(back) { "Cancel" }
+            a #cancel .button href=(back) { "Cancel" }
         }))
     })
 }
@@ -265,6 +269,9 @@ async fn preview(visit: &Visit, change: &Change, plan: Option<&Plan>) -> Result<
                 "Retention runs every 30 seconds, and deletes only whole closed segments. A segment closes when it "
                 "has " code { "segment.bytes" } ", or when its first record is older than " code { "segment.ms" }
                 " or " code { "retention.ms" } ". Some older records can therefore stay for a while."
+            },
+            Change::DeleteRecords { first_kept: DeleteBefore::Time(_), .. } => p {
+                "Each partition keeps everything from its first record of this time or later. Older records after that one stay too."
             },
             Change::FinishDrain(_) => p { "The node has no replicas left. After its removal, it cannot return with this id." },
             Change::CancelDrain(_) => p { "The node stays, and receives its share of the replicas again." },

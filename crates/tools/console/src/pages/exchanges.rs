@@ -1,7 +1,10 @@
 //! The exchanges, bindings, queues and consumers of AMQP.
 
 use maud::{Markup, html};
-use quipu_client::operations::{AmqpBinding, AmqpConsumer, AmqpExchange, AmqpQueue, AmqpTopology};
+use quipu_client::{
+    monitor::Coverage,
+    operations::{AmqpBinding, AmqpConsumer, AmqpExchange, AmqpQueue, AmqpTopology},
+};
 
 use super::{
     format,
@@ -9,7 +12,7 @@ use super::{
     links,
     table::{self, number, text},
 };
-use crate::{params::Params, visit::Visit};
+use crate::visit::Visit;
 
 const VIEWS: [(&str, &str); 5] = [
     ("exchanges", "Exchanges"),
@@ -22,7 +25,7 @@ const VIEWS: [(&str, &str); 5] = [
 pub(super) async fn page(visit: Visit) -> Page {
     let view = visit.params.get("view").unwrap_or(VIEWS[0].0);
     let content = match visit.client().operations().amqp_topology("", "").await {
-        Ok(topology) => list(&topology, view, &visit.params),
+        Ok(topology) => list(&topology, view, &visit),
         Err(error) => html! { p.notice { "The AMQP topology is not available: " (error) } },
     };
     let content = html! {
@@ -32,6 +35,7 @@ pub(super) async fn page(visit: Visit) -> Page {
             }
         }
         (layout::live("amqp", content))
+        (layout::rights_note(&visit))
     };
     layout::page(&visit, "/amqp", "AMQP", content)
 }
@@ -44,7 +48,7 @@ fn count(number: Option<u64>) -> Markup {
     html! { td.number { (number.map_or_else(|| "unavailable".to_owned(), format::count)) } }
 }
 
-fn list(topology: &AmqpTopology, view: &str, params: &Params) -> Markup {
+fn list(topology: &AmqpTopology, view: &str, visit: &Visit) -> Markup {
     let (columns, rows): (&[_], Vec<_>) = match view {
         "bindings" => (
             &[
@@ -110,9 +114,9 @@ fn list(topology: &AmqpTopology, view: &str, params: &Params) -> Markup {
     };
     html! {
         @if rows.is_empty() {
-            p.empty { "There are none. AMQP clients declare them, and " code { "quipu amqp import" } " reads those of RabbitMQ." }
+            p.empty { (layout::nothing(Coverage::Whole.hidden_if(visit.user.is_some()), "entries in this list")) " AMQP clients declare them, and " code { "quipu amqp import" } " reads those of RabbitMQ." }
         } @else {
-            (table::paged(params, "List", columns, rows))
+            (table::paged(&visit.params, "List", columns, rows))
         }
     }
 }

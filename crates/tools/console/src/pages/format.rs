@@ -22,9 +22,10 @@ pub(super) fn name(name: &str) -> Markup {
 }
 
 /// Formats a figure with its unit, or says why there is none.
-pub(super) fn figure<T>(figure: Figure<T>, unit: fn(T) -> String) -> String {
+pub(super) fn figure<T: Copy + Default>(figure: Figure<T>, unit: fn(T) -> String) -> String {
     match figure {
         Figure::Known(value) => unit(value),
+        Figure::Partial(value) if unit(value) == unit(T::default()) => "unknown".to_owned(),
         Figure::Partial(value) => format!("{AT_LEAST}{}", unit(value)),
         Figure::Unknown => "unknown".to_owned(),
         Figure::Hidden => "hidden".to_owned(),

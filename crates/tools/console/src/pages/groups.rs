@@ -183,6 +183,8 @@ pub(super) async fn page(visit: Visit, Path(group): Path<String>) -> Page {
         ]))
         (charts)
         h2 { "Offsets" }
+        @let unmeasured: u32 = own().map(|it| it.details.unmeasured_partitions).sum();
+        @if unmeasured > 0 { p.notice { "Partitions that this table may lack, because their leaders have not answered: " (unmeasured) } }
         (offsets(&visit, &figures))
         h2 { "Members" }
         (members(&visit, &described.members))

@@ -119,6 +119,13 @@ pub(super) fn nothing(coverage: Coverage, noun: &str) -> Markup {
     }
 }
 
+/// A broker does not say whether it has left out what a user may not describe.
+pub(super) fn rights_note(visit: &Visit) -> Markup {
+    html! {
+        @if let Some(user) = &visit.user { p.muted { "This shows only what " (user.name()) " may describe." } }
+    }
+}
+
 pub(super) fn figures(figures: &[(&str, String)]) -> Markup {
     html! {
         dl.figures {

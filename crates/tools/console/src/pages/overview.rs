@@ -62,7 +62,11 @@ pub(super) async fn page(visit: Visit) -> Page {
     });
     let letters = || slowest.iter().map(|it| it.dead_letters);
     let of_letters = letters().map(|it| it.coverage()).max().unwrap_or_default();
-    let dead_letters = of_letters.of(letters().map(|it| it.lower_bound()).sum::<u64>());
+    // Whoever may not describe the cluster is likely to lack some of its topics too.
+    let is_restricted = report.coverage_of_nodes() == Coverage::Hidden;
+    let dead_letters = of_letters
+        .hidden_if(is_restricted)
+        .of(letters().map(|it| it.lower_bound()).sum::<u64>());
     slowest.truncate(MAX_GROUPS);
     let broken = webhooks::broken(&disabled.unwrap_or_default(), &report);
     let content = html! {
@@ -84,7 +88,8 @@ pub(super) async fn page(visit: Visit) -> Page {
         @if dead_letters.lower_bound() > 0 {
             p.notice { a href="/dead-letters" { "Dead letters that were not sent back: " (format::figure(dead_letters, format::count)) } }
         }
-        (figures(&report))
+        (figures(&report, report.coverage_of_topics().hidden_if(is_restricted)))
+        (layout::rights_note(&visit))
         @if report.statistics.topics.is_empty() && report.coverage_of_topics() == Coverage::Whole {
             h2 { "First steps" }
             (layout::commands(FIRST_COMMANDS))
@@ -129,11 +134,8 @@ fn sentence(line: &str) -> Markup {
     }
 }
 
-fn figures(report: &Report) -> Markup {
-    let (topics, coverage) = (
-        || report.statistics.topics.iter(),
-        report.coverage_of_topics(),
-    );
+fn figures(report: &Report, coverage: Coverage) -> Markup {
+    let topics = || report.statistics.topics.iter();
     let sum = |part: fn(Throughput) -> f64| {
         coverage.of(topics().filter_map(|it| it.throughput).map(part).sum())
     };

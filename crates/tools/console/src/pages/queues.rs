@@ -21,10 +21,9 @@ use crate::{
 };
 
 pub(super) async fn list(visit: Visit) -> Page {
-    let (owners, mut report) = try_join!(visit.owners(), visit.report("", ""))?;
+    let (owners, report) = try_join!(visit.owners(), visit.report("", ""))?;
     let mut listing = views::queues(&visit, &report, &owners)?;
-    report.statistics.groups.retain(|it| it.queue);
-    let blockers = Blockers::find(&visit, &report.statistics.groups).await;
+    let blockers = Blockers(views::queue_blockers(&visit, &report).await);
     blockers.hold_back(&mut listing.items);
     let columns = [
         text("Queue").by("name"),

@@ -39,7 +39,10 @@ pub(super) async fn page(visit: Visit, TopicPath(topic): TopicPath<String>) -> R
     let results = match step {
         Ok(step) => results(&visit.params, &topic, &step, has_schema),
         Err(error) if error.status == StatusCode::BAD_REQUEST => {
-            html! { p.notice.bad role="alert" { (error.message) } }
+            let message = error
+                .message
+                .replace("use skip_deleted=true", "choose \"Skip deleted records\"");
+            html! { p.notice.bad role="alert" { (message) } }
         }
         Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
             status = error.status;
@@ -118,36 +121,85 @@ fn results(params: &Params, topic: &str, step: &SearchStep, has_schema: bool) ->
         text("Value"),
     ];
     let rows = html! { @for found in &step.found { (row(topic, found, has_schema)) } };
-    let older = step
-        .cursor
-        .as_ref()
-        .map(|it| params.link_with(&[("cursor", &it.to_string())]));
+    let older = step.cursor.as_ref().map(|it| {
+        params.link_with(&[
+            ("cursor", &it.to_string()),
+            ("remaining", &step.remaining.to_string()),
+        ])
+    });
+    // A search backwards reads what exists, so only the previous step knows what has gone since.
+    let expected = params
+        .parse::<u64>("remaining")
+        .ok()
+        .flatten()
+        .filter(|_| params.get("from").is_none());
+    let deleted =
+        step.deleted + expected.map_or(0, |it| it.saturating_sub(step.searched + step.remaining));
     let newer = params.link_with(&[
         ("cursor", ""),
+        ("remaining", ""),
         ("before", ""),
         ("after", &step.end.to_string()),
     ]);
     let download = |format| {
-        let query = params.link_with(&[("cursor", ""), ("after", ""), ("format", format)]);
+        let query = params.link_with(&[
+            ("cursor", ""),
+            ("remaining", ""),
+            ("after", ""),
+            ("format", format),
+        ]);
         format!("/api/v1{}/download{query}", links::topic(topic))
     };
     html! {
-        div #results data-searched=(step.searched) data-remaining=(step.remaining) data-deleted=(step.deleted) data-older=[&older] data-newer=(newer) {
+        div #results data-searched=(step.searched) data-remaining=(step.remaining) data-deleted=(deleted) data-older=[&older] data-newer=(newer) {
             p.controls {
-                button #tail type="button" hidden[true] disabled[params.get("before").or(params.get("cursor")).or(params.get("from")).is_some()] { "Follow new records" }
+                button #tail type="button" hidden[true] disabled[params.get("before").or(params.get("cursor")).or(params.get("from")).is_some()] title="Following begins at the newest records, on the first page of a search without From and Before" { "Follow new records" }
                 button #stop type="button" hidden { "Stop" }
                 span #progress .muted role="status" {
                     "Found " (step.found.len()) " in " (format::count(step.searched)) " offsets."
                     @if older.is_some() { " The search is not complete." }
+                    @if deleted > 0 { " Offsets deleted before they were read: " (format::count(deleted)) "." }
                 }
                 a.button href=(download("json")) { "Download all as JSON" }
                 a.button href=(download("csv")) { "Download all as CSV" }
                 a.button href=(download("xlsx")) { "Download all for a spreadsheet" }
             }
-            @if step.is_held_back { p.notice role="status" { "An open transaction holds back newer records." } }
+            div #doubts {
+                @if step.is_unconfirmed {
+                    p.notice.bad role="status" {
+                        "No quorum confirms the end of this topic, so newer records may be missing. The page shows what one node has. "
+                        a href="/" { "The overview" } " names the cause."
+                    }
+                }
+                @if step.is_held_back { p.notice role="status" { "An open transaction holds back newer records." } }
+            }
+            @if step.found.is_empty() {
+                @for hint in params.all("where").filter_map(hint) { p.notice { (hint) } }
+            }
             (table("Records", &columns, rows))
             p.controls { a #older .button href=[&older] hidden[older.is_none()] { "Continue with " (if params.get("from").is_some() { "newer" } else { "older" }) " records" } }
         }
+    }
+}
+
+/// Such conditions are valid, but they find nothing if they are meant as in other tools.
+fn hint(conditions: &str) -> Option<&'static str> {
+    let has = |parts: &[&str]| parts.iter().any(|it| conditions.contains(it));
+    match conditions.contains('~') {
+        true if has(&["~/"]) => {
+            Some("A regular expression has no slashes around it, as in city~Lima.")
+        }
+        false if has(&["|"]) => {
+            Some("= takes | for a character. Write alternatives as city~^(Lima|Quito)$.")
+        }
+        false if has(&["*", "%"]) => Some("= has no wildcards. Write a beginning as city~^Li."),
+        _ if has(&["=True", "=False", "=None"]) => {
+            Some("JSON writes true, false and null in lower case.")
+        }
+        _ if conditions.starts_with("Key") => {
+            Some("Case matters: the key of a record has the name key.")
+        }
+        _ => None,
     }
 }
 

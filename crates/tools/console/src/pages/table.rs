@@ -100,7 +100,6 @@ pub(super) fn list<T>(
     row: impl Fn(&T) -> Markup,
     empty: Empty,
 ) -> Markup {
-    // A broker does not say whether it has left out what a user may not describe.
     let coverage = listing.coverage.hidden_if(visit.user.is_some());
     let empty = html! {
         p { (layout::nothing(coverage, empty.noun)) }
@@ -109,6 +108,7 @@ pub(super) fn list<T>(
     html! {
         (filter(&visit.params, &listing.sort))
         (layout::live("list", rows(&visit.params, listing, columns, row, empty)))
+        (layout::rights_note(visit))
     }
 }
 

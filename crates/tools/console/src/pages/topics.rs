@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     config::Mode,
+    setting_text::NO_LIMIT,
     topic_path::TopicPath,
     views::{self, PartitionRow, TopicRow},
     visit::Visit,
@@ -265,8 +266,8 @@ fn delete_form(visit: &Visit, topic: &str) -> Markup {
 /// Shows a time or a size as people say it.
 fn with_unit(name: &str, value: &str) -> Markup {
     let text = match (name.rsplit('.').next(), value.parse::<i64>()) {
-        (Some("ms" | "bytes" | "records"), Ok(i64::MAX)) => "no limit".to_owned(),
-        (_, Ok(-1)) if name.starts_with("retention.") => "no limit".to_owned(),
+        (Some("ms" | "bytes" | "records"), Ok(i64::MAX)) => NO_LIMIT.to_owned(),
+        (_, Ok(-1)) if name.starts_with("retention.") => NO_LIMIT.to_owned(),
         (Some("ms"), Ok(ms @ 1000..)) => format::seconds(ms as f64 / 1000.0),
         (Some("bytes"), Ok(bytes @ 1024..)) => format::size(bytes as u64),
         _ => return html! {},

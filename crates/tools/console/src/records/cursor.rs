@@ -93,7 +93,7 @@ impl Cursor {
             .id;
         if expected.is_some_and(|it| it != id) {
             return Err(Error::not_found(format_args!(
-                "the topic of this cursor or topic_id was deleted, and {topic:?} has the id {id}: start without the cursor"
+                "the topic of this cursor or topic_id was deleted, and {topic:?} has the id {id}: search again, or start without the cursor"
             )));
         }
         Ok(id)

@@ -3,12 +3,12 @@
 //! A search consists of short steps. Each step is one request and returns a cursor for the next
 //! one, so the server keeps no state and does no work for a page that was closed.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use quipu_client::{ConsumerConfig, Offset, OffsetGaps, OffsetReset, StartOffset};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{
     bookmark::Bookmark,
@@ -23,6 +23,9 @@ use super::{
     },
 };
 use crate::{error::Result, listing::PAGE_ROWS, visit::Visit};
+
+/// Without a quorum, a page shows what one node has after this time.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs one step. The field `cursor` or `before` gives its start, and `after` excludes the offsets
 /// below another cursor. With the field `from`, the step reads forwards from there or from
@@ -64,6 +67,16 @@ pub(crate) async fn search(
         let stable = Cursor::end(&admin, topic, &partitions, before, &config).await?;
         whole.0.iter().any(|(it, end)| stable.get(*it) < Some(*end))
     };
+    let is_unconfirmed = config.allow_stale && cursor.is_none() && {
+        let confirmed = ConsumerConfig {
+            allow_stale: false,
+            ..config.clone()
+        };
+        let asking = Cursor::end(&admin, topic, &partitions, StartOffset::Latest, &confirmed);
+        !timeout(CONFIRMATION_TIMEOUT, asking)
+            .await
+            .is_ok_and(|it| it.is_ok())
+    };
     let gone = |(partition, seen): (&u32, &quipu_client::Cursor)| {
         let first = start.places.get(partition)?.offset;
         first.get().checked_sub(seen.offset.get())
@@ -81,6 +94,7 @@ pub(crate) async fn search(
     };
     Ok(SearchStep {
         is_held_back,
+        is_unconfirmed,
         deleted,
         ..step
     })

@@ -45,6 +45,8 @@ pub(crate) struct SearchStep {
     pub(crate) end: Bookmark,
     /// Whether an open transaction holds back records of the range.
     pub(crate) is_held_back: bool,
+    /// Whether no quorum has confirmed the end of the range, so that newer records can exist.
+    pub(crate) is_unconfirmed: bool,
     /// The number of offsets that this step has searched, and of those that remain.
     pub(crate) searched: u64,
     pub(crate) remaining: u64,

@@ -181,8 +181,13 @@ fn text_cell(bytes: Option<&[u8]>) -> String {
     };
     let mut text = visible(bytes);
     if text.encode_utf16().count() > MAX_CELL_UNITS {
-        // A character has at least as many bytes as units.
-        text.truncate(text.floor_char_boundary(MAX_CELL_UNITS - CUT_NOTICE.len()));
+        let mut room = MAX_CELL_UNITS - CUT_NOTICE.len();
+        let fits = |it: &char| {
+            room.checked_sub(it.len_utf16())
+                .map(|rest| room = rest)
+                .is_some()
+        };
+        text = text.chars().take_while(fits).collect();
         text.push_str(CUT_NOTICE);
     }
     let text = text
