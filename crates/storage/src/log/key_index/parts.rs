@@ -12,7 +12,7 @@ use super::{
 
 /// A merge that no searches have paid for must multiply the size of its largest run by this, which
 /// bounds how often an entry is written.
-const MIN_GROWTH: usize = 16;
+const MIN_GROWTH: usize = 4;
 /// The same for a merge that reaches half of [`MAX_MERGED_ENTRIES`], which can be the last one.
 const MIN_LAST_GROWTH: usize = 3;
 /// To merge so many entries costs about as much as to search one run.
@@ -48,7 +48,8 @@ impl Part {
 /// The sums of consecutive runs, which decide whether they are merged.
 ///
 /// A merge only makes searches cheaper. So a replica that nobody searches merges just enough to
-/// limit its files, and any other one spends on merges what its searches have lost without them.
+/// keep its first searches cheap, and any other one spends on merges what its searches have lost
+/// without them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Candidate {
     runs: usize,
@@ -213,8 +214,8 @@ mod tests {
         const MI: usize = 1 << 20;
         // Each run has its entries and its visits.
         let cases: [(&[(usize, u64)], bool); 9] = [
-            (&[(640, 0); 15], false),
-            (&[(640, 0); 16], true),
+            (&[(640, 0); 3], false),
+            (&[(640, 0); 4], true),
             (&[(6 * MI, 0); 3], true),
             (&[(9 * MI, 0); 2], false),
             (&[(640, 1000)], false),

@@ -73,6 +73,7 @@ fn ten_times_the_records_cost_little_more() {
     });
     println!("first searches read {first:?}, and with ten times the records {first_of_large:?}");
     println!("later ones read {small:?} and {large:?}");
+    assert!(2 * first_of_large.last <= 3 * first.last);
     assert!(2 * first_of_large.history <= 3 * first.history);
     // This search reads a few pages of each run, whose number grows with the logarithm.
     assert!(first_of_large.unknown_key <= 3 * first.unknown_key);
@@ -85,7 +86,7 @@ fn ten_times_the_records_cost_little_more() {
 fn only_searches_make_a_replica_merge_a_few_runs() {
     let log = filled(40);
     let runs = log.key_files().len();
-    assert!((10..16).contains(&runs), "{runs} runs");
+    assert!(runs > 1, "{runs} runs");
     search_often(&log, 200);
     assert_eq!(log.key_files().len(), 1);
     log.check_all_keys();
