@@ -97,15 +97,19 @@ impl Partition {
                         continue;
                     }
                     let batch = RecordBatch::from_bytes(bytes.slice(place)).map_err(corrupt)?;
-                    for record in batch.records().map_err(corrupt)? {
-                        let record = record.map_err(corrupt)?;
-                        if record.timestamp >= timestamp && record.offset >= wanted.start {
-                            let (offset, timestamp) = (record.offset, record.timestamp);
-                            return Ok(wanted
-                                .contains(&offset)
-                                .then_some(TimestampedOffset { offset, timestamp }));
+                    let mut first = None;
+                    let visited = batch.visit_times(|offset, time| {
+                        if time >= timestamp && offset >= wanted.start {
+                            first.get_or_insert(TimestampedOffset {
+                                offset,
+                                timestamp: time,
+                            });
                         }
+                    });
+                    if let Some(first) = first {
+                        return Ok(wanted.contains(&first.offset).then_some(first));
                     }
+                    visited.map_err(corrupt)?;
                 }
             }
         }

@@ -19,7 +19,6 @@ use super::{
 /// The number of bytes that are read beyond the requested ones. The scan from an index entry to the
 /// first batch then needs no second read.
 const READ_AHEAD_BYTES: usize = 64 << 10;
-const SEARCHED_PIECE_BYTES: usize = 4 << 20;
 const MAX_COUNTED_SEGMENTS: usize = 16;
 
 impl PartitionLog {
@@ -464,15 +463,19 @@ pub(super) fn find_timestamp(
             continue;
         }
         let batch = read_batch(segment, &header, position)?;
-        for record in batch.into_pieces(SEARCHED_PIECE_BYTES) {
-            let record = record.map_err(|error| corrupt(position, &error))?;
-            if record.timestamp >= timestamp && record.offset >= start {
-                return Ok(Some(TimestampedOffset {
-                    offset: record.offset,
-                    timestamp: record.timestamp,
-                }));
+        let mut first = None;
+        let visited = batch.visit_times(|offset, time| {
+            if time >= timestamp && offset >= start {
+                first.get_or_insert(TimestampedOffset {
+                    offset,
+                    timestamp: time,
+                });
             }
+        });
+        if first.is_some() {
+            return Ok(first);
         }
+        visited.map_err(|error| corrupt(position, &error))?;
     }
     Ok(None)
 }
