@@ -163,7 +163,7 @@ impl Report {
             ClientBudget::Arrivals => Self::of_memory(
                 "arriving-messages",
                 usage,
-                "Its gRPC requests will wait: let it send smaller batches",
+                "Its requests will wait: let it send smaller batches",
             ),
         }
     }
