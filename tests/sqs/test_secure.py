@@ -24,9 +24,27 @@ def test_users_have_only_their_rights(tmp_path):
     port, grpc, certs = free_port(), f"127.0.0.1:{free_port()}", tmp_path / "certs"
     admin_dir = certs / "users/admin"
 
-    def quipu(*arguments):
-        env = {**os.environ, "QUIPU_BROKER": grpc, "QUIPU_CERTS_DIR": str(admin_dir)}
-        return subprocess.check_output([os.environ["QUIPU"], *arguments], env=env, timeout=TIMEOUT)
+    def quipu(*arguments, login=admin_dir, stderr=None):
+        env = {**os.environ, "QUIPU_BROKER": grpc, "QUIPU_CERTS_DIR": str(login)}
+        return subprocess.check_output([os.environ["QUIPU"], *arguments], env=env, stderr=stderr, timeout=TIMEOUT)
+
+    def check_redrive():
+        dead = admin.create_queue(QueueName="dead")["QueueUrl"]
+        arn = admin.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"])["Attributes"]["QueueArn"]
+        policy = json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 1})
+        source = admin.create_queue(QueueName="mails", Attributes={"RedrivePolicy": policy})["QueueUrl"]
+        admin.send_message(QueueUrl=source, MessageBody="a")
+        [failed] = admin.receive_message(QueueUrl=source, WaitTimeSeconds=20)["Messages"]
+        admin.change_message_visibility(QueueUrl=source, ReceiptHandle=failed["ReceiptHandle"], VisibilityTimeout=0)
+        admin.receive_message(QueueUrl=source)
+        wait_for(lambda: quipu("dlq", "list", "mails", "--json"), "the dead letter")
+        quipu("cert", "user", certs, "ops")
+        quipu("acl", "allow", "ops", "--all", "--topic", "*", "--group", "mails", "--group", "dead.redrive*")
+        with pytest.raises(subprocess.CalledProcessError) as refused:
+            quipu("dlq", "redrive", "mails", login=certs / "users/ops", stderr=subprocess.STDOUT)
+        assert b"needs Read on the group" in refused.value.output
+        quipu("acl", "allow", "ops", "--read", "--group", "dead")
+        assert quipu("dlq", "redrive", "mails", login=certs / "users/ops") == b"sent back: 1\n"
 
     def connect(scheme="https", key_id="none", secret="none", **config):
         return boto3.client(
@@ -66,6 +84,7 @@ def test_users_have_only_their_rights(tmp_path):
         assert message["Body"] == body
         receiver.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
 
+        check_redrive()
         admin.add_permission(QueueUrl=url, Label="all", AWSAccountIds=["shop"], Actions=["*"])
         assert refusal(sender.receive_message, QueueUrl=url) == "AccessDenied"
         assert refusal(connect(signature_version=UNSIGNED).list_queues) == "MissingAuthenticationToken"

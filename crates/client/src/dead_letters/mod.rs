@@ -240,20 +240,20 @@ impl DeadLetterQueue {
         Ok(found.is_some())
     }
 
-    /// Returns `None` if the client may not change the SQS queue. Its rights on the topic are
-    /// enough to handle dead letters.
+    /// Returns `None` if the topic is no SQS queue. Fails if the client may not change that queue,
+    /// whose consumers would otherwise still receive the handled letters.
     async fn writable_sqs(&self, partition: u32) -> Result<Option<SqsPartition>> {
         let checked = match SqsPartition::find(&self.client, &self.topic, partition).await {
             Ok(Some(sqs)) => sqs.remove(&[]).await.map(|_| Some(sqs)),
             found => found,
         };
-        match checked {
-            Err(error) if error.is_forbidden() => {
-                tracing::warn!(topic = %self.topic, %error, "the dead letters are handled without their SQS queue, so a message can be processed twice: give the user Read on the queue's group");
-                Ok(None)
-            }
-            checked => checked,
-        }
+        checked.map_err(|error| match error.is_forbidden() {
+            true => error.with_remedy(format_args!(
+                "{} is also an SQS queue, so handling its dead letters needs Read on the group with that name",
+                self.topic
+            )),
+            false => error,
+        })
     }
 
     /// Like [`Self::partitions`], and resets the progress.
