@@ -67,6 +67,7 @@ pub(super) async fn page(
         let content = html! { p.empty { "This queue has no dead-letter topic, so it keeps no dead letters." } (exchange) };
         return layout::page(&visit, "/dead-letters", &title, content);
     }
+    visit.console.config.require(Mode::Read)?;
     let letters = match dead_letters::list(&visit, &queue).await {
         // The count of the letters needs fewer rights than their contents, and links to this page.
         Err(error) if error.status == http::StatusCode::FORBIDDEN => {
