@@ -256,6 +256,8 @@ test("a search that is probably mistyped gets an error, and a printed time is a 
   for (const [query, advice] of [
     [{ where: "customer.id=c042, amount>500" }, /join conditions with `and`/],
     [{ from: "@2026-01-02", before: "@2026-01-01" }, /exchange them/],
+    [{ from: "1767225600000" }, /write a time as @1767225600000/],
+    [{ before: "1767225600000" }, /write a time as @1767225600000/],
     [{ from: "2", before: "1" }, /exchange them/],
   ]) {
     await page.goto(`/topics/typed/records?${new URLSearchParams(query)}`);

@@ -63,6 +63,26 @@ impl Cursor {
         offsets.try_collect().await.map(Self)
     }
 
+    /// Refuses a bound of a search that is beyond all partitions, and is a time without its `@`.
+    pub(super) async fn check_bounds(visit: &Visit, topic: &str, partitions: &[u32]) -> Result<()> {
+        // The years 2001 to 2100. Forced recoveries can make offsets as large.
+        const TIMES_MS: std::ops::Range<u64> = 1_000_000_000_000..4_102_444_800_000;
+        for name in ["from", "before"] {
+            let number = visit.params.get(name).and_then(|it| it.parse().ok());
+            let Some(number) = number.filter(|it| TIMES_MS.contains(it)) else {
+                continue;
+            };
+            let (admin, latest) = (visit.admin(), StartOffset::Latest);
+            let ends = Self::end(&admin, topic, partitions, latest, &Default::default()).await?;
+            if ends.0.values().all(|end| end.get() < number) {
+                return Err(Error::invalid(format_args!(
+                    "{name} is the offset {number}, which no partition has: write a time as @{number}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
     /// Refuses offsets that do not exist yet. They may belong to an earlier topic with the same
     /// name, and a reader would silently skip records.
     pub(crate) async fn check(&self, admin: &Admin, topic: &str) -> Result<()> {

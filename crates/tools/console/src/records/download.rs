@@ -107,6 +107,7 @@ pub(crate) async fn download(
         Filter::new(params)?,
         Cursor::partitions(&visit, &topic).await?,
     );
+    Cursor::check_bounds(&visit, &topic, &partitions).await?;
     let config = consumer_config(params)?;
     let from = params.parse("from")?.unwrap_or(StartOffset::Earliest);
     let before = params.parse("before")?.unwrap_or(StartOffset::Latest);

@@ -44,6 +44,7 @@ pub(crate) async fn search(
         Some(cursor) => cursor.places.keys().copied().collect(),
         None => Cursor::partitions(visit, topic).await?,
     };
+    Cursor::check_bounds(visit, topic, &partitions).await?;
     let from: Option<StartOffset> = params.parse("from")?;
     let mut start = match (&cursor, from) {
         (Some(cursor), Some(_)) => cursor.clone(),
