@@ -73,6 +73,11 @@ test("a drain can be cancelled and finished", async () => {
     await page.getByRole("button", { name: "Apply" }).click();
     return page.locator(".notice.good").innerText();
   }
+  first.sh("quipu cluster maintenance 2");
+  await page.goto("/nodes/3");
+  await page.getByRole("button", { name: "Start maintenance…" }).click();
+  await page.getByText(/also has a replica on node 2/).waitFor();
+  first.sh("quipu cluster maintenance 2 --end");
   for (const button of ["Drain…", "Cancel the drain…", "Drain…"]) assert.match(await change(button), /applied/);
   assert.match(await change("Finish the drain…"), /Node 4 is removed/);
   await eventually(async () => assert.equal((await first.api("GET", "/nodes")).items.length, 3));
