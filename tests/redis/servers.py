@@ -3,6 +3,7 @@
 import contextlib
 import os
 import pathlib
+import signal
 import subprocess
 import sys
 import tempfile
@@ -52,6 +53,12 @@ def redis(*settings, version=REDIS_VERSION, program="redis-server"):
 def start():
     """Runs the server that $REDIS_SERVER names."""
     return {"quipu": quipu, "redis": redis}[os.environ.get("REDIS_SERVER", "quipu")]()
+
+
+def pause(process):
+    """Stops a process with SIGSTOP. Its threads go on for a moment after the signal, so this waits for them."""
+    process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
 
 
 def command(server, *arguments, lines=""):

@@ -14,7 +14,7 @@ import pytest
 
 import servers
 from raw import Error, Raw, encode
-from servers import eventually
+from servers import eventually, pause
 
 KILLS = int(os.environ.get("REDIS_CHAOS_KILLS", 4))
 pytestmark = pytest.mark.timeout(240 + 40 * KILLS)
@@ -74,7 +74,7 @@ def test_deposed_leader_does_not_miss_a_key(server, connect):
     leader = server.settled_leader("__redis_keys")
     stale, other = connect(leader), connect(leader % 3 + 1)
     assert stale.call("PING") == "+PONG"
-    server.cluster.nodes[leader].process.send_signal(signal.SIGSTOP)
+    pause(server.cluster.nodes[leader].process)
     try:
         eventually(lambda: other.call("SETEX", "newer", 600, "seen") == "+OK", "the keys get no new leader", 60)
         stale.send(("GET", "newer"))
@@ -88,7 +88,7 @@ def first_node_cut_off(server):
     others = [server.cluster.nodes[number].process for number in (2, 3)]
     try:
         for process in others:
-            process.send_signal(signal.SIGSTOP)
+            pause(process)
         try:
             eventually(lambda: not server.cluster.nodes[1].is_ready(), "node 1 is not cut off", 60)
         except AssertionError:
@@ -179,7 +179,7 @@ def test_stopping_leader_with_slow_followers_answers_a_pop(server, connect, key)
     assert wire.call("RPUSH", key, "next") == 2
     try:
         for process in followers:
-            process.send_signal(signal.SIGSTOP)
+            pause(process)
         wire.send(("PING",), ("LPOP", key))
         assert wire.read() == "+PONG"
         nodes[leader].process.terminate()
@@ -199,7 +199,7 @@ def test_node_that_stops_without_a_majority_returns_popped_jobs_once(server, con
     assert wire.call("RPUSH", key, "d") == 4
     try:
         for process in followers:
-            process.send_signal(signal.SIGSTOP)
+            pause(process)
         wire.send(("PING",), ("LPOP", key), ("LPOP", key, 2))
         assert wire.read() == "+PONG"
         nodes[leader].process.terminate()
@@ -469,7 +469,7 @@ def test_cluster_completes_the_transaction_of_a_paused_node_once(server, connect
     steps = [*slow_steps(key), ("XTRIM", key, "MAXLEN", 0), ("XADD", key, "*", "n", "new")]
     view = [("MULTI",), ("GET", f"{key}:count"), ("XLEN", f"{key}:steps"), ("XRANGE", key, "-", "+"), ("EXEC",)]
     start_transaction(wire, ("XADD", key, "*", "n", "old"), *steps)
-    process.send_signal(signal.SIGSTOP)
+    pause(process)
     try:
         eventually(lambda: not isinstance(other.pipeline(view)[-1], Error), "the transaction is not completed", 90)
         seen = other.pipeline(view)[-1]
@@ -633,10 +633,10 @@ def test_entry_with_an_unknown_result_is_not_repeated_in_the_next_stream(server,
     wire, other = connect(own), connect(third)
     assert isinstance(wire.call("XADD", "unknown", "*", "n", 2), bytes)
     try:
-        nodes[leader].process.send_signal(signal.SIGSTOP)
+        pause(nodes[leader].process)
         wire.send(("XADD", "unknown", "*", "n", "." * 30_000))
         eventually(lambda: unread_bytes(nodes[leader]) > 30_000, "the entry does not reach the leader", 60)
-        nodes[own].process.send_signal(signal.SIGSTOP)
+        pause(nodes[own].process)
     finally:
         server.cluster.kill(leader)
     try:

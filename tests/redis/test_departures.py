@@ -9,7 +9,7 @@ import pytest
 
 import servers
 from raw import Raw
-from servers import eventually
+from servers import eventually, pause
 
 pytestmark = pytest.mark.timeout(240)
 PAUSE_SECONDS = 2
@@ -38,7 +38,7 @@ def send_and_leave(server, *commands, seconds=PAUSE_SECONDS):
         assert leaving.call("SET", "warm", 1) == "+OK"
         try:
             for process in followers:
-                process.send_signal(signal.SIGSTOP)
+                pause(process)
             leaving.send(*commands)
             leaving.socket.shutdown(socket.SHUT_WR)
             time.sleep(seconds)
