@@ -226,7 +226,7 @@ pub use queue::{
     QueueDescription, QueueLength, QueueName, Receiver, ReceiverConfig, SettleFuture,
 };
 pub use quipu_model::{
-    Baseline, Cursor, Decision, InvalidCursor, Isolation, LeaderEpoch, Offset, OffsetGap,
+    Baseline, Cursor, Decision, GapCause, InvalidCursor, Isolation, LeaderEpoch, Offset, OffsetGap,
     OffsetGaps, ProducerEpoch, ProducerId, ProducerIdentity, TimestampMs, TopicId, TraceContext,
     acl,
     batch::{Compression, Record as StoredRecord, RecordHeader},

@@ -5,9 +5,13 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason, Topic};
 use quipu_model::{Offset, acl::Operation};
-use quipu_proto::v1::{LostBatches, PlanSalvageRequest, SalvagePlan};
+use quipu_proto::{
+    internal::v1::PartitionSalvaged,
+    peer::v1::change_request::Change,
+    v1::{LostBatches, PlanSalvageRequest, SalvagePlan},
+};
 use quipu_replication::{Partition, SalvageError};
-use quipu_storage::LostRange;
+use quipu_storage::{LostRange, RepairError};
 
 use super::{Resource, Session};
 
@@ -75,8 +79,23 @@ impl<'a> RepairCalls<'a> {
                 path: plan.file.into(),
                 lost: lost.collect(),
             };
-            let salvaged = replica.partition.salvage(confirmed).await;
-            salvaged.map_err(|error| refusal(&plan.topic, plan.partition, error))
+            let refuse = |error: SalvageError| refusal(&plan.topic, plan.partition, error);
+            if replica.partition.plan_salvage().await.map_err(refuse)? != confirmed {
+                return Err(refuse(RepairError::PlanChanged.into()));
+            }
+            // The gaps come first, so that no reader passes the lost offsets without an error.
+            let node = &self.session.unrestricted().node;
+            let gaps = Change::SalvagePartition(PartitionSalvaged {
+                topic_id: replica.topic.id.as_bytes().to_vec().into(),
+                partition: plan.partition,
+                lost: plan.lost.clone(),
+                time_ms: node.now().get(),
+            });
+            let controller = node.controller()?;
+            controller
+                .change_and_wait(gaps, self.session.author())
+                .await?;
+            replica.partition.salvage(confirmed).await.map_err(refuse)
         })
     }
 
@@ -112,6 +131,10 @@ impl SoleReplica {
             (
                 true,
                 "the damaged file is deleted: copy it first if you want to examine it",
+            ),
+            (
+                lost.iter().any(|it| !it.offsets.is_empty()),
+                "groups and exports stop at the lost offsets until you accept the loss, but queues and the clients of Kafka and Redis pass over them",
             ),
             (
                 self.topic.config.cleanup.compact,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, io::Write, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Args;
 use quipu_client::operations::{
     Operations, RestoreCluster, RestoreRequest, RestoreScope, RestoreTopic,
@@ -145,6 +145,8 @@ async fn wait(operations: &Operations, total: u32) -> Result<()> {
         if status.restoring_partitions == 0 && !status.url.is_empty() {
             return Ok(());
         }
+        let failed = status.failed_restores.join("; ");
+        ensure!(failed.is_empty(), "{}", table::escape(&failed));
         for problem in status
             .problems
             .into_iter()

@@ -1,7 +1,9 @@
 //! Turns the start and the end of a read into offsets.
 
 use futures::future::BoxFuture;
-use quipu_model::{Baseline, Cursor, Isolation, Offset, OffsetGap, OffsetGaps, TimestampMs};
+use quipu_model::{
+    Baseline, Cursor, GapCause, Isolation, Offset, OffsetGap, OffsetGaps, TimestampMs,
+};
 use quipu_proto::v1::{
     self, ListOffsetsRequest, ListOffsetsResponse,
     list_offsets_request::{At, Earliest, Latest},
@@ -174,7 +176,7 @@ impl Admin {
     ///
     /// # Errors
     /// Returns [`OffsetOutOfRange`](ErrorReason::OffsetOutOfRange) if retention, the removal of
-    /// tombstones or a forced recovery has taken what follows the cursor, and
+    /// tombstones, a forced recovery or a salvage has taken what follows the cursor, and
     /// [`UnknownTopic`](ErrorReason::UnknownTopic) if its topic was deleted.
     pub fn check_cursor<'a>(
         &'a self,
@@ -189,9 +191,9 @@ impl Admin {
                 ..ConsumerConfig::default()
             };
             let lookup = Lookup::of(self.cluster(), topic, partition, &config);
-            let accepted = cursor.offset.max(cursor.baseline.recovered_before);
             let gaps = lookup.latest().await?.gaps;
-            let lost = (gaps.iter()).find(|it| it.end > accepted && cursor.offset > Offset::ZERO);
+            let lost = gaps.first_unaccepted(cursor.offset, cursor.baseline);
+            let lost = lost.filter(|_| cursor.offset > Offset::ZERO);
             // The broker reports a gap only to a reader that has reached it.
             let offsets = lost.map(|it| it.start.max(cursor.offset));
             let mut consumer = Consumer::new(self.shared_cluster(), config);
@@ -420,6 +422,7 @@ pub(super) fn decode_gaps(gaps: &[v1::OffsetGap]) -> OffsetGaps {
         start: Offset::new(gap.start),
         end: Offset::new(gap.end),
         at: TimestampMs::new(gap.recovered_at_ms),
+        cause: GapCause::from_salvage_mark(gap.salvage_mark),
     };
     gaps.iter().map(decode).collect()
 }

@@ -24,7 +24,8 @@ impl Operations {
         self.call_replica(topic, partition, &call).await
     }
 
-    /// Gives up exactly the batches of a plan. The partition then starts again.
+    /// Gives up exactly the batches of a plan. The partition then starts again, and its readers
+    /// stop at the lost offsets until they accept the loss.
     ///
     /// # Errors
     /// Returns an error if the damage differs from the plan, or if the plan was applied before.

@@ -10,7 +10,7 @@ use crate::{Offset, TimestampMs, TopicId, units::parse_digits};
 pub struct Baseline {
     /// The tombstones before this offset delete no record that the reader has received.
     pub compacted_before: Offset,
-    /// The reader passes the gaps of forced recoveries up to this offset.
+    /// The reader passes the gaps of forced recoveries and salvages that this offset covers.
     pub recovered_before: Offset,
 }
 

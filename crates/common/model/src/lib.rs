@@ -36,7 +36,7 @@ pub use backoff::Backoff;
 pub use batch::RecordBatch;
 pub use cursor::{Baseline, Cursor, InvalidCursor};
 pub use delivery_time::{InvalidDeliveryTime, check_delivery_time, delivery_time};
-pub use gaps::{OffsetGap, OffsetGaps};
+pub use gaps::{GapCause, OffsetGap, OffsetGaps};
 pub use holder::{Holder, client_network};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,

@@ -10,7 +10,7 @@ use futures::{
 };
 use quipu_client::{Baseline, Cursor, Offset, StartOffset, StoredRecord, TimestampMs};
 use quipu_model::{
-    OffsetGaps, RecordBatch,
+    OffsetGap, OffsetGaps, RecordBatch,
     batch::{BatchError, BatchIter, split_batches},
 };
 use quipu_remote::{Block, BucketError, Footer};
@@ -57,7 +57,7 @@ pub(super) async fn loss_since(
     time: TimestampMs,
 ) -> Result<Option<String>> {
     if let Some(gap) = point.gaps(partition).iter().find(|it| it.at >= time) {
-        return Ok(Some(recovery_loss(gap.start)));
+        return Ok(Some(describe_gap(*gap)));
     }
     let start = point.list(partition)?.start();
     let find = |time| resolve(point, partition, StartOffset::Timestamp(time));
@@ -69,8 +69,8 @@ pub(super) async fn loss_since(
     }))
 }
 
-fn recovery_loss(offset: Offset) -> String {
-    format!("a forced recovery can have given up records from offset {offset} on")
+fn describe_gap(OffsetGap { start, cause, .. }: OffsetGap) -> String {
+    format!("a {cause} can have given up records from offset {start} on")
 }
 
 /// A checked block.
@@ -113,16 +113,13 @@ impl BlockReader {
             }
             Purpose::Copy(baseline) => (MAX_DOWNLOADS, baseline),
         };
-        let (gaps, accepted) = (
-            point.gaps(partition),
-            range.start.max(baseline.recovered_before),
-        );
-        let lost = gaps
-            .iter()
-            .find(|it| it.end > accepted && it.start < range.end);
+        let lost = point
+            .gaps(partition)
+            .first_unaccepted(range.start, baseline);
+        let lost = lost.filter(|it| it.start < range.end);
         let end = lost.map_or(range.end, |it| it.start.max(range.start));
         let mut reader = Self::start(point, partition, range.start..end, None, downloads)?;
-        reader.loss = lost.map(|it| recovery_loss(it.start));
+        reader.loss = lost.map(describe_gap);
         if point.is_compacted {
             reader.complete_from = baseline.compacted_before;
         }

@@ -4,7 +4,7 @@ use std::{collections::HashMap, path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use quipu_bucket::{BucketOpener, ObjectStores, PointName, list_points, partition_lists};
-use quipu_model::{Baseline, Offset, OffsetGap, OffsetGaps, TimestampMs, TopicId};
+use quipu_model::{Baseline, GapCause, Offset, OffsetGap, OffsetGaps, TimestampMs, TopicId};
 use quipu_proto::internal::v1::{self as stored, TopicPoint};
 use quipu_remote::{Bucket, BucketError, BucketErrorKind, RemoteLog};
 
@@ -127,7 +127,7 @@ impl Point {
         let end = self.list(partition)?.end();
         Ok(Baseline {
             compacted_before: if self.is_compacted { end } else { Offset::ZERO },
-            recovered_before: self.gaps(partition).end(),
+            recovered_before: self.gaps(partition).recovered_before(),
         })
     }
 
@@ -142,6 +142,7 @@ fn decode_gap(gap: &stored::OffsetGap) -> OffsetGap {
         start: Offset::new(gap.start),
         end: Offset::new(gap.end),
         at: TimestampMs::new(gap.time_ms),
+        cause: GapCause::from_salvage_mark(gap.salvage_mark),
     }
 }
 

@@ -11,7 +11,7 @@ use quipu_storage::PartitionLog;
 #[derive(Debug, Default)]
 pub(crate) struct Skips {
     gaps: Mutex<OffsetGaps>,
-    /// The end of the last gap until it is committed, and then 0.
+    /// The end of the last recovery's gap until it is committed, and then 0.
     awaited_end: AtomicU64,
     term: AtomicU64,
 }
@@ -23,7 +23,9 @@ impl Skips {
         let has_new_gap = *known != *gaps;
         if has_new_gap {
             known.clone_from(gaps);
-            self.awaited_end.store(gaps.end().get(), Relaxed);
+            // The gap of a salvage is inside the log.
+            let end = gaps.last_recovery().map_or(0, |it| it.end.get());
+            self.awaited_end.store(end, Relaxed);
         }
         self.term.swap(term.get(), Relaxed) != term.get() || has_new_gap
     }

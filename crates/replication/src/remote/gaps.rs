@@ -25,7 +25,7 @@ impl Partition {
         }
     }
 
-    /// Returns the offsets that forced recoveries have skipped.
+    /// Returns the offsets that forced recoveries have skipped, or that salvages have given up.
     pub fn gaps(&self) -> OffsetGaps {
         self.inner().replica.skips.gaps()
     }

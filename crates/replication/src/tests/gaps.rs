@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quipu_model::{Offset, OffsetGap, OffsetGaps, Term, TopicConfig};
+use quipu_model::{GapCause, Offset, OffsetGap, OffsetGaps, Term, TopicConfig};
 use quipu_storage::{RetentionPolicy, io::FaultyDisk};
 
 use super::{NOW, Node, TEST_TIMEOUT, plain_batch};
@@ -24,6 +24,7 @@ fn skip(node: &Node) {
         start: START,
         end: END,
         at: NOW,
+        cause: GapCause::Recovery,
     };
     node.partition.skip(&OffsetGaps::from_iter([gap]), TERM);
 }

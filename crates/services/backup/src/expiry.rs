@@ -15,7 +15,8 @@ use super::Tiering;
 const MAX_CONCURRENT_DELETES: usize = 16;
 
 impl Tiering {
-    /// A point goes before the objects that it needs.
+    /// A point goes before the objects that it needs. A restore can need the oldest point, so the
+    /// work ends as soon as one has begun.
     pub(super) async fn clean_up(
         &self,
         bucket: &dyn Bucket,
@@ -29,6 +30,9 @@ impl Tiering {
             return Ok(());
         };
         for point in points.iter().filter(|it| it.time < oldest) {
+            if has_restore(&self.node.metadata.image()) {
+                return Ok(());
+            }
             bucket.delete(&point.path()).await?;
             self.connection.lock().points.retain(|it| it != point);
         }
@@ -53,6 +57,10 @@ impl Tiering {
             .retain(|it| newest.unused_since_ms.contains_key(it));
         Ok(())
     }
+}
+
+pub(super) fn has_restore(image: &MetadataImage) -> bool {
+    image.topics().any(|it| it.restore.is_some())
 }
 
 async fn delete_objects(bucket: &dyn Bucket, directory: &str) -> Result<(), BucketError> {

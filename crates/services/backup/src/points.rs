@@ -22,7 +22,7 @@ use super::{
     Tiering, Work, broker_error,
     claim::Proof,
     cut::Cut,
-    expiry::{clusters_in, unused},
+    expiry::{clusters_in, has_restore, unused},
     refused, summary,
 };
 
@@ -70,13 +70,7 @@ impl Tiering {
 
     /// Ends the restores of the topics whose partitions all have their records.
     async fn finish_restores(&self) {
-        if self
-            .node
-            .metadata
-            .image()
-            .topics()
-            .all(|it| it.restore.is_none())
-        {
+        if !has_restore(&self.node.metadata.image()) {
             *self.source.lock().await = None;
             return;
         }
@@ -114,13 +108,7 @@ impl Tiering {
     async fn take_point_and_clean_up(&self) -> Result<(), BrokerError> {
         let (name, point) = self.take_point().await?;
         let image = self.node.metadata.image();
-        // A restore can need the oldest point.
-        let Some(now) = self
-            .node
-            .clock
-            .confirmed()
-            .filter(|_| image.topics().all(|it| it.restore.is_none()))
-        else {
+        let Some(now) = self.node.clock.confirmed() else {
             return Ok(());
         };
         let window = image.cluster_config.bucket.restore_window;

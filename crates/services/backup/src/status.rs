@@ -1,7 +1,11 @@
 //! Describes the bucket and its problems.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
+use quipu_bucket::PointName;
 use quipu_metadata::{BucketConfig, MetadataImage};
 use quipu_model::PartitionKey;
 use quipu_proto::{
@@ -9,7 +13,9 @@ use quipu_proto::{
     v1::{BucketStatus, TopicTiers},
 };
 
-use super::{Tiering, Work, losses::recoverable_topics, summary};
+use super::{
+    Tiering, Work, expiry::has_restore, losses::recoverable_topics, report::Reports, summary,
+};
 
 /// A failure that a retry ends within this time is not a problem.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -134,10 +140,11 @@ impl Tiering {
             };
         };
         // During an outage, the last listing remains.
+        let mut listed = None;
         let listing = tokio::time::timeout(LIST_TIMEOUT, async {
             let bucket = self.bucket().ok()?;
-            let points = self.refresh_points(&*bucket).await.ok()?;
-            recoverable_topics(&image, &*bucket, &points).await.ok()
+            let points = listed.insert(self.refresh_points(&*bucket).await.ok()?);
+            recoverable_topics(&image, &*bucket, points).await.ok()
         });
         let (reports, recoverable) = tokio::join!(self.collect(UploadScope::Nothing), listing);
         let mut topics = BTreeMap::new();
@@ -168,6 +175,8 @@ impl Tiering {
         if self.connection.lock().is_conditional == Some(false) {
             notes.push("the store lacks conditional writes, so two copies of the cluster that start in the same moment can both write to it".to_owned());
         }
+        let failed = listed.map(|points| failed_restores(&image, &reports, &points));
+        let failed_restores = failed.unwrap_or_default();
         BucketStatus {
             url,
             read_only: image.cluster_config.bucket.is_read_only,
@@ -178,15 +187,38 @@ impl Tiering {
             points: self.connection.lock().points.iter().map(summary).collect(),
             // The restore ends when the metadata says so.
             restoring_partitions: (reports.restoring(&image).count() as u32)
-                .max(image.topics().any(|it| it.restore.is_some()).into()),
-            problems: reports
-                .problems
-                .into_iter()
+                .max(has_restore(&image).into()),
+            problems: (failed_restores.iter().cloned())
+                .chain(reports.problems)
                 .chain(of_points.into_iter().flatten())
                 .collect(),
             notes,
+            failed_restores,
         }
     }
+}
+
+/// Describes the restores whose points have left the bucket. The deletion of a point can be under
+/// way when a restore begins, and the owner of the bucket knows nothing of a drill.
+fn failed_restores(image: &MetadataImage, reports: &Reports, points: &[PointName]) -> Vec<String> {
+    // A restore that meets no fault has read its point in time, and can still end.
+    if reports.problems.is_empty() {
+        return Vec::new();
+    }
+    let topics = reports
+        .restoring(image)
+        .filter_map(|it| image.topic_by_id(it.topic));
+    let lines = topics.filter_map(|topic| {
+        let (name, restore) = (&topic.name, topic.restore.as_ref()?);
+        let point = PointName::parse(&restore.point).filter(|it| !points.contains(it))?;
+        let time = point.time.to_rfc3339().unwrap_or_default();
+        match restore.copies {
+            true if topic.is_state_topic() => None,
+            true => Some(format!("the restore of topic {name} has failed, because the restore point of {time} has expired: run `quipu topic delete {name}`, and restore it from a later point")),
+            false => Some(format!("the restore of the cluster has failed, because the restore point of {time} has expired: restore a later point into new nodes")),
+        }
+    });
+    Vec::from_iter(BTreeSet::from_iter(lines))
 }
 
 /// Describes the topics whose settings cannot take effect.

@@ -34,7 +34,7 @@ pub struct Assignment {
     pub recovered_end: Option<RecoveredEnd>,
     /// Set if the partition has taken records from the bucket at such a loss, or is taking them.
     pub refill: Option<Arc<Refill>>,
-    /// The offsets that the partition has skipped after such losses.
+    /// The offsets that the partition has skipped after such losses, or given up in a salvage.
     pub gaps: OffsetGaps,
     /// The leaders since the last such loss have later terms than this one.
     pub skipped_term: Term,

@@ -157,6 +157,7 @@ fn decide_change(image: &MetadataImage, change: Change, down: &[NodeId]) -> Deci
         Change::SetMaintenance(request) => set_maintenance(image, request),
         Change::DeclareLost(lost) => declare_lost(image, &node_ids(&lost.nodes)),
         Change::RestoreTopics(restore) => restore::restore_topics(image, restore, down),
+        Change::SalvagePartition(salvaged) => restore::salvage_partition(image, salvaged),
         Change::ClaimBucket(claim) => Ok(restore::claim_bucket(image, claim)),
         Change::AlterMirror(alter) => mirrors::alter_mirror(image, alter, down),
         Change::AlterGroup(alter) => groups::alter_group(image, alter),

@@ -131,6 +131,12 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
             (None, Some(true)) => format!("started to replace the replicas of node {}", it.node_id),
             (None, _) => format!("gave node {} its share of the replicas", it.node_id),
         },
+        Record::PartitionSalvaged(it) => format!(
+            "gave up the damaged offsets {:?} of partition {} of {}",
+            Vec::from_iter(it.lost.iter().map(|it| it.first_offset..it.end_offset)),
+            it.partition,
+            topic(&it.topic_id)
+        ),
         Record::PartitionRecovered(it) if it.refill.is_some() => format!(
             "recovered partition {} of {} with the records in the bucket, up to offset {}",
             it.partition,

@@ -308,6 +308,7 @@ impl MetadataImage {
             Record::NodeRemoved(node) => self.remove_node(NodeId::new(node.node_id)),
             Record::ClusterConfigChanged(changed) => self.change_cluster_config(changed),
             Record::NodeStateChanged(changed) => self.change_node_state(changed),
+            Record::PartitionSalvaged(salvaged) => self.salvage_partition(&salvaged),
             Record::PartitionRecovered(recovered) => self.recover_partition(&recovered),
             Record::TopicRestoreChanged(changed) => self.change_restore(changed),
             Record::MirrorChanged(changed) => {

@@ -27,6 +27,7 @@ pub fn level_of(record: &Record) -> u32 {
         }
         Record::TopicCreated(it) if it.as_given.contains_key(KEY_INDEX) => KEY_INDEX_LEVEL,
         Record::TopicConfigChanged(it) if it.as_given.contains_key(KEY_INDEX) => KEY_INDEX_LEVEL,
+        Record::PartitionSalvaged(_) => GAPS_LEVEL,
         Record::ReplicasChosen(_) => REPLICA_CHOICE_LEVEL,
         Record::AclsChanged(_)
         | Record::BucketClaimed(_)

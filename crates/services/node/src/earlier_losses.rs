@@ -9,7 +9,7 @@ use quipu_replication::Partition;
 pub(crate) fn present_baseline(partition: &Partition) -> Baseline {
     Baseline {
         compacted_before: partition.tombstones().applied_before,
-        recovered_before: partition.gaps().end(),
+        recovered_before: partition.gaps().recovered_before(),
     }
 }
 
@@ -21,7 +21,8 @@ pub(crate) async fn check_time(
     let (gaps, start) = (partition.gaps(), partition.start_offset());
     let cause = match gaps.iter().find(|it| it.at >= time && it.end > start) {
         Some(gap) => format!(
-            "the forced recovery of {} may have lost records",
+            "the {} of {} may have lost records",
+            gap.cause,
             format_time(gap.at)
         ),
         None if partition.has_lost_since(time).await? => "records were deleted".to_owned(),

@@ -215,13 +215,17 @@ impl Ledger {
         effects: &mut Effects,
     ) {
         self.gaps = gaps;
-        if let Some(end) = recovered.filter(|it| it.at.get() != self.head.recovered_at_ms) {
+        let recovered = recovered.filter(|it| it.at.get() != self.head.recovered_at_ms);
+        if let Some(end) = recovered {
             self.write(Change::RewoundTo(end.offset.get()), effects);
-            if !self.gaps.is_empty() {
-                let bounds = self.gaps.iter().flat_map(|it| [it.start, it.end]);
-                let bounds = bounds.map(|it| it.get()).collect();
-                self.write(Change::Deleted(DeletedEntries { bounds }), effects);
-            }
+        }
+        let gaps = self.gaps.iter().map(|it| [it.start.get(), it.end.get()]);
+        let new = gaps.filter(|[start, end]| self.extent.count(*start, *end) > 0);
+        let bounds = Vec::from_iter(new.flatten());
+        if !bounds.is_empty() {
+            self.write(Change::Deleted(DeletedEntries { bounds }), effects);
+        }
+        if let Some(end) = recovered {
             let head = StreamHead {
                 recovered_at_ms: end.at.get(),
                 ..self.head()

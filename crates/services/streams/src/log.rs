@@ -42,7 +42,7 @@ impl Log {
         self.partition.last_stable_offset().get()
     }
 
-    /// Moves an end down past the gaps of forced recoveries.
+    /// Moves an end down past the gaps of the log.
     pub(crate) fn end_of_records(&self, end: u64) -> u64 {
         let count = self.gaps.count(Offset::ZERO, Offset::new(end));
         self.gaps.after(Offset::ZERO, count).get()

@@ -138,7 +138,7 @@ impl PlanCalls<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quipu_model::{OffsetGap, TimestampMs};
+    use quipu_model::{GapCause, OffsetGap, TimestampMs};
 
     use super::*;
 
@@ -152,6 +152,7 @@ mod tests {
                 start: gap_start,
                 end: gap_end,
                 at: TimestampMs::NONE,
+                cause: GapCause::Recovery,
             }]),
         };
         let known = partition(Some(Extent {

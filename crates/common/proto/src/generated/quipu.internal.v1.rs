@@ -364,7 +364,7 @@ pub mod mirror_failure {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42, 44"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42, 44, 50"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -431,6 +431,8 @@ pub mod metadata_record {
         FeatureLevelUsed(u32),
         #[prost(message, tag = "44")]
         ReplicasChosen(super::ReplicasChosen),
+        #[prost(message, tag = "50")]
+        PartitionSalvaged(super::PartitionSalvaged),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -818,17 +820,34 @@ pub struct PartitionRecovered {
     #[prost(uint64, tag = "8")]
     pub skipped_term: u64,
 }
-/// Offsets that a forced recovery has skipped, because lost records can have had them.
+/// An operator gives up the damaged batches of a partition's only replica. From feature level 13.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PartitionSalvaged {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "2")]
+    pub partition: u32,
+    #[prost(message, repeated, tag = "3")]
+    pub lost: ::prost::alloc::vec::Vec<super::super::v1::LostBatches>,
+    /// In milliseconds since the Unix epoch.
+    #[prost(int64, tag = "4")]
+    pub time_ms: i64,
+}
+/// Offsets that lost records can have had. A forced recovery has skipped them, or a salvage has
+/// given them up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetGap {
     #[prost(uint64, tag = "1")]
     pub start: u64,
-    /// The offset of the first record after the recovery.
+    /// The offset of the first record after the gap.
     #[prost(uint64, tag = "2")]
     pub end: u64,
-    /// The time of the recovery, in milliseconds since the Unix epoch.
+    /// The time of the recovery or the salvage, in milliseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub time_ms: i64,
+    /// As in quipu.v1.OffsetGap.
+    #[prost(uint64, tag = "4")]
+    pub salvage_mark: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OffsetGaps {

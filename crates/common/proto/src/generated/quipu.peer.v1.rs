@@ -1353,7 +1353,7 @@ pub struct ChangeRequest {
     pub principal: ::prost::alloc::string::String,
     #[prost(
         oneof = "change_request::Change",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60, 61"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 31, 32, 45, 33, 34, 35, 36, 37, 38, 39, 50, 40, 51, 60, 61, 70"
     )]
     pub change: ::core::option::Option<change_request::Change>,
 }
@@ -1446,6 +1446,8 @@ pub mod change_request {
         /// Refuses nodes below this level from then on.
         #[prost(uint32, tag = "61")]
         UseFeatureLevel(u32),
+        #[prost(message, tag = "70")]
+        SalvagePartition(super::super::super::internal::v1::PartitionSalvaged),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -273,7 +273,7 @@ pub struct ProduceResponse {
 /// The losses of a partition that do not concern a reader, because it began after them or has
 /// accepted them. A fetch with a baseline fails with OFFSET_OUT_OF_RANGE if compaction has removed
 /// another tombstone that the reader has not received, or if it reaches the records that another
-/// forced recovery has lost.
+/// forced recovery or salvage has lost.
 ///
 /// Take the first baseline from ListOffsets, and each further one from the last response. An empty
 /// baseline accepts nothing, except at offset 0. The largest values accept all losses so far.
@@ -282,22 +282,25 @@ pub struct Baseline {
     /// The tombstones before this offset delete no record that the reader has received.
     #[prost(uint64, tag = "1")]
     pub compacted_before: u64,
-    /// The reader passes the gaps of forced recoveries up to this offset.
+    /// The reader passes each gap whose end and salvage mark are at most this offset.
     #[prost(uint64, tag = "2")]
     pub recovered_before: u64,
 }
-/// The offsets that a forced recovery has skipped. They have no records, so a lag leaves them out.
+/// The offsets that a forced recovery has skipped, or that a salvage has given up. They have no
+/// records, so a lag leaves them out.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OffsetGap {
-    /// The end of the records that the recovery has kept.
     #[prost(uint64, tag = "1")]
     pub start: u64,
-    /// The offset of the first record after the recovery.
+    /// The offset of the first record after the gap.
     #[prost(uint64, tag = "2")]
     pub end: u64,
     /// Milliseconds since the Unix epoch.
     #[prost(int64, tag = "3")]
     pub recovered_at_ms: i64,
+    /// 0 for a forced recovery. For a salvage, the lowest `recovered_before` that accepts the gap.
+    #[prost(uint64, tag = "4")]
+    pub salvage_mark: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchRequest {
@@ -8968,6 +8971,9 @@ pub struct BucketStatus {
     /// The partitions of all topics whose restore is not complete.
     #[prost(uint32, tag = "7")]
     pub restoring_partitions: u32,
+    /// The lines of `problems` about restores that cannot end, because their points have expired.
+    #[prost(string, repeated, tag = "8")]
+    pub failed_restores: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The sums over the partitions of a topic that have a leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -11907,8 +11913,8 @@ pub mod repairs_client {
                 .insert(GrpcMethod::new("quipu.v1.Repairs", "PlanSalvage"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives up exactly the batches of a plan. Fails and changes nothing if the damage differs from
-        /// the plan, which is also the case once the plan is applied.
+        /// Gives up exactly the batches of a plan, whose offsets become gaps. Fails and changes nothing if
+        /// the damage differs from the plan, which is also the case once the plan is applied.
         pub async fn salvage(
             &mut self,
             request: impl tonic::IntoRequest<super::SalvagePlan>,
@@ -11951,8 +11957,8 @@ pub mod repairs_server {
             &self,
             request: tonic::Request<super::PlanSalvageRequest>,
         ) -> std::result::Result<tonic::Response<super::SalvagePlan>, tonic::Status>;
-        /// Gives up exactly the batches of a plan. Fails and changes nothing if the damage differs from
-        /// the plan, which is also the case once the plan is applied.
+        /// Gives up exactly the batches of a plan, whose offsets become gaps. Fails and changes nothing if
+        /// the damage differs from the plan, which is also the case once the plan is applied.
         async fn salvage(
             &self,
             request: tonic::Request<super::SalvagePlan>,

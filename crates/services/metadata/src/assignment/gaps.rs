@@ -7,8 +7,8 @@
 
 use std::time::Duration;
 
-use quipu_model::{Offset, OffsetGap, OffsetGaps, Term, TimestampMs};
-use quipu_proto::internal::v1::{self as stored, PartitionRecovered};
+use quipu_model::{GapCause, Offset, OffsetGap, OffsetGaps, Term, TimestampMs};
+use quipu_proto::internal::v1::{self as stored, PartitionRecovered, PartitionSalvaged};
 
 use super::Assignment;
 
@@ -55,18 +55,30 @@ impl Assignment {
             start,
             end: start.max(known.end()).plus(recovered.skipped_offsets),
             at: TimestampMs::new(kept.time_ms),
+            cause: GapCause::Recovery,
         });
         self.gaps = known.below(start).iter().copied().chain(new).collect();
         self.skipped_term = self.skipped_term.max(Term::new(recovered.skipped_term));
     }
 
-    /// Lets a new partition begin after the gaps of the others in its topic. The lost metadata can
-    /// have had a partition with its number.
+    /// Returns the gaps that the partition has after a salvage.
+    pub(crate) fn gaps_after(&self, salvaged: &PartitionSalvaged) -> OffsetGaps {
+        let at = TimestampMs::new(salvaged.time_ms);
+        salvaged.lost.iter().fold(self.gaps.clone(), |gaps, lost| {
+            gaps.with_salvaged(
+                Offset::new(lost.first_offset)..Offset::new(lost.end_offset),
+                at,
+            )
+        })
+    }
+
+    /// Lets a new partition begin after the recoveries of the others in its topic. The lost
+    /// metadata can have had a partition with its number.
     pub(crate) fn begin_after(&mut self, others: &[Self]) {
-        let last = others.iter().filter_map(|it| it.gaps.last());
+        let last = others.iter().filter_map(|it| it.gaps.last_recovery());
         let start = Offset::ZERO;
         let last = last.max_by_key(|it| it.end);
-        self.gaps = last.iter().map(|it| OffsetGap { start, ..**it }).collect();
+        self.gaps = last.iter().map(|it| OffsetGap { start, ..*it }).collect();
         let terms = others.iter().map(|it| it.skipped_term);
         self.skipped_term = last.and(terms.max()).unwrap_or_default();
     }
@@ -77,6 +89,7 @@ impl Assignment {
             start: it.start.get(),
             end: it.end.get(),
             time_ms: it.at.get(),
+            salvage_mark: it.cause.salvage_mark(),
         });
         let gaps: Vec<_> = gaps.collect();
         (!gaps.is_empty()).then_some(stored::OffsetGaps { gaps })
@@ -92,13 +105,17 @@ fn decode(stored: &stored::OffsetGap) -> OffsetGap {
         start: Offset::new(stored.start),
         end: Offset::new(stored.end),
         at: TimestampMs::new(stored.time_ms),
+        cause: GapCause::from_salvage_mark(stored.salvage_mark),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use quipu_model::NodeId;
-    use quipu_proto::internal::v1::{RecoveredEnd, Refill};
+    use quipu_proto::{
+        internal::v1::{RecoveredEnd, Refill},
+        v1::LostBatches,
+    };
 
     use super::*;
     use crate::assignment::recovered_end;
@@ -169,6 +186,24 @@ mod tests {
         let second = recovered(new(), kept.get(), NOW.plus(MINUTE), Some(refill));
         assert_eq!(second.gaps[0], missed.gaps[0]);
         assert_eq!(second.gaps.count(Offset::ZERO, second.gaps.end()), 107);
+    }
+
+    #[test]
+    fn the_gap_of_a_salvage_is_stored_and_concerns_no_new_partition() {
+        let mut salvaged = new();
+        salvaged.gaps = salvaged.gaps_after(&PartitionSalvaged {
+            lost: vec![LostBatches {
+                first_offset: 10,
+                end_offset: 15,
+                bytes: 100,
+            }],
+            ..PartitionSalvaged::default()
+        });
+        assert_eq!(salvaged.gaps.count(Offset::ZERO, Offset::new(20)), 15);
+        assert_eq!(decode_gaps(salvaged.stored_gaps().as_ref()), salvaged.gaps);
+        let mut added = new();
+        added.begin_after(&[salvaged]);
+        assert_eq!(added, new());
     }
 
     #[test]

@@ -1,17 +1,19 @@
-//! Decides the restore of a topic or of a whole cluster, and the claims on the bucket.
+//! Decides the restore of a topic or of a whole cluster, a salvage, and the claims on the bucket.
 
 use std::collections::HashMap;
 
 use quipu_model::{NodeId, PartitionId, PartitionKey, TopicId, TopicName};
 use quipu_proto::{
     internal::v1::{
-        BucketClaimed, TopicCreated, TopicRestore, TopicRestoreChanged, TopicRoleChanged,
-        metadata_record::Record, topic_role::Kind,
+        BucketClaimed, PartitionSalvaged, TopicCreated, TopicRestore, TopicRestoreChanged,
+        TopicRoleChanged, metadata_record::Record, topic_role::Kind,
     },
     peer::v1::{RestoreTopics, RestoredTopic},
 };
 
-use super::{Decided, check_formed, check_partitions, create_coordinator_topic, place, refused};
+use super::{
+    Decided, check_formed, check_partitions, create_coordinator_topic, parse_id, place, refused,
+};
 use crate::{
     BrokerError, MetadataImage, Reason, placement::Placement, settings::StoredSettings,
     state_data_key,
@@ -140,6 +142,22 @@ fn take_roles(settings: &mut Vec<Record>, topics: &[RestoredTopic]) -> Vec<Recor
         role.kind() != Kind::Unclaimed
     });
     roles
+}
+
+/// The repetition of an interrupted salvage needs no record.
+pub(super) fn salvage_partition(image: &MetadataImage, salvaged: PartitionSalvaged) -> Decided {
+    let key = PartitionKey {
+        topic: parse_id(&salvaged.topic_id),
+        partition: PartitionId::new(salvaged.partition),
+    };
+    let assignment = image.assignment(key).ok_or_else(|| {
+        let message = format!("partition {key} was deleted during its salvage");
+        refused(Reason::UnknownTopic, message)
+    })?;
+    let is_new = assignment.gaps_after(&salvaged) != assignment.gaps;
+    Ok(Vec::from_iter(
+        is_new.then_some(Record::PartitionSalvaged(salvaged)),
+    ))
 }
 
 /// Of concurrent claims, only the first takes effect. Its object can be in the bucket already.

@@ -1,10 +1,10 @@
-//! Applies the beginning and the end of a topic's restore.
+//! Applies the beginning and the end of a topic's restore, and the salvage of a partition.
 
 use std::sync::Arc;
 
 use quipu_coordinator::RecoveredEnd;
 use quipu_model::{Offset, PartitionId, TimestampMs};
-use quipu_proto::internal::v1::TopicRestoreChanged;
+use quipu_proto::internal::v1::{PartitionSalvaged, TopicRestoreChanged};
 
 use super::{ImageError, MetadataImage, Topic, topic_id};
 use crate::assignment::gaps::decode_gaps;
@@ -19,6 +19,17 @@ impl Topic {
 }
 
 impl MetadataImage {
+    pub(super) fn salvage_partition(
+        &mut self,
+        salvaged: &PartitionSalvaged,
+    ) -> Result<(), ImageError> {
+        let id = topic_id(&salvaged.topic_id, "PartitionSalvaged")?;
+        self.change_assignment(id, salvaged.partition, |assignment, _| {
+            assignment.gaps = assignment.gaps_after(salvaged);
+            true
+        })
+    }
+
     pub(super) fn change_restore(
         &mut self,
         changed: TopicRestoreChanged,

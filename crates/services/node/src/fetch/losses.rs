@@ -4,7 +4,7 @@
 //! Kafka's protocol has no place for a baseline, so its readers learn only of retention.
 
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Baseline, Offset, OffsetGap};
+use quipu_model::{Baseline, GapCause, Offset, OffsetGap};
 use quipu_proto::v1;
 use quipu_replication::Partition;
 use quipu_storage::Tombstones;
@@ -35,6 +35,7 @@ pub fn encode_gaps(gaps: &[OffsetGap], from: Offset) -> Vec<v1::OffsetGap> {
         start: gap.start.get(),
         end: gap.end.get(),
         recovered_at_ms: gap.at.get(),
+        salvage_mark: gap.cause.salvage_mark(),
     };
     gaps.iter().filter(|it| it.end > from).map(encode).collect()
 }
@@ -69,16 +70,8 @@ pub(super) fn check_read(
         _ => error,
     })?;
     read.gaps = partition.gaps();
-    let accepted = from.max(baseline.recovered_before);
-    match read.gaps.iter().find(|it| it.end > accepted).copied() {
-        Some(gap) if from >= gap.start => {
-            return Err(lost(format!(
-                "the forced recovery of {} may have lost records of partition {key} from offset {} on, and new ones begin at {}",
-                format_time(gap.at),
-                gap.start,
-                gap.end
-            )));
-        }
+    match read.gaps.first_unaccepted(from, baseline) {
+        Some(gap) if from >= gap.start => return Err(lost(describe_gap(partition, gap))),
         // The reader first gets the records that have survived.
         Some(gap) if read.next_offset > gap.start => {
             read.truncate(gap.start);
@@ -92,6 +85,19 @@ pub(super) fn check_read(
         Some(Missed { verb, before }) => Err(lost(format!(
             "compaction {verb} tombstones between the offsets {from} and {before} of partition {key} before they were read, so deleted keys would keep their values"
         ))),
+    }
+}
+
+fn describe_gap(partition: &Partition, gap: OffsetGap) -> String {
+    let (key, time) = (partition.key(), format_time(gap.at));
+    let OffsetGap { start, end, .. } = gap;
+    match gap.cause {
+        GapCause::Recovery => format!(
+            "the forced recovery of {time} may have lost records of partition {key} from offset {start} on, and new ones begin at {end}"
+        ),
+        GapCause::Salvage { .. } => format!(
+            "the salvage of {time} has given up the damaged records of partition {key} from offset {start} on, and intact ones continue at {end}"
+        ),
     }
 }
 

@@ -189,7 +189,7 @@ impl<'a> KeyLog<'a> {
         }
     }
 
-    /// Fails if retention, `delete-records` or a forced recovery has taken offsets from `from` on.
+    /// Fails if retention, `delete-records` or a gap has taken offsets from `from` on.
     pub(super) fn check_retained(self, from: Offset) -> Result<(), BrokerError> {
         let (start, gaps) = (self.partition.start_offset(), self.partition.gaps());
         if from < start {
@@ -198,7 +198,10 @@ impl<'a> KeyLog<'a> {
         match gaps.iter().find(|it| it.end > from) {
             None => Ok(()),
             Some(gap) => {
-                let loss = format!("may have lost offsets before {} in a recovery", gap.end);
+                let loss = format!(
+                    "may have lost offsets before {} in a {}",
+                    gap.end, gap.cause
+                );
                 Err(self.hidden_error(from, &loss))
             }
         }

@@ -1,4 +1,4 @@
-use quipu_model::{Offset, OffsetGap, TimestampMs};
+use quipu_model::{GapCause, Offset, OffsetGap, TimestampMs};
 use quipu_proto::{
     internal::v1::StreamPosition,
     peer::v1::{ClaimTerms, PageSize},
@@ -283,10 +283,25 @@ fn new_consumer_replaces_the_oldest_one_without_pending_entries() {
 }
 
 #[test]
+fn the_gap_of_a_salvage_has_no_entries() {
+    let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
+    let lost = Offset::new(4)..Offset::new(7);
+    let gaps = OffsetGaps::default().with_salvaged(lost, TimestampMs::new(9));
+    ledger.follow_log(0, None, gaps, &mut effects);
+    assert_eq!(ledger.measure(10)[0].lag, 7);
+}
+
+#[test]
 fn the_gap_of_a_recovery_has_no_entries() {
     let (mut ledger, mut effects) = with_group(LedgerShare::alone(usize::MAX));
     let (start, end, at) = (Offset::new(4), Offset::new(1 << 38), TimestampMs::new(9));
-    let gaps = OffsetGaps::from_iter([OffsetGap { start, end, at }]);
+    let cause = GapCause::Recovery;
+    let gaps = OffsetGaps::from_iter([OffsetGap {
+        start,
+        end,
+        at,
+        cause,
+    }]);
     ledger.follow_log(
         0,
         Some(RecoveredEnd { offset: start, at }),

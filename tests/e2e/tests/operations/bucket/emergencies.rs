@@ -82,20 +82,65 @@ fn unsaved_subscriptions_are_a_problem_until_a_setting_waives_them() {
 }
 
 #[test]
+fn a_restore_fails_if_its_point_expires() {
+    let dir = scratch().unwrap();
+    let (broker, bucket) = dev_with_bucket(dir.path(), "");
+    run(&broker, "topic create orders");
+    produce(&broker, "orders", "needle\n");
+    run(&broker, "remote save");
+    // The missing object holds the restore until its point is gone too.
+    let object = objects(&bucket).into_iter().find(|it| has(it, "needle"));
+    fs::remove_file(object.unwrap()).unwrap();
+    std::thread::scope(|scope| {
+        let restore = scope.spawn(|| broker.client(&words("topic restore orders --as old"), b""));
+        eventually("the restore begins", || {
+            status(&broker)["restoring_partitions"] == 1
+        });
+        for point in files(&bucket.join("points")) {
+            fs::remove_file(point).unwrap();
+        }
+        assert_refused(
+            restore.join().unwrap(),
+            "has expired: run `quipu topic delete old`",
+        );
+    });
+    assert!(problems(&broker).contains("the restore of topic old has failed"));
+    run(&broker, "topic delete old --yes");
+    assert_eq!(status(&broker)["restoring_partitions"], 0);
+}
+
+/// Damages the record with a number in the files of a node, and returns its segment.
+fn damage_record(dir: &Path, number: u32) -> PathBuf {
+    let line = lines(number..number + 1);
+    let mut stored = files(&dir.join("old/topics")).into_iter();
+    let segment = stored.find(|it| has(it, line.trim_end())).unwrap();
+    damage(&segment, line.trim_end());
+    segment
+}
+
+/// Asserts that a read stops at the gap of a salvage, after the `expected` records.
+#[track_caller]
+fn assert_stops(broker: &Broker, options: &str, expected: &str) {
+    let read = broker.client(&words(&format!("consume orders {options}")), b"");
+    let printed = String::from_utf8_lossy(&read.as_ref().unwrap().stdout).into_owned();
+    assert_refused(read, "has given up the damaged records");
+    assert_eq!(values(&printed), expected);
+}
+
+#[test]
 fn a_damaged_partition_goes_on_without_its_damaged_batch() {
     let dir = scratch().unwrap();
     let broker = dev(dir.path(), "old", "");
     run(&broker, "topic create orders");
-    // A producer may split its lines into any batches, so the damaged record is sent alone.
-    for numbers in [0..15, 15..16, 16..30] {
+    // A producer may split its lines into any batches, so the damaged records are sent alone.
+    for numbers in [0..7, 7..8, 8..15, 15..16, 16..30] {
         produce(&broker, "orders", &lines(numbers));
     }
+    run(&broker, "group reset-offsets billing --topic orders --to 3");
     let salvage = |options: &str| format!("topic salvage orders --partition 0 {options}");
     assert_refused(broker.client(&words(&salvage("--yes")), b""), "no damage");
     broker.terminate().unwrap();
-    let mut stored = files(&dir.path().join("old/topics")).into_iter();
-    let segment = stored.find(|it| has(it, lines(15..16).trim_end())).unwrap();
-    damage(&segment, lines(15..16).trim_end());
+    let segment = damage_record(dir.path(), 15);
 
     let broker = dev(dir.path(), "old", "");
     let dump = format!("log dump --records {}", segment.display());
@@ -109,9 +154,36 @@ fn a_damaged_partition_goes_on_without_its_damaged_batch() {
     produce(&broker, "orders", &lines(30..31));
     let intact = lines(0..15) + &lines(16..31);
     assert_eq!(run(&broker, "consume orders"), intact);
+    assert_stops(&broker, "--from 10", &lines(10..15));
     broker.kill().unwrap();
+
     let broker = dev(dir.path(), "old", "");
     assert_eq!(run(&broker, "consume orders"), intact);
+    assert_stops(&broker, "--group billing", &lines(3..15));
+    let accept = "group reset-offsets billing --topic orders --shift-by 0";
+    run(&broker, accept);
+    assert_eq!(
+        run(&broker, "consume orders --group billing"),
+        lines(16..31)
+    );
+
+    // A group that has accepted the first loss learns of a second one at a lower offset.
+    run(&broker, "group reset-offsets billing --topic orders --to 3");
+    broker.terminate().unwrap();
+    damage_record(dir.path(), 7);
+    let broker = dev(dir.path(), "old", "");
+    // The start need not check a closed segment, but a read does.
+    drop(broker.client(&words("consume orders --timeout 1s"), b""));
+    eventually("the damage is found", || {
+        let plan = broker.client(&words(&salvage("--dry-run")), b"");
+        plan.unwrap().status.success()
+    });
+    run(&broker, &salvage("--yes"));
+    run(&broker, "cluster status --wait 60s");
+    assert_stops(&broker, "--group billing", &lines(3..7));
+    run(&broker, accept);
+    let rest = lines(8..15) + &lines(16..31);
+    assert_eq!(run(&broker, "consume orders --group billing"), rest);
 }
 
 #[test]

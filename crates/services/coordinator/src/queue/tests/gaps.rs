@@ -1,6 +1,6 @@
 //! Tests of queues in a partition that a forced recovery has continued after a gap.
 
-use quipu_model::{Offset, OffsetGap, OffsetGaps, TimestampMs};
+use quipu_model::{GapCause, Offset, OffsetGap, OffsetGaps, TimestampMs};
 
 use super::harness::{Harness, group};
 use crate::queue::{GroupSettings, Overflow};
@@ -18,6 +18,7 @@ fn limited(max_length: u64, overflow: Overflow) -> Harness {
         start: Offset::new(10),
         end: RESUMED,
         at: TimestampMs::NONE,
+        cause: GapCause::Recovery,
     }]);
     harness.event(|it, _, effects| it.gaps_changed(&gaps, effects));
     harness
