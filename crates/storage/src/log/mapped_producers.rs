@@ -24,6 +24,13 @@ impl LogCore {
 }
 
 impl PartitionLog {
+    /// Returns whether a table is large enough for the page cache.
+    pub(crate) fn has_many_producers(&self) -> bool {
+        let (core, config) = (&mut self.inner.lock().core, &self.context.config);
+        let mut tables = core.producer_bytes();
+        tables.any(|bytes| bytes.len() > config.max_heap_producer_bytes)
+    }
+
     /// Removes the expired producers, and maps the large tables of the others. The caller must
     /// prevent the removal of the partition's directory. Blocks.
     ///

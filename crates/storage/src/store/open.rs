@@ -247,6 +247,14 @@ impl UnrecoveredStore {
             .and_then(|()| super::indexer::start(&context, &partitions))
             .and_then(|()| super::file_jobs::FileJobs::start(&context))
             .map_err(|error| io_error("starting", "a thread", error))?;
+        // The start has read all tables into the heap, and an idle store has no other checkpoint.
+        if partitions
+            .read()
+            .values()
+            .any(|log| log.has_many_producers())
+        {
+            context.request_checkpoint();
+        }
         let store = Store {
             context,
             partitions,

@@ -202,3 +202,27 @@ fn mapped_producers_outlast_retention_a_full_disk_and_a_power_cut() {
         );
     }
 }
+
+#[test]
+fn a_start_moves_large_tables_of_producers_out_of_the_heap_unasked() {
+    let disk = FaultyDisk::new(1);
+    let store = open(&disk);
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    (0..300).for_each(|producer| write_as(&log, producer, 10));
+    log.trim(Offset::new(290)).unwrap();
+    store.close().unwrap();
+    let config = StoreConfig {
+        max_heap_producer_bytes: 1000,
+        ..small_store()
+    };
+    let clock = Arc::new(ManualClock::new(NOW));
+    let store = UnrecoveredStore::open(Arc::new(disk.fork(2)), clock, config);
+    let (store, _) = store.unwrap().recover().unwrap();
+    eventually(|| {
+        let (mut registry, mut text) = (Default::default(), String::new());
+        store.register_metrics(&mut registry);
+        prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
+        text.contains("checkpoints_total 1")
+    });
+    assert_eq!(store.partition(key(0)).unwrap().producers().len(), 300);
+}
