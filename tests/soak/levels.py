@@ -8,7 +8,7 @@ from checks import report
 # The last third can exceed the middle one by this share, and by the slack of its figure.
 MAX_GROWTH = 0.05
 SLACK = {
-    "memory_kib": 2048,
+    "heap_kib": 1024,
     "descriptors": 10,
     "threads": 4,
     "maps": 40,
@@ -21,6 +21,9 @@ LIMITS = {"wal_kib": 192 << 10, "largest_internal_kib": 48 << 10}
 # Each restore point adds an object to a partition, until a merge replaces 32 of them. That takes
 # about a third of the run. Without merges, a partition would reach 120.
 LIMITS["most_internal_files"] = 64
+# The allocator keeps partly used pages, so the anonymous resident memory rises for hours without a
+# leak. The formula of docs/operations/sizing.md allows this much beside the budgets.
+LIMITS["memory_kib"] = 128 << 10
 MIN_SAMPLES = 3
 
 

@@ -4,11 +4,20 @@ import contextlib
 import csv
 import os
 import pathlib
+import re
 import time
 import uuid
 
 INTERVAL = 30
-PROCESS_COLUMNS = ["pid", "cpu_seconds", "memory_kib", "descriptors", "threads", "maps"]
+PROCESS_COLUMNS = [
+    "pid",
+    "cpu_seconds",
+    "heap_kib",
+    "memory_kib",
+    "descriptors",
+    "threads",
+    "maps",
+]
 # `disk_kib` is the directory without the write-ahead log and the internal topics. `files` has one
 # for each internal partition, so that a forgotten partition still counts.
 DISK_COLUMNS = [
@@ -47,6 +56,12 @@ def process_figures(pid):
     }
 
 
+def heap_figures(log):
+    """A node logs its live heap every ten seconds. Fails before the first time."""
+    found = re.findall(rb"the live heap has (\d+) KiB", log.read_bytes())
+    return {"heap_kib": int(found[-1])}
+
+
 def is_internal(topic_id):
     """No list has the metadata and the state of queues. Only the ids of other topics are random."""
     return uuid.UUID(topic_id).version != 4
@@ -82,10 +97,11 @@ def run(stage, ended):
             now = round(time.time())
             for name, node in stage.all.items():
                 # A node that is down has no sample.
-                with contextlib.suppress(OSError, KeyError):
+                with contextlib.suppress(OSError, LookupError):
                     figures = process_figures(node.process.pid) | disk_figures(
                         node.data / "data"
                     )
+                    figures |= heap_figures(node.data / "log")
                     table.writerow({"time": now, "node": name, **figures})
             objects = disk_figures(stage.directory / "bucket")
             table.writerow({"time": now, "node": "bucket", **objects})

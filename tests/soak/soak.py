@@ -9,6 +9,7 @@ import time
 
 import samples
 from account import Account
+from checks import require
 from faults import Faults, wait_for
 from journal import Journal
 from stage import Stage
@@ -74,6 +75,10 @@ def run(binary, python, directory, options):
     with contextlib.ExitStack() as stack:
         stage = stack.enter_context(contextlib.closing(Stage(binary, directory)))
         stage.start()
+        require(
+            wait_for(lambda: "the live heap" in (stage.source.data / "log").read_text(), 60),
+            f"{binary} does not log its heap: build it with `--features live-heap`",
+        )
         plan = {
             "binary": binary,
             "seed": options.seed,

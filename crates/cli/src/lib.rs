@@ -58,8 +58,12 @@ use quipu_options::{AnyOrder, ExportArgs, LogArgs, connect, exit, files, termina
 /// Reuses the memory of large buffers. The system's allocator returns freed buffers to the kernel,
 /// which must then zero new pages for every received message. Zeroing takes a fifth of a broker's
 /// processor time.
+#[cfg(not(feature = "live-heap"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+#[cfg(feature = "live-heap")]
+#[global_allocator]
+static ALLOCATOR: cap::Cap<mimalloc::MiMalloc> = cap::Cap::new(mimalloc::MiMalloc, usize::MAX);
 
 /// Tokio gives blocking work to the thread that has waited longest. With the default of 10 s,
 /// a few calls per second keep every thread of the largest burst alive. The allocator keeps pages

@@ -9,6 +9,11 @@ const INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn release_periodically() -> Infallible {
     loop {
         tokio::time::sleep(INTERVAL).await;
+        #[cfg(feature = "live-heap")]
+        tracing::info!(
+            "the live heap has {} KiB",
+            crate::ALLOCATOR.allocated() >> 10
+        );
         // Without a thread, the memory only stays for longer.
         #[allow(clippy::disallowed_methods, reason = "no simulator runs the allocator")]
         drop(thread::Builder::new().spawn(|| drop(black_box(Box::new(0_u8)))));
