@@ -23,6 +23,7 @@ try_chart() {
   check "a release with cert-manager is rendered" render managed --set security.issuerRef.name=quipu
   check "joining with a new CA is refused" refuses_with security.caSecret template x --set join=three:9093
   check "fewer brokers than voters are refused" refuses_with "must be at least voters" template x --set replicas=2
+  check "the ids of rejoined nodes are refused" refuses_with "lower firstNodeId" template x --set firstNodeId=998
   check "two voters are refused" refuses_with voters template x --set voters=2
   check "a ServiceMonitor is rendered" render monitored --set serviceMonitor.enabled=true --set serviceMonitor.credentialsSecret=scraper
   check "it expects the name in the brokers' certificate" file_contains "serverName: monitored" "$scratch/monitored.yaml"

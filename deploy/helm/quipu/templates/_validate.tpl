@@ -3,6 +3,9 @@
 {{- if and (not .Values.join) (lt (int .Values.replicas) (int .Values.voters)) -}}
 {{- fail (printf "replicas (%d) must be at least voters (%d): the first start waits for all of those" (int .Values.replicas) (int .Values.voters)) -}}
 {{- end -}}
+{{- if gt (add .Values.firstNodeId .Values.replicas) 1000 -}}
+{{- fail "firstNodeId and replicas give a pod the number 1000 or more, but a broker that rejoins with an empty disk takes such an id: use a lower firstNodeId" -}}
+{{- end -}}
 {{- if and (eq (len (default list .Values.ipFamilies)) 2) (not (hasSuffix "DualStack" (default "" .Values.ipFamilyPolicy))) -}}
 {{- fail "two ipFamilies need the ipFamilyPolicy PreferDualStack or RequireDualStack" -}}
 {{- end -}}
