@@ -1,5 +1,5 @@
 # Prometheus alert rules for a Quipu cluster. They expect the job name "quipu" for the brokers
-# (see prometheus.yaml). docs/monitoring.md explains each alert and what to do.
+# (see prometheus.yaml). docs/monitoring.md lists the metrics.
 groups:
   - name: quipu
     rules:
