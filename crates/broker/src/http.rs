@@ -100,7 +100,8 @@ async fn pass_on(
     };
     let console = console.wait().await;
     if shared.api.is_secure() {
-        match client.session(&shared.api, request.headers()).await {
+        let session = client.session(&shared.api, request.headers()).await;
+        match session.and_then(|it| it.caller().check_relay().map(|()| it)) {
             Ok(session) => request
                 .extensions_mut()
                 .insert(session.caller().principal().clone()),

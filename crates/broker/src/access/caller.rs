@@ -307,6 +307,27 @@ impl Caller {
             .deciding_acl(operation, named.0, &self.names(named, alias))
     }
 
+    /// Checks that the node may act for this client from its own address.
+    ///
+    /// # Errors
+    /// Returns an error if that would evade an ACL for the client's address.
+    pub(crate) fn check_relay(&self) -> Result<(), BrokerError> {
+        let is_unaffected = self.evaluate(|rights| !rights.has_denial_by_host())?;
+        if is_unaffected || self.enforcement() == Enforcement::Log {
+            return Ok(());
+        }
+        self.audit(Event::Refused, "the console and the HTTP API");
+        let Self {
+            principal, address, ..
+        } = self;
+        Err(BrokerError::new(
+            Reason::ClusterForbidden,
+            format!(
+                "an ACL denies {principal} something from {address}, and the console and the HTTP API cannot apply such an ACL: use another address or the command line"
+            ),
+        ))
+    }
+
     /// Returns the node's setting. An insecure node has nothing to enforce.
     pub(crate) fn enforcement(&self) -> Enforcement {
         self.access()

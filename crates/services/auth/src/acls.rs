@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, iter::successors, net::IpAddr, ops::BitOr, sync::Arc};
 
-use quipu_model::acl::{Acl, Operation, PatternType, Principal, ResourceType, WILDCARD};
+use quipu_model::acl::{
+    Acl, Operation, PatternType, Permission, Principal, ResourceType, WILDCARD,
+};
 
 use crate::{
     resource_names::ResourceNames,
@@ -173,6 +175,13 @@ impl Rights {
         let names = self.deciding_resource(operation, resource_type, names);
         self.union(resource_type, |it| it.matching_any(resource_type, names))
             .denies(operation)
+    }
+
+    /// Returns whether an ACL denies the client something because of its address.
+    pub fn has_denial_by_host(&self) -> bool {
+        let by_host = self.0.iter().filter(|(scope, _)| scope.host.is_some());
+        let mut acls = by_host.flat_map(|(scope, rules)| scope.acls(rules));
+        acls.any(|it| it.permission == Permission::Deny)
     }
 
     /// Returns the source of dead letters if the client is denied to read it, or else the resource

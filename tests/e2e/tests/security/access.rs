@@ -22,6 +22,7 @@ fn a_user_has_exactly_its_rights_on_every_node() -> Result<()> {
     metrics_need_describe_on_the_cluster(&mut site)?;
     decisions_and_changes_are_recorded(&mut site)?;
     the_routes_of_keys_need_the_rights_of_their_calls(&mut site)?;
+    the_console_evades_no_denial_for_an_address(&mut site)?;
 
     for node in NODES {
         site.cluster.take(node)?.kill()?;
@@ -165,6 +166,23 @@ fn metrics_need_describe_on_the_cluster(site: &mut Site) -> Result<()> {
         &site.cluster.node(1)?.get("/metrics", billing)?,
         &["quipu_audit_events_total"],
     )
+}
+
+fn the_console_evades_no_denial_for_an_address(site: &mut Site) -> Result<()> {
+    let password = site.read("billing.password")?;
+    for (change, host, status) in [
+        ("deny", "192.0.2.7", "200"),
+        ("deny", "127.0.0.1", "403"),
+        ("remove --deny", "192.0.2.7", "403"),
+        ("remove --deny", "127.0.0.1", "200"),
+    ] {
+        let acl = format!("acl {change} billing --read --topic secrets --host {host}");
+        site.run(ADMIN, &acl)?;
+        let node = site.cluster.node(1)?;
+        let answer = node.get("/api/v1/topics", Some(("billing", &*password)))?;
+        has_line(&answer, &["HTTP/1.1", status])?;
+    }
+    Ok(())
 }
 
 fn the_routes_of_keys_need_the_rights_of_their_calls(site: &mut Site) -> Result<()> {
