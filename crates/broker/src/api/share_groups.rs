@@ -150,7 +150,7 @@ impl<'a> ShareGroupCalls<'a> {
     async fn add_reader(self, group: &GroupId, topic: TopicId) -> Result<(), BrokerError> {
         let image = self.session.unrestricted().node.metadata.image();
         check_reader(&image, group, topic)?;
-        if let Some(alter) = image.group_configs.add_reader(group, topic) {
+        if let Some(alter) = image.group_configs.add_reader(group, topic)? {
             Box::pin(self.change_readers(alter)).await?;
         }
         Ok(())

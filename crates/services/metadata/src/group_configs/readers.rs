@@ -14,6 +14,7 @@ use quipu_proto::{
 };
 
 use super::{GroupConfigs, MAX_GROUPS};
+use crate::error::{BrokerError, Reason};
 
 const PREFIX: &str = "quipu.label.reader.";
 /// A reader needs no right to change settings, so it must leave room for those who have it.
@@ -32,20 +33,38 @@ impl GroupConfigs {
         own.flat_map(|own| own.given.keys().filter_map(|name| read_topic(name)))
     }
 
-    /// Returns the change that notes a reader, unless it is known or a limit is reached.
-    pub fn add_reader(&self, group: &GroupId, topic: TopicId) -> Option<AlterGroup> {
-        if self.is_queue(topic, group) || self.deletion(topic, group).is_some() {
-            return None;
-        }
+    /// Returns the change that notes a reader, unless it is known.
+    ///
+    /// # Errors
+    /// Returns an error at a limit. Without the note, the group could miss records of the topic.
+    pub fn add_reader(
+        &self,
+        group: &GroupId,
+        topic: TopicId,
+    ) -> Result<Option<AlterGroup>, BrokerError> {
         let label = format!("{PREFIX}{topic}");
-        let is_added = self.setting(group, &label).is_none()
-            && (self.contains(group) || self.by_group.size() < MAX_READER_GROUPS)
-            && self.read_topics(group).count() < MAX_READ_TOPICS;
-        is_added.then(|| AlterGroup {
+        if self.is_queue(topic, group)
+            || self.deletion(topic, group).is_some()
+            || self.setting(group, &label).is_some()
+        {
+            return Ok(None);
+        }
+        let refused = |message| Err(BrokerError::new(Reason::InvalidRequest, message));
+        if !self.contains(group) && self.by_group.size() >= MAX_READER_GROUPS {
+            return refused(format!(
+                "share group {group} cannot begin to read, because {MAX_READER_GROUPS} groups are queues or share groups or have settings: delete the unused ones"
+            ));
+        }
+        if self.read_topics(group).count() >= MAX_READ_TOPICS {
+            return refused(format!(
+                "share group {group} already reads {MAX_READ_TOPICS} topics: use another group, or delete its offsets of the topics that it has left"
+            ));
+        }
+        Ok(Some(AlterGroup {
             group: group.as_str().to_owned(),
             set: HashMap::from([(label, true.to_string())]),
             reset: Vec::new(),
-        })
+        }))
     }
 
     /// Returns the records that tell the readers of a topic about its first new partition.
@@ -83,5 +102,24 @@ impl GroupConfigs {
             set: HashMap::new(),
             reset,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_group_is_refused_a_topic_that_cannot_be_noted() {
+        let topic = |number: usize| TopicId::from_bytes((number as u128 + 100).to_be_bytes());
+        let (mut configs, group) = (GroupConfigs::default(), GroupId::new("g").unwrap());
+        let labels = (0..MAX_READ_TOPICS).map(|it| format!("{PREFIX}{}", topic(it)));
+        configs.apply(GroupConfigChanged {
+            group: "g".to_owned(),
+            config: labels.map(|it| (it, "true".to_owned())).collect(),
+        });
+        assert_eq!(configs.add_reader(&group, topic(0)).unwrap(), None);
+        let refused = configs.add_reader(&group, topic(MAX_READ_TOPICS));
+        assert!(refused.unwrap_err().message.contains("reads 256 topics"));
     }
 }

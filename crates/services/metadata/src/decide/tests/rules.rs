@@ -69,6 +69,7 @@ fn reader(image: &MetadataImage, topic: &str) -> Change {
         image
             .group_configs
             .add_reader(&group(), id(image, topic))
+            .unwrap()
             .unwrap(),
     )
 }
