@@ -164,6 +164,7 @@ impl Parts {
             bootstrap,
             leader_changes: parts.health_metrics.leader_changes.clone(),
             retention_interval: config.retention_interval,
+            erase_within: config.store.erase_within,
             background: parts.background.clone(),
         };
         Ok((parts, startup))

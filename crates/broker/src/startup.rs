@@ -205,6 +205,7 @@ pub struct Startup {
     pub(crate) bootstrap: BootstrapConfig,
     pub(crate) leader_changes: Counter,
     pub(crate) retention_interval: Duration,
+    pub(crate) erase_within: Duration,
     pub(crate) failure: watch::Sender<Option<NodeFailure>>,
     /// Tracks the tasks that run until the node stops.
     pub(crate) background: TaskTracker,
@@ -241,7 +242,6 @@ impl Startup {
 
         let wake = Arc::new(Notify::new());
         let reconciler = self.reconciler(&wake);
-        reconciler.remove_deleted(replayer.deleted()).await;
         reconciler.insert_metadata_partition(partition.clone());
         self.connect_to_members();
         if is_alone {
@@ -256,6 +256,7 @@ impl Startup {
         let controller = Controller::new(
             node.id,
             partition.clone(),
+            self.stores.clone(),
             Arc::clone(&node.metadata),
             reconciler.reconciled.subscribe(),
             Arc::clone(&node.clock) as _,
@@ -408,6 +409,8 @@ impl Startup {
         self.spawn("reconciliation", Arc::clone(reconciler).follow().boxed());
         let following = follow_metadata(replayer, self.failure.clone());
         self.spawn("cluster metadata", following.boxed());
+        let shortening = shorten_metadata(shared(), self.erase_within);
+        self.spawn("log of the metadata", shortening.boxed());
         let readers = Readers {
             node: shared(),
             queues: queues(),
@@ -554,5 +557,11 @@ async fn follow_metadata(replayer: Replayer, failure: watch::Sender<Option<NodeF
             key: METADATA_KEY,
             detail: error.to_string(),
         }));
+    }
+}
+
+async fn shorten_metadata(node: Arc<Node>, max_age: Duration) {
+    if let Some(controller) = node.controller.get() {
+        controller.keep_log_short(max_age).await;
     }
 }

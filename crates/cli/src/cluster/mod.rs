@@ -92,7 +92,7 @@ Examples:
     Recover(recover::RecoverArgs),
     /// Fill a new cluster from a restore point in a bucket
     Restore(crate::remote::RestoreClusterArgs),
-    /// List all changes of topics, users, ACLs and nodes, with their times and principals
+    /// List the changes of topics, users, ACLs and nodes, with their times and principals
     History(history::HistoryArgs),
     /// Move the replicas of a partition to other nodes, and keep them there until they are released
     #[command(after_help = "\

@@ -6,6 +6,7 @@
 mod committer;
 mod history;
 mod owners;
+mod shortening;
 
 use std::{collections::HashMap, ops::Range, sync::Arc, time::Duration};
 
@@ -20,7 +21,7 @@ use quipu_proto::{
     },
 };
 use quipu_replication::{Leadership, Partition, Watched};
-use quipu_storage::io::Clock;
+use quipu_storage::{Stores, io::Clock};
 use tokio::{
     sync::{Mutex, watch},
     time::{Instant, timeout_at},
@@ -74,6 +75,8 @@ pub trait ControllerChannel: std::fmt::Debug + Send + Sync + 'static {
 pub struct Controller {
     node: NodeId,
     partition: Partition,
+    stores: Stores,
+    clock: Arc<dyn Clock>,
     metadata: Arc<Metadata>,
     reconciled: watch::Receiver<Offset>,
     controller_channel: Arc<dyn ControllerChannel>,
@@ -102,15 +105,23 @@ impl Controller {
     pub fn new(
         node: NodeId,
         partition: Partition,
+        stores: Stores,
         metadata: Arc<Metadata>,
         reconciled: watch::Receiver<Offset>,
         clock: Arc<dyn Clock>,
         controller_channel: Arc<dyn ControllerChannel>,
     ) -> Self {
         Self {
-            committer: Committer::new(&partition, &metadata, clock, &controller_channel),
+            committer: Committer::new(
+                &partition,
+                &metadata,
+                Arc::clone(&clock),
+                &controller_channel,
+            ),
             node,
             partition,
+            stores,
+            clock,
             metadata,
             reconciled,
             controller_channel,

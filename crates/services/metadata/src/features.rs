@@ -27,6 +27,8 @@ pub(crate) const SAFE_DEFAULTS_LEVEL: u32 = 13;
 pub(crate) const REPLICA_CHOICE_LEVEL: u32 = 13;
 /// The level at which a topic can have the setting `quipu.key.index.enable`.
 pub(crate) const KEY_INDEX_LEVEL: u32 = 13;
+/// The level at which a snapshot in the log of the metadata replaces the records before it.
+pub(crate) const LOG_SNAPSHOT_LEVEL: u32 = 13;
 
 /// Returns whether a topic has a random id. The ids of internal topics are fixed or derived.
 pub(crate) fn is_client_topic(id: &[u8]) -> bool {

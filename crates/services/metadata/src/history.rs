@@ -13,6 +13,7 @@ use crate::{
     MetadataImage,
     access::decode_acl,
     group_configs::shown_setting,
+    records::StoredRecord,
     role::{Ownership, Phase},
 };
 
@@ -34,6 +35,19 @@ pub struct HistoryPage {
     pub next: Option<Offset>,
 }
 
+/// Returns one entry for each change in a record.
+pub(crate) fn entries(stored: &StoredRecord, image: &MetadataImage) -> Vec<HistoryEntry> {
+    let records = stored.message.record.iter();
+    let lines = records.flat_map(|record| describe(record, image));
+    let entry = |description| HistoryEntry {
+        offset: stored.offset,
+        timestamp: stored.timestamp,
+        principal: stored.principal.clone(),
+        description,
+    };
+    lines.map(entry).collect()
+}
+
 /// Returns one line for each change in a record. Topics that `image` lacks are named by their ids.
 pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
     let id = |bytes: &[u8]| TopicId::from_bytes(bytes.try_into().unwrap_or_default());
@@ -42,7 +56,9 @@ pub(crate) fn describe(record: &Record, image: &MetadataImage) -> Vec<String> {
         known.map_or_else(|| id(bytes).to_string(), |topic| topic.name.to_string())
     };
     vec![match record {
-        Record::ProducerIdsReserved(_) | Record::BucketClaimed(_) => return Vec::new(),
+        Record::ProducerIdsReserved(_) | Record::BucketClaimed(_) | Record::SnapshotPart(_) => {
+            return Vec::new();
+        }
         Record::FeatureLevelUsed(level) => format!("began to use feature level {level}"),
         Record::AclsChanged(it) => {
             return acls("created", &it.created)

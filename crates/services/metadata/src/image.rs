@@ -296,7 +296,7 @@ impl MetadataImage {
             Record::TopicConfigChanged(change) => self.change_config(change),
             Record::TopicRoleChanged(changed) => self.change_role(changed),
             Record::ReplicasChosen(chosen) => self.choose_replicas(&chosen),
-            Record::FeatureLevelUsed(_) => Ok(()),
+            Record::FeatureLevelUsed(_) | Record::SnapshotPart(_) => Ok(()),
             Record::TopicDeleted(topic) => self.delete_topic(&topic),
             Record::ProducerIdsReserved(block) => self.reserve_producer_ids(&block),
             Record::ClusterFormed(cluster) => self.form_cluster(&cluster),

@@ -1,5 +1,5 @@
 //! Keeps a snapshot of the image in the data directory, so that a start replays only the records
-//! after it. The log stays complete: it is the history, and it replaces a file that is unusable.
+//! after it. The log replaces a file that is unusable.
 
 use std::{collections::HashSet, sync::Arc};
 
@@ -38,13 +38,10 @@ impl Replayed {
 
     /// Replaces the stored state. Blocks.
     pub(crate) fn save(&self, stores: &Stores) {
-        let Some(last_batch_crc) = last_batch_crc(stores, self.next) else {
-            return;
-        };
         let file = ImageFile {
             image: Some(self.image.to_snapshot()),
             next_offset: self.next.get(),
-            last_batch_crc,
+            last_batch_crc: last_batch_crc(stores, self.next).unwrap_or_default(),
             deleted_topics: self
                 .deleted
                 .iter()
@@ -60,8 +57,11 @@ impl Replayed {
 /// Returns the file if it is intact and belongs to the local log. Blocks.
 pub(crate) fn read(stores: &Stores) -> Option<ImageFile> {
     let file = ImageFile::decode(&*stores.first().read_cache(FILE)?).ok()?;
-    let crc = last_batch_crc(stores, Offset::new(file.next_offset))?;
-    (crc == file.last_batch_crc).then_some(file)
+    let next = Offset::new(file.next_offset);
+    // The snapshot in the log replaces an older file. Until the replica has all of its parts, only
+    // the file names the other nodes.
+    let is_older = next < stores.partition(METADATA_KEY)?.state().start_offset;
+    (is_older || last_batch_crc(stores, next)? == file.last_batch_crc).then_some(file)
 }
 
 /// After a crash, the replica may not know yet that the batch is committed.

@@ -103,6 +103,7 @@ pub fn contains_credentials(value: &[u8]) -> bool {
             .mirror
             .and_then(|it| it.spec?.source?.secrets)
             .is_some(),
+        Ok(Some(Record::SnapshotPart(part))) => !part.data.is_empty(),
         _ => false,
     }
 }

@@ -1,26 +1,28 @@
 //! Replays the metadata partition into the image, up to its high watermark.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     sync::{Arc, Weak},
     task::Waker,
 };
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use quipu_auth::{Policy, ResourceNames};
 use quipu_coordinator::group::GroupId;
 use quipu_model::{NodeId, Offset, TopicId, acl::ResourceType, batch::split_batches};
-use quipu_proto::internal::v1::{MetadataRecord, metadata_record::Record};
+use quipu_proto::internal::v1::metadata_record::Record;
 use quipu_replication::{Partition, Watched, blocking};
-use quipu_storage::{PartitionLog, ReadBatches, ReadError, Stores};
+use quipu_storage::{ReadError, Stores};
 use tokio::sync::watch;
 
 use crate::{
-    image::{ImageError, MetadataImage},
+    image::MetadataImage,
     image_file::Replayed,
     quotas::{Rate, Traffic},
     records::{self, DecodeError, StoredRecord},
     signals::{Due, Signals},
+    stored_log::{READ_BYTES, ReplayError, apply, read_snapshot, take_image, with_log},
 };
 
 /// The newest image, and the offset up to which records were applied. Readers load the image
@@ -29,16 +31,14 @@ use crate::{
 pub struct Metadata {
     image: ArcSwap<MetadataImage>,
     applied: watch::Sender<Offset>,
+    /// Deleted topics whose files may remain.
+    deleted: Mutex<HashSet<TopicId>>,
     signals: Signals,
 }
 
 impl Metadata {
     pub fn new(metadata_voters: &[NodeId]) -> Self {
-        Self {
-            image: ArcSwap::from_pointee(MetadataImage::empty(metadata_voters)),
-            applied: watch::Sender::new(Offset::ZERO),
-            signals: Signals::default(),
-        }
+        Self::from_image(MetadataImage::empty(metadata_voters))
     }
 
     /// Returns metadata that never changes.
@@ -46,6 +46,7 @@ impl Metadata {
         Self {
             image: ArcSwap::from_pointee(image),
             applied: watch::Sender::new(Offset::ZERO),
+            deleted: Mutex::default(),
             signals: Signals::default(),
         }
     }
@@ -96,6 +97,12 @@ impl Metadata {
         self.applied.subscribe()
     }
 
+    /// Returns deleted topics whose files may remain after a crash. An image that is loaded
+    /// afterwards has their deletions.
+    pub fn deleted_topics(&self) -> HashSet<TopicId> {
+        self.deleted.lock().clone()
+    }
+
     /// Rings the alarm of a job after the next deletion of a topic, creation of a queue on it, or
     /// change of the settings of some groups. It can also ring after other changes.
     pub fn ring_at_change<'a>(
@@ -108,84 +115,6 @@ impl Metadata {
     }
 }
 
-/// The reason why the replay cannot continue.
-#[derive(Debug, thiserror::Error)]
-pub enum ReplayError {
-    #[error(transparent)]
-    Read(#[from] ReadError),
-    #[error(transparent)]
-    Decode(#[from] DecodeError),
-    #[error("the record at offset {offset} is invalid: {error}")]
-    Record { offset: Offset, error: ImageError },
-}
-
-/// Returns the image after all records of a metadata log that does not run, also those that are not
-/// known to be committed. Blocks.
-///
-/// # Errors
-/// Returns an error if a record cannot be read or applied.
-pub fn read_image(log: &PartitionLog) -> Result<MetadataImage, ReplayError> {
-    let mut image = MetadataImage::empty(&[]);
-    read_records(log, Offset::ZERO, |it| {
-        apply(&mut image, it.offset, it.message)
-    })?;
-    Ok(image)
-}
-
-/// Returns the addresses of the nodes that register from an offset on, also in records that are not
-/// known to be committed. Blocks.
-///
-/// # Errors
-/// Returns an error if a record cannot be read.
-pub fn read_addresses(
-    log: &PartitionLog,
-    from: Offset,
-) -> Result<HashMap<NodeId, String>, ReplayError> {
-    let mut addresses = HashMap::new();
-    read_records(log, from, |stored| {
-        match stored.message.record {
-            Some(Record::Node(it)) => addresses.insert(NodeId::new(it.node_id), it.address),
-            Some(Record::NodeRemoved(it)) => addresses.remove(&NodeId::new(it.node_id)),
-            _ => None,
-        };
-        Ok(())
-    })?;
-    Ok(addresses)
-}
-
-pub(crate) fn read_records(
-    log: &PartitionLog,
-    from: Offset,
-    mut visit: impl FnMut(StoredRecord) -> Result<(), ReplayError>,
-) -> Result<(), ReplayError> {
-    let state = log.state();
-    let mut next = state.start_offset.max(from);
-    // A running replica can truncate its log meanwhile.
-    while next < state.end_offset.min(log.state().end_offset) {
-        let read = log.read(next, Replayer::READ_BYTES, state.end_offset)?;
-        for batch in split_batches(read.bytes) {
-            let stored = records::from_batch(&batch.map_err(DecodeError::from)?)?;
-            stored.into_iter().try_for_each(&mut visit)?;
-        }
-        next = read.next_offset;
-    }
-    Ok(())
-}
-
-fn apply(
-    image: &mut MetadataImage,
-    offset: Offset,
-    record: MetadataRecord,
-) -> Result<(), ReplayError> {
-    match image.apply(record) {
-        Err(error) if error.is_skippable() => {
-            tracing::warn!(%offset, %error, "skipped an invalid metadata record");
-            Ok(())
-        }
-        result => result.map_err(|error| ReplayError::Record { offset, error }),
-    }
-}
-
 /// Replays the metadata partition into the image.
 #[derive(Debug)]
 pub struct Replayer {
@@ -194,15 +123,17 @@ pub struct Replayer {
     image: MetadataImage,
     next: Offset,
     high_watermark: Watched<Offset>,
+    /// The deletions and the signals that the next published image brings.
     deleted: HashSet<TopicId>,
+    due: Due,
     stores: Stores,
-    /// The offset of the newest snapshot.
+    /// The offset of the newest snapshot in the data directory.
     saved: Offset,
+    /// Whether that file can have secrets that the log is about to lose.
+    is_file_outdated: bool,
 }
 
 impl Replayer {
-    const READ_BYTES: usize = 1 << 20;
-
     /// The minimum number of records between two snapshots. A larger image waits for as many
     /// records as it has topics, so that each record bears the same part of the cost.
     const SNAPSHOT_RECORDS: u64 = 1000;
@@ -213,7 +144,7 @@ impl Replayer {
         let loaded = blocking(stores.first(), move || Replayed::load(&all, empty)).await;
         let from = loaded.ok().flatten().unwrap_or_else(|| Replayed {
             image: metadata.image(),
-            next: partition.start_offset(),
+            next: Offset::ZERO,
             deleted: HashSet::new(),
         });
         Self {
@@ -223,61 +154,92 @@ impl Replayer {
             partition,
             metadata,
             deleted: from.deleted,
+            due: Due::default(),
             stores,
             saved: from.next,
+            is_file_outdated: false,
         }
     }
 
-    /// Applies all records below the high watermark and publishes the image.
+    /// Applies all records below the high watermark and publishes the image. A corrupt partition
+    /// is first repaired from other replicas.
     pub async fn catch_up(&mut self) -> Result<(), ReplayError> {
-        let (end, mut due) = (*self.high_watermark.borrow_and_update(), Due::default());
-        while self.next < end {
-            let read = self.read().await?;
-            for batch in split_batches(read.bytes) {
-                let batch = batch.map_err(DecodeError::from)?;
-                for record in records::from_batch(&batch)? {
-                    record.message.record.iter().for_each(|it| due.add(it));
-                    self.apply_record(record.offset, record.message)?;
-                }
+        let end = *self.high_watermark.borrow_and_update();
+        loop {
+            let (start, leads) = (self.partition.start_offset(), self.partition.is_leader());
+            let step = match self.next {
+                next if next < start => self.load_snapshot().await,
+                next if next < end => self.apply_batches().await,
+                _ => break,
+            };
+            match step {
+                // The leader sends the rest, and the high watermark then moves.
+                Err(ReplayError::NoSnapshot { .. }) if !leads => break,
+                Err(ReplayError::Read(ReadError::OutOfRange { .. }))
+                    if self.partition.start_offset() > start => {}
+                Err(ReplayError::Read(ReadError::Damaged(_))) if self.is_repaired().await => {}
+                step => step?,
             }
-            self.next = read.next_offset;
         }
         self.metadata.image.store(Arc::new(self.image.clone()));
+        let deleted = std::mem::take(&mut self.deleted);
+        self.metadata.deleted.lock().extend(deleted);
         self.metadata.applied.send_replace(self.next);
-        self.metadata.signals.send(due);
+        self.metadata.signals.send(std::mem::take(&mut self.due));
         Ok(())
     }
 
-    /// Reads the next batches. If the partition is corrupt, first waits until it is repaired from
-    /// other replicas.
-    async fn read(&self) -> Result<ReadBatches, ReadError> {
-        loop {
-            let read = self.partition.read(self.next, Self::READ_BYTES).await;
-            if !matches!(read, Err(ReadError::Damaged(_))) || self.partition.is_sole_voter() {
-                return read;
-            }
+    async fn is_repaired(&self) -> bool {
+        if !self.partition.is_sole_voter() {
             self.partition.wait_repaired().await;
-            if self.partition.damage().is_some() {
-                return read;
-            }
         }
+        self.partition.damage().is_none()
     }
 
-    fn apply_record(&mut self, offset: Offset, record: MetadataRecord) -> Result<(), ReplayError> {
-        if offset < self.next {
+    /// Continues after records that the log no longer has.
+    async fn load_snapshot(&mut self) -> Result<(), ReplayError> {
+        let earlier = self.image.clone();
+        let loading = with_log(&self.stores, move |log| {
+            let mut snapshot = read_snapshot(log)?;
+            let deleted = snapshot.deleted_topics.iter().filter_map(|id| topic_id(id));
+            Ok(Replayed {
+                deleted: deleted.collect(),
+                next: Offset::new(snapshot.next_offset),
+                image: Arc::new(take_image(&mut snapshot, &earlier)?),
+            })
+        });
+        let loaded = loading.await?;
+        assert!(loaded.next > self.next, "a snapshot leads forward");
+        self.image = Arc::unwrap_or_clone(loaded.image);
+        self.next = loaded.next;
+        self.deleted.extend(loaded.deleted);
+        self.due = Due::all();
+        self.is_file_outdated = true;
+        Ok(())
+    }
+
+    async fn apply_batches(&mut self) -> Result<(), ReplayError> {
+        let read = self.partition.read(self.next, READ_BYTES).await?;
+        for batch in split_batches(read.bytes) {
+            for stored in records::from_batch(&batch.map_err(DecodeError::from)?)? {
+                self.apply_record(stored)?;
+            }
+        }
+        self.next = read.next_offset;
+        Ok(())
+    }
+
+    fn apply_record(&mut self, stored: StoredRecord) -> Result<(), ReplayError> {
+        if stored.offset < self.next {
             return Ok(());
         }
-        if let Some(Record::TopicDeleted(topic)) = &record.record
-            && let Ok(id) = <[u8; 16]>::try_from(&topic.topic_id[..])
-        {
-            self.deleted.insert(TopicId::from_bytes(id));
+        stored.message.record.iter().for_each(|it| self.due.add(it));
+        match &stored.message.record {
+            Some(Record::TopicDeleted(it)) => self.deleted.extend(topic_id(&it.topic_id)),
+            Some(Record::SnapshotPart(it)) => self.is_file_outdated |= it.index + 1 == it.count,
+            _ => {}
         }
-        apply(&mut self.image, offset, record)
-    }
-
-    /// Returns deleted topics whose files may remain after a crash.
-    pub fn deleted(&self) -> &HashSet<TopicId> {
-        &self.deleted
+        apply(&mut self.image, stored.offset, stored.message)
     }
 
     /// Replays new records until the partition is removed.
@@ -298,7 +260,7 @@ impl Replayer {
         let replaying = async {
             loop {
                 let interval = Self::SNAPSHOT_RECORDS.max(self.image.topic_count() as u64);
-                if self.next.since(self.saved) >= interval {
+                if self.is_file_outdated || self.next.since(self.saved) >= interval {
                     due.send_replace(Some(self.next_snapshot()));
                 }
                 if self.high_watermark.changed().await.is_err() {
@@ -315,12 +277,18 @@ impl Replayer {
 
     fn next_snapshot(&mut self) -> Replayed {
         let on_disk: HashSet<_> = self.stores.partitions().iter().map(|it| it.topic).collect();
-        self.deleted.retain(|topic| on_disk.contains(topic));
-        self.saved = self.next;
+        let mut deleted = self.metadata.deleted.lock();
+        deleted.retain(|topic| on_disk.contains(topic));
+        deleted.shrink_to_fit();
+        (self.saved, self.is_file_outdated) = (self.next, false);
         Replayed {
             image: self.metadata.image(),
             next: self.next,
-            deleted: self.deleted.clone(),
+            deleted: deleted.clone(),
         }
     }
+}
+
+fn topic_id(bytes: &[u8]) -> Option<TopicId> {
+    bytes.try_into().ok().map(TopicId::from_bytes)
 }

@@ -7,7 +7,7 @@ use quipu_proto::internal::v1::{NodeRegistered, metadata_record::Record};
 use quipu_storage::Stores;
 use uuid::Uuid;
 
-use crate::{FLOOR_LEVEL, METADATA_KEY, image_file, replayer::read_records};
+use crate::{FLOOR_LEVEL, METADATA_KEY, image_file, stored_log::read_changes};
 
 /// What a data directory knows about the nodes of its cluster before its replicas run.
 #[derive(Debug, Default)]
@@ -29,10 +29,8 @@ impl Roster {
         let snapshot = file.image.unwrap_or_default();
         roster.used_level = snapshot.used_feature_level;
         roster.extend(snapshot.records.into_iter().filter_map(|it| it.record));
-        let read = read_records(&log, Offset::new(file.next_offset), |stored| {
-            roster.extend(stored.message.record);
-            Ok(())
-        });
+        let from = Offset::new(file.next_offset);
+        let read = read_changes(&log, from, |record| roster.extend([record]));
         read.map(|()| roster).unwrap_or_default()
     }
 

@@ -35,6 +35,10 @@ fn index(subject: impl Hash) -> usize {
 }
 
 impl Due {
+    pub(crate) fn all() -> Self {
+        Self((0..SIGNALS).collect())
+    }
+
     pub(crate) fn add(&mut self, record: &Record) {
         match record {
             Record::GroupConfigChanged(it) => {

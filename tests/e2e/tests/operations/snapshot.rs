@@ -1,8 +1,8 @@
-use std::fs;
+use std::{fs, path::Path};
 
-use quipu_tests::{Broker, Launch, scratch};
+use quipu_tests::{Broker, Cluster, Launch, scratch};
 
-use super::words;
+use super::{consume, eventually, ok, produce, with, words};
 
 #[test]
 fn start_has_the_same_metadata_with_a_snapshot_a_damaged_one_and_none() {
@@ -42,7 +42,7 @@ fn start_has_the_same_metadata_with_a_snapshot_a_damaged_one_and_none() {
         .map(|it| run(broker, it))
     };
     let before = state(&broker);
-    let changes: [fn(&std::path::Path); 3] = [
+    let changes: [fn(&Path); 3] = [
         |file| assert!(file.exists()),
         |file| fs::write(file, b"damaged").unwrap(),
         |file| drop(fs::remove_file(file)),
@@ -53,5 +53,65 @@ fn start_has_the_same_metadata_with_a_snapshot_a_damaged_one_and_none() {
         broker = Launch::dev(dir.path()).start().unwrap();
         assert_eq!(state(&broker), before);
         assert!(run(&broker, "cluster history").contains("created topic orders"));
+    }
+}
+
+/// Returns whether a file in a directory or below it contains a text.
+fn has(path: &Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|it| has(&it.path(), text)),
+        Err(_) => fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(text)),
+    }
+}
+
+#[test]
+fn the_log_loses_deleted_secrets_and_nodes_that_were_away_follow() {
+    let dir = scratch().unwrap();
+    let mut cluster = Cluster::prepare(dir.path().to_owned()).unwrap();
+    let start = |cluster: &mut Cluster, nodes: &[u64]| {
+        for node in nodes {
+            let quick = |launch| with(launch, "--erase-within 10s");
+            cluster.spawn_with(*node, quick).unwrap();
+        }
+        nodes.iter().for_each(|it| cluster.wait_ready(*it).unwrap());
+    };
+    start(&mut cluster, &[1, 2, 3]);
+    for topic in ["orders", "deleted"] {
+        ok(&cluster, &format!("topic create {topic} --partitions 1"));
+    }
+    produce(&cluster, "orders", 0..100);
+    let input = b"IBAN-of-ada\n";
+    cluster.client_ok(&["produce", "deleted"], input).unwrap();
+    let url = "http://127.0.0.1:9/token-of-ada";
+    ok(
+        &cluster,
+        &format!("push create orders --group hook --url {url}"),
+    );
+    eventually("the copy", || has(&cluster.data(3), "IBAN-of-ada"));
+    eventually("the secret", || has(&cluster.data(3), "token-of-ada"));
+
+    cluster.take(3).unwrap().kill().unwrap();
+    ok(&cluster, "push delete orders --group hook --yes");
+    ok(&cluster, "topic delete deleted --yes");
+    ok(&cluster, "topic create later --replication-factor 2");
+    let is_erased = |cluster: &Cluster, node| !has(&cluster.data(node), "-of-ada");
+    eventually("the erasure", || (1..=2).all(|it| is_erased(&cluster, it)));
+    start(&mut cluster, &[3, 4]);
+    eventually("the erasure on node 3", || is_erased(&cluster, 3));
+
+    for node in 1..=4 {
+        cluster.take(node).unwrap().kill().unwrap();
+        drop(fs::remove_file(cluster.data(node).join("metadata-image")));
+    }
+    start(&mut cluster, &[1, 2, 3, 4]);
+    assert_eq!(consume(&cluster, "orders"), Vec::from_iter(0..100));
+    for node in 1..=4 {
+        let node = cluster.node(node).unwrap();
+        let run = |command| node.client_ok(&words(command), b"").unwrap();
+        let (topics, history) = (run("topic list"), run("cluster history"));
+        assert!(topics.contains("later") && !topics.contains("deleted"));
+        for change in ["formed the cluster", "deleted topic deleted"] {
+            assert_eq!(history.matches(change).count(), 1, "{history}");
+        }
     }
 }

@@ -2,7 +2,7 @@
 
 use quipu_broker::api::{Assignment, Resilience, Session, Survives};
 use quipu_metadata::METADATA_KEY;
-use quipu_model::PartitionKey;
+use quipu_model::{Offset, PartitionKey};
 
 use super::{
     Operator,
@@ -183,6 +183,34 @@ impl Operator {
         until("resilient", check)
             .await
             .inspect_err(|_| self.trace_replicas())
+    }
+
+    /// Checks that each node has lost the first records of the metadata, but not their effects.
+    pub(super) async fn check_shortened(&self) -> Check {
+        let check = async || {
+            for place in self.site.serving() {
+                let replica = self.site.network.partition(place, METADATA_KEY);
+                if replica.is_some_and(|it| it.start_offset() == Offset::ZERO) {
+                    return Err(format!("machine {place} has all records of the metadata"));
+                }
+                let first = async |it: Session| it.access().history(Offset::ZERO).await;
+                let history = self.site.on(place, first).await?.entries;
+                if !history
+                    .iter()
+                    .any(|it| it.description == "formed the cluster")
+                {
+                    return Err(format!("machine {place} has lost the history"));
+                }
+            }
+            for log in &self.records.logs {
+                let views = self.assignments(*log);
+                if views.len() < self.site.serving().len() || !views.is_sorted_by(|a, b| a == b) {
+                    return Err(format!("the nodes differ about {log:?}: {views:?}"));
+                }
+            }
+            Ok(())
+        };
+        until("shortened", check).await
     }
 
     /// Describes all replicas for the report of a violation.

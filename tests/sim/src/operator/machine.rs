@@ -314,6 +314,8 @@ impl Machine {
             catch_up_rate: NonZeroU64::new(site.catch_up_rate).unwrap_or(NonZeroU64::MAX),
             ..BrokerConfig::new(checked, "simulated".into(), unused, unused)
         };
+        // The log of the metadata is then shortened amid all steps.
+        config.store.erase_within = Duration::from_secs(20);
         let stores = self.open_stores()?;
         let disk = self.state.lock().mounted.clone();
         let disk = Arc::new(disk.expect("the open store has mounted its disk"));

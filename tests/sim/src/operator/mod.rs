@@ -10,6 +10,7 @@
 //! | `survives` | All partitions and the metadata work after a failure that the status allows |
 //! | `healthy` | Without faults, the cluster heals by itself or by the advice of its status |
 //! | `leaders` | Each node of a healthy cluster knows all leaders |
+//! | `shortened` | Each node shortens its metadata, and keeps the topics and the history |
 //! | `resilient` | A healthy cluster comes to survive any node, and with three zones any zone |
 //! | `unharmed` | A claim to the id of a running node does not drain or remove it |
 //! | `owned` | A volume under another id is refused, with the id of its owner |
@@ -134,6 +135,7 @@ async fn run(cluster: &Cluster, seed: u64, duration: Duration, kinds: &[Kind]) -
         operator.take_over_by_mistake().await?;
     }
     operator.check_resilience().await?;
+    operator.check_shortened().await?;
     operator.check_promise().await?;
     operator.make_whole().await
 }

@@ -364,7 +364,7 @@ pub mod mirror_failure {
 pub struct MetadataRecord {
     #[prost(
         oneof = "metadata_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42, 44, 50"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 40, 41, 42, 44, 51, 50"
     )]
     pub record: ::core::option::Option<metadata_record::Record>,
 }
@@ -431,6 +431,9 @@ pub mod metadata_record {
         FeatureLevelUsed(u32),
         #[prost(message, tag = "44")]
         ReplicasChosen(super::ReplicasChosen),
+        /// From feature level 13. It does not change the image.
+        #[prost(message, tag = "51")]
+        SnapshotPart(super::SnapshotPart),
         #[prost(message, tag = "50")]
         PartitionSalvaged(super::PartitionSalvaged),
     }
@@ -886,7 +889,8 @@ pub struct RecoveredEnd {
 /// The state after all records up to an offset.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ImageSnapshot {
-    /// A version with another level ignores the snapshot, because it may miss a part of the state.
+    /// The level of the writer. A version with another level ignores an ImageFile, because it may
+    /// miss a part of the state.
     #[prost(uint32, tag = "1")]
     pub feature_level: u32,
     /// Records that create the state, except what the other fields contain.
@@ -952,6 +956,59 @@ pub struct ImageFile {
     /// The ids of deleted topics that still had files.
     #[prost(bytes = "bytes", repeated, tag = "4")]
     pub deleted_topics: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+/// A piece of an encoded LogSnapshot. The pieces follow each other in order, but other records can
+/// stand between them. A failed controller can leave the first pieces without the others.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SnapshotPart {
+    #[prost(uint32, tag = "1")]
+    pub index: u32,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+}
+/// Replaces all records before an offset. The log starts there once all parts are committed.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LogSnapshot {
+    #[prost(uint64, tag = "1")]
+    pub next_offset: u64,
+    #[prost(message, optional, tag = "2")]
+    pub image: ::core::option::Option<ImageSnapshot>,
+    /// The ids of the topics that were deleted last, the oldest first. A node that has missed a
+    /// deletion needs this proof to remove the files.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub deleted_topics: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// The history of users and ACLs. It stands apart, so that other changes do not displace it.
+    #[prost(message, optional, tag = "4")]
+    pub access_changes: ::core::option::Option<KeptChanges>,
+    #[prost(message, optional, tag = "5")]
+    pub other_changes: ::core::option::Option<KeptChanges>,
+}
+/// The newest entries of the history, the oldest first.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct KeptChanges {
+    #[prost(message, repeated, tag = "1")]
+    pub changes: ::prost::alloc::vec::Vec<KeptChange>,
+    /// The number of earlier entries, and the offset and the time of the newest of them.
+    #[prost(uint64, tag = "2")]
+    pub dropped: u64,
+    #[prost(uint64, tag = "3")]
+    pub dropped_offset: u64,
+    #[prost(int64, tag = "4")]
+    pub dropped_time_ms: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeptChange {
+    #[prost(uint64, tag = "1")]
+    pub offset: u64,
+    #[prost(int64, tag = "2")]
+    pub time_ms: i64,
+    #[prost(string, tag = "3")]
+    pub principal: ::prost::alloc::string::String,
+    /// It contains no secrets.
+    #[prost(string, tag = "4")]
+    pub description: ::prost::alloc::string::String,
 }
 /// Begins or ends the restore of a topic. Its partitions serve nothing until they have their
 /// records.

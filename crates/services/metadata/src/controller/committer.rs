@@ -282,4 +282,4 @@ impl Committer {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

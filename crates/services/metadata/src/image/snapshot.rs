@@ -10,7 +10,9 @@ use quipu_proto::internal::v1::{
 };
 use quipu_replication::ForcedVoters;
 
-use super::{ImageError, MetadataImage, RegisteredNode, Topic, id_bytes, role_record, topic_id};
+use super::{
+    ImageError, METADATA_KEY, MetadataImage, RegisteredNode, Topic, id_bytes, role_record, topic_id,
+};
 use crate::{
     access,
     assignment::gaps::decode_gaps,
@@ -142,6 +144,15 @@ impl MetadataImage {
         }
         self.used_feature_level = snapshot.used_feature_level;
         Ok(self)
+    }
+
+    /// Returns the image of a later snapshot, which can be compared with this image.
+    pub(crate) fn replaced_by(&self, snapshot: ImageSnapshot) -> Result<Self, ImageError> {
+        let assignment = self.assignment(METADATA_KEY);
+        let voters = assignment.map_or(&[][..], |it| &it.replicas);
+        let mut image = Self::empty(voters).with_snapshot(snapshot)?;
+        image.topics.succeed(&self.topics);
+        Ok(image)
     }
 }
 

@@ -136,6 +136,13 @@ impl Topics {
         self.version += 1;
     }
 
+    /// Continues the numbering of topics with another past, so that a reader of those or of
+    /// earlier ones compares all topics.
+    pub(crate) fn succeed(&mut self, earlier: &Self) {
+        self.version = earlier.version + 1;
+        self.changed = ListSync::default();
+    }
+
     /// Returns the topics that may differ from those of an earlier copy.
     pub(crate) fn changed_since(&self, earlier: &Self) -> BTreeSet<TopicId> {
         let count = self.version.checked_sub(earlier.version);

@@ -59,6 +59,9 @@ impl Reconciler {
     /// Starts and stops replicas to match the newest image.
     pub async fn reconcile(&self) {
         let upto = *self.metadata.applied().borrow();
+        // Later, the table has each partition on the disk, and reports its deletion.
+        let is_starting = !*self.caught_up.borrow();
+        let deleted = is_starting.then(|| self.metadata.deleted_topics());
         let replaced = self.table.follow(&self.metadata);
         for entry in replaced.altered {
             for running in entry.running() {
@@ -73,6 +76,9 @@ impl Reconciler {
         stream::iter(replaced.removed)
             .for_each_concurrent(Self::MAX_CONCURRENT_STARTS, |removed| self.remove(removed))
             .await;
+        if let Some(deleted) = deleted {
+            self.remove_deleted(&deleted).await;
+        }
         self.start_missing().await;
         self.reconciled.send_replace(upto);
     }
@@ -103,9 +109,10 @@ impl Reconciler {
     }
 
     /// Removes files of deleted topics that remained after a crash.
-    pub async fn remove_deleted(&self, deleted: &HashSet<TopicId>) {
+    async fn remove_deleted(&self, deleted: &HashSet<TopicId>) {
+        let topics = self.table.snapshot();
         for key in self.stores.partitions() {
-            if deleted.contains(&key.topic) {
+            if deleted.contains(&key.topic) && topics.get(key.topic).is_none() {
                 self.remove_files(key).await;
             }
         }

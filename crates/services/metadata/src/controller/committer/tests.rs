@@ -14,7 +14,7 @@ use crate::{METADATA_KEY, NodeAddress, QuorumLost};
 const NODE: NodeId = NodeId::new(1);
 
 #[derive(Debug)]
-struct Alone;
+pub(in crate::controller) struct Alone;
 
 #[tonic::async_trait]
 impl ControllerChannel for Alone {
