@@ -145,6 +145,57 @@ async fn revocation_survives_an_older_list_and_a_missing_file() {
     );
 }
 
+#[tokio::test]
+async fn new_revocation_list_applies_although_another_file_is_invalid() {
+    for name in ["node.crt", "node.key", "ca.crt"] {
+        let ca = Ca::new();
+        let (node, user) = (Node::new(&ca), ca.user());
+        node.setup.write(name, "");
+        node.replace("crl.pem", &ca.crl(&user));
+        // The list of the next CA must not replace that of the one in use.
+        let next = Ca::new();
+        node.replace("crl.pem", &next.crl(&next.user()));
+        assert_mentions(node.security.warnings(), name);
+        let refused = node.connect(&ca.client(Some(&user))).await;
+        assert_mentions(refused.unwrap_err(), "Revoked");
+        node.connect(&ca.client(Some(&ca.user()))).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn list_that_revokes_the_node_applies_and_is_reported_until_the_renewal() {
+    let ca = Ca::new();
+    let (setup, own, user) = (Setup::new(&ca), ca.node(HOST, 365), ca.user());
+    setup.install(&own);
+    let node = setup.load().unwrap();
+    let list = ca.0.revoke(&own.certificate, &ca.crl(&user), now());
+    node.replace("crl.pem", &list.unwrap());
+    node.security.certificates.reload();
+    assert_mentions(node.security.warnings(), "is revoked");
+    let refused = node.connect(&ca.client(Some(&user))).await;
+    assert_mentions(refused.unwrap_err(), "Revoked");
+    node.setup.install(&ca.node(HOST, 365));
+    node.security.certificates.reload();
+    assert!(node.security.warnings().is_empty());
+}
+
+#[tokio::test]
+async fn renewed_certificate_applies_although_the_revocation_list_is_invalid() {
+    let ca = Ca::new();
+    for list in [String::new(), ca.pem().replace("CERTIFICATE", "X509 CRL")] {
+        let (node, user) = (Node::new(&ca), ca.user());
+        let expiry = || node.metric("tls_certificate_expiry_timestamp_seconds");
+        let before = expiry();
+        node.replace("crl.pem", &ca.crl(&user));
+        node.setup.install(&ca.node(HOST, 700));
+        node.replace("crl.pem", &list);
+        assert!(expiry() > before);
+        assert_mentions(node.security.warnings(), "crl.pem");
+        let refused = node.connect(&ca.client(Some(&user))).await;
+        assert_mentions(refused.unwrap_err(), "Revoked");
+    }
+}
+
 fn ca_with_fixed_name() -> Ca {
     let (mut params, key) = (
         rcgen::CertificateParams::default(),

@@ -20,7 +20,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::{
     config::{Alpn, TlsConfig},
-    files::{Files, TlsError},
+    files::{Crls, Files, TlsError, read_crls},
     generation::{Generation, Purpose, unix_time},
     trust::Role,
 };
@@ -48,7 +48,8 @@ impl Certificates {
         clock: Arc<dyn Clock>,
         registry: &mut Registry,
     ) -> Result<Self, TlsError> {
-        let first = Generation::new(&config, Files::read(&config, None)?, &purpose, &clock)?;
+        let files = Files::read(&config, read_crls(&config, &Crls::new())?)?;
+        let first = Generation::new(&config, files, &purpose, &clock)?;
         let (expiry, reload_failures) = (Gauge::default(), Counter::default());
         expiry.set(first.first_to_expire.not_after.get() / 1000);
         registry.register(
@@ -85,10 +86,30 @@ impl Certificates {
         self.check_peers();
     }
 
+    /// An invalid certificate must not delay a revocation, nor an invalid list a renewal.
     fn replace(&self) -> Result<(), TlsError> {
+        let added = self.add_crls();
+        let in_use = |_| self.current.load().files.crls.clone();
+        let replaced = self.replace_certificates(added.clone().unwrap_or_else(in_use));
+        added.and(replaced)
+    }
+
+    /// Applies the revocation lists of the file, and returns them. The earlier lists stay until all
+    /// files are valid, because the new ones can belong to a CA that is not in use yet.
+    fn add_crls(&self) -> Result<Crls, TlsError> {
         let current = self.current.load_full();
-        let files = Files::read(&self.config, Some(&current.files))?;
-        if files != current.files {
+        let crls = read_crls(&self.config, &current.files.crls)?;
+        if let Some(next) = current.with_added(&self.config, &crls, &self.clock)? {
+            self.current.store(Arc::new(next));
+            tracing::info!("reloaded the revocation list");
+        }
+        Ok(crls)
+    }
+
+    fn replace_certificates(&self, crls: Crls) -> Result<(), TlsError> {
+        let current = self.current.load_full();
+        let files = Files::read(&self.config, crls)?;
+        if files != current.files || !current.is_checked {
             let next = Generation::new(&self.config, files, &self.purpose, &self.clock)?;
             let expiry = next.first_to_expire.not_after;
             self.current.store(Arc::new(next));

@@ -34,32 +34,48 @@ impl TlsError {
     }
 }
 
+pub(super) type Crls = Vec<CertificateRevocationListDer<'static>>;
+
 /// The contents of the files. `chain` and `authorities` are not empty.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Files {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: PrivateKeyDer<'static>,
     pub(super) authorities: Vec<CertificateDer<'static>>,
-    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) crls: Crls,
 }
 
 impl Files {
-    /// Reads all files. `previous` are the contents in use.
-    pub(super) fn read(config: &TlsConfig, previous: Option<&Self>) -> Result<Self, TlsError> {
-        // A list that disappears by mistake must not make revoked certificates valid again.
-        let had_crls = previous.is_some_and(|files| !files.crls.is_empty());
-        let crls = match &config.crl {
-            Some(path) if had_crls || path.try_exists().unwrap_or(true) => {
-                read_pem(path, "revocation list")?
-            }
-            _ => Vec::new(),
-        };
+    /// Reads the files other than that of the revocation lists.
+    pub(super) fn read(config: &TlsConfig, crls: Crls) -> Result<Self, TlsError> {
         Ok(Self {
             chain: read_pem(&config.cert, "certificate")?,
             key: read_key(&config.key)?,
             authorities: read_pem(&config.ca, "certificate")?,
             crls,
         })
+    }
+
+    /// Returns a copy that also has these lists, or `None` if it has them all.
+    pub(super) fn with_added(&self, crls: &Crls) -> Option<Self> {
+        let new = crls.iter().filter(|it| !self.crls.contains(it));
+        let crls: Crls = new.chain(&self.crls).cloned().collect();
+        (crls.len() > self.crls.len()).then(|| Self {
+            chain: self.chain.clone(),
+            key: self.key.clone_key(),
+            authorities: self.authorities.clone(),
+            crls,
+        })
+    }
+}
+
+pub(super) fn read_crls(config: &TlsConfig, in_use: &Crls) -> Result<Crls, TlsError> {
+    match &config.crl {
+        // A list that disappears by mistake must not make revoked certificates valid again.
+        Some(path) if !in_use.is_empty() || path.try_exists().unwrap_or(true) => {
+            read_pem(path, "revocation list")
+        }
+        _ => Ok(Vec::new()),
     }
 }
 

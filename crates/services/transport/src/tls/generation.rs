@@ -16,7 +16,7 @@ use rustls::{
 
 use super::{
     config::{Alpn, TlsConfig},
-    files::{Files, TlsError},
+    files::{Crls, Files, TlsError},
     trust::{Role, Trust, server_name},
 };
 
@@ -47,6 +47,8 @@ pub(super) struct Generation {
     pub(super) client: Arc<ClientConfig>,
     /// Of the node's chain and its CA, the certificate that expires first.
     pub(super) first_to_expire: Certificate,
+    /// Whether the node's own certificate was checked against these revocation lists.
+    pub(super) is_checked: bool,
 }
 
 impl Generation {
@@ -57,17 +59,39 @@ impl Generation {
         purpose: &Purpose,
         clock: &Arc<dyn Clock>,
     ) -> Result<Self, TlsError> {
-        let mut provider = aws_lc_rs::default_provider();
-        // Encryption dominates the cost of a fetch, and AES-128 has fewer rounds than AES-256.
-        provider
-            .cipher_suites
-            .sort_by_key(|suite| *suite != aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256);
-        let provider = Arc::new(provider);
-        let trust = Arc::new(Trust::new(config, &files, &provider)?);
+        let trust = Arc::new(Trust::new(config, &files, &provider())?);
         let first_to_expire = check_own(config, &files, &trust, purpose, clock.now())
             .map_err(|problem| TlsError::new(&config.cert, problem))?;
+        Ok(Self {
+            is_checked: true,
+            ..Self::unchecked(config, files, trust, first_to_expire, clock)?
+        })
+    }
+
+    /// Returns these certificates with further revocation lists, or `None` if none of them is new.
+    /// The lists apply even if the node's own certificate has expired, or if they revoke it.
+    pub(super) fn with_added(
+        &self,
+        config: &TlsConfig,
+        crls: &Crls,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Option<Self>, TlsError> {
+        let Some(files) = self.files.with_added(crls) else {
+            return Ok(None);
+        };
+        let trust = Arc::new(Trust::new(config, &files, &provider())?);
+        Self::unchecked(config, files, trust, self.first_to_expire.clone(), clock).map(Some)
+    }
+
+    fn unchecked(
+        config: &TlsConfig,
+        files: Files,
+        trust: Arc<Trust>,
+        first_to_expire: Certificate,
+        clock: &Arc<dyn Clock>,
+    ) -> Result<Self, TlsError> {
         let (server, client) =
-            configurations(&files, &trust, provider, clock).map_err(|error| match error {
+            configurations(&files, &trust, provider(), clock).map_err(|error| match error {
                 Error::InconsistentKeys(_) => {
                     let cert = config.cert.display();
                     TlsError::new(
@@ -91,6 +115,7 @@ impl Generation {
             servers,
             client: Arc::new(client),
             first_to_expire,
+            is_checked: false,
         })
     }
 
@@ -116,6 +141,15 @@ impl Generation {
             )
         })
     }
+}
+
+fn provider() -> Arc<CryptoProvider> {
+    let mut provider = aws_lc_rs::default_provider();
+    // Encryption dominates the cost of a fetch, and AES-128 has fewer rounds than AES-256.
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| *suite != aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
 }
 
 /// Session resumption is off, because a resumed session skips the verification of certificates.
