@@ -39,6 +39,8 @@ impl PushTarget {
     ) -> Result<HashMap<String, String>, BrokerError> {
         let url = url.parse::<HttpUrl>();
         let url = url.map_err(|error| invalid(error.to_string()))?;
+        let checked = url.check_destination();
+        checked.map_err(|error| invalid(error.to_string()))?;
         let mut settings = HashMap::from([(format!("{URL_PREFIX}{topic}"), url.to_string())]);
         if let Some(secret) = secret.map(ExposeSecret::expose_secret) {
             SigningSecret::parse(secret).map_err(|error| invalid(error.to_string()))?;

@@ -132,6 +132,13 @@ fn subscribe(configs: &mut GroupConfigs, topic: u8, secret: bool) -> Result<bool
 }
 
 #[test]
+fn push_subscription_to_a_link_local_address_has_no_settings() {
+    let topic = TopicId::from_bytes([1; 16]);
+    let error = PushTarget::settings(topic, "http://169.254.0.1/", None).unwrap_err();
+    assert!(error.to_string().contains("link-local"), "{error}");
+}
+
+#[test]
 fn push_subscription_is_hidden_and_ends_with_its_queue_or_topic() {
     let mut configs = GroupConfigs::default();
     let [first, second] = [1, 2].map(|it| TopicId::from_bytes([it; 16]));

@@ -28,7 +28,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{files::read_pem, url::HttpUrl};
+use super::{destination::allowed, files::read_pem, url::HttpUrl};
 
 /// The maximum size of the headers of a response, and of a body that is read and discarded.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -67,7 +67,8 @@ fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     date(header::RETRY_AFTER)?.duration_since(sent_at).ok()
 }
 
-/// A URL with its idle connections. It follows no redirects and presents no certificate.
+/// A URL with its idle connections. It follows no redirects, presents no certificate, and calls no
+/// [refused destination](super::RefusedDestination).
 #[derive(Debug)]
 pub struct HttpEndpoint {
     url: HttpUrl,
@@ -92,7 +93,7 @@ impl Resolve for Resolver {
                 let _turn = turn;
                 (name.as_str(), 0).to_socket_addrs()
             });
-            Ok(Box::new(lookup.await??) as Addrs)
+            Ok(Box::new(allowed(lookup.await??)?.into_iter()) as Addrs)
         })
     }
 }
@@ -168,6 +169,8 @@ impl HttpEndpoint {
         headers: &HeaderMap,
         body: &Bytes,
     ) -> Result<Response, Cause> {
+        // The client does not pass an address to the resolver.
+        self.url.check_destination()?;
         let send = |client: Client| {
             let request = client.request(method.clone(), self.url.to_string());
             request.headers(headers.clone()).body(body.clone()).send()

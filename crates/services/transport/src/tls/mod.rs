@@ -3,6 +3,7 @@
 
 mod certificates;
 mod config;
+mod destination;
 mod download;
 mod endpoint;
 mod files;
@@ -14,6 +15,7 @@ mod url;
 
 pub(crate) use certificates::Certificates;
 pub use config::{Alpn, TlsConfig, TlsMode};
+pub use destination::RefusedDestination;
 pub use download::{DownloadError, download};
 pub use endpoint::{HttpEndpoint, Posted, RequestError};
 pub use files::TlsError;

@@ -4,7 +4,10 @@ use std::{fmt, str::FromStr};
 
 use http::{Uri, uri::Authority};
 
-use super::trust::server_name;
+use super::{
+    destination::{RefusedDestination, is_refused},
+    trust::server_name,
+};
 
 const MAX_URL_BYTES: usize = 2048;
 
@@ -54,6 +57,21 @@ impl FromStr for HttpUrl {
 }
 
 impl HttpUrl {
+    /// Checks a host that is an address. A name is checked at each connection. Parsing does not do
+    /// this, because stored URLs must stay readable.
+    ///
+    /// # Errors
+    /// Returns an error if a node sends no request to that address.
+    pub fn check_destination(&self) -> Result<(), RefusedDestination> {
+        // The parser of the HTTP client decides which hosts are addresses.
+        let url = reqwest::Url::parse(&self.to_string()).ok();
+        let host = url.as_ref().and_then(reqwest::Url::host_str);
+        match host.and_then(|it| it.trim_matches(['[', ']']).parse().ok()) {
+            Some(address) if is_refused(address) => Err(RefusedDestination),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the URL without its path and query, which are often the token of a webhook.
     pub fn redacted(&self) -> String {
         let target = if self.target == "/" { "/" } else { "/(hidden)" };
