@@ -32,8 +32,8 @@ pub fn delivery_time(all: &[RecordHeader]) -> Result<Option<TimestampMs>, Invali
         return Ok(None);
     };
     let time = headers::time(all, headers::DELIVER_AT).and_then(|it| check_delivery_time(it).ok());
-    let shown = || String::from_utf8_lossy(&value[..value.len().min(64)]).into_owned();
-    time.map(Some).ok_or_else(|| InvalidDeliveryTime(shown()))
+    time.map(Some)
+        .ok_or_else(|| InvalidDeliveryTime(headers::shown(value)))
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The record headers that queues read and write. Numbers are decimal text, and times are
 //! milliseconds since the Unix epoch.
 
-use std::str::FromStr;
+use std::{ops::Range, str::FromStr};
 
 use bytes::Bytes;
 
@@ -65,8 +65,8 @@ pub const REDRIVEN_FOR: &str = "quipu-redriven-for";
 /// The topic to which a record was redriven. [`REDRIVEN_FOR`] applies only in this topic, because
 /// applications copy headers to new records.
 pub const REDRIVEN_TO: &str = "quipu-redriven-to";
-/// Set by a move task of SQS, as `ORIGINAL;RUN REPLACED_RUN…`. With [`REDRIVEN`], it identifies the
-/// message that was moved, so that a queue skips a second copy.
+/// With [`REDRIVEN`], it identifies a moved message, so that a queue skips a second copy. A move
+/// task of SQS sets `ORIGINAL;RUN REPLACED_RUN…`, and a redrive `ORIGINAL;;SELECTION`.
 pub const MOVED: &str = "quipu-moved";
 
 /// Returns whether a header describes the failure of a dead letter.
@@ -130,4 +130,49 @@ pub fn time(headers: &[RecordHeader], name: &str) -> Option<TimestampMs> {
         .ok()
         .or_else(with_fraction)
         .map(TimestampMs::new)
+}
+
+/// An expiry that its sender cannot have meant.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the expiry {0:?} is invalid: use milliseconds since the Unix epoch")]
+pub struct InvalidExpiry(String);
+
+/// Checks the header [`EXPIRES_AT`], unless it is missing or empty.
+///
+/// # Errors
+/// Returns an error if the header is no number, or seems to have a finer unit.
+pub fn check_expiry(headers: &[RecordHeader]) -> Result<(), InvalidExpiry> {
+    /// The years 2001 to 2096 in microseconds and in nanoseconds. Other distant times mean never.
+    const FINER_UNITS: [Range<i64>; 2] = [
+        1_000_000_000_000_000..4_000_000_000_000_000,
+        1_000_000_000_000_000_000..4_000_000_000_000_000_000,
+    ];
+    let Some(given) = value(headers, EXPIRES_AT).filter(|it| !it.is_empty()) else {
+        return Ok(());
+    };
+    match time(headers, EXPIRES_AT) {
+        Some(time) if !FINER_UNITS.iter().any(|it| it.contains(&time.get())) => Ok(()),
+        _ => Err(InvalidExpiry(shown(given))),
+    }
+}
+
+/// Returns the beginning of a value, for an error.
+pub(crate) fn shown(value: &[u8]) -> String {
+    String::from_utf8_lossy(&value[..value.len().min(64)]).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_expiry_may_be_past_or_distant_but_not_in_a_finer_unit() {
+        let check = |text: &'static str| check_expiry(&[new(EXPIRES_AT, text)]);
+        for text in ["", "1", "1.8E12", "9007199254740991", "9223372036854775807"] {
+            assert_eq!(check(text), Ok(()), "{text}");
+        }
+        for text in ["60s", "NaN", "1800000000000000", "1800000000000000000"] {
+            assert!(check(text).is_err(), "{text}");
+        }
+    }
 }

@@ -100,15 +100,11 @@ fn check_delay(queue: &Queue, all: &[RecordHeader], now: TimestampMs) -> Result<
     }
 }
 
-/// Rejects the attributes that a queue would ignore.
+/// Rejects the attributes that a queue cannot apply.
 fn check_expiry_and_priority(all: &[RecordHeader]) -> Result<()> {
-    let is_set = |name| headers::value(all, name).is_some();
-    if is_set(headers::EXPIRES_AT) && headers::time(all, headers::EXPIRES_AT).is_none() {
-        return Err(invalid(
-            "quipu-expires-at-ms is invalid: use milliseconds since the Unix epoch",
-        ));
-    }
-    if is_set(headers::PRIORITY) && headers::parse::<u64>(all, headers::PRIORITY).is_none() {
+    headers::check_expiry(all).map_err(|error| invalid(error.to_string()))?;
+    let has_priority = headers::value(all, headers::PRIORITY).is_some();
+    if has_priority && headers::parse::<u64>(all, headers::PRIORITY).is_none() {
         return Err(invalid("quipu-priority is invalid: use 0 to 9"));
     }
     Ok(())

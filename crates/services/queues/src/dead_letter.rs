@@ -10,6 +10,16 @@ use crate::{messages::QueueName, pages::record_bytes};
 /// The maximum size of a record that is copied. It leaves room for the headers of the failure.
 const MAX_COPIED_BYTES: usize = TopicConfig::MAX_MESSAGE_BYTES_LIMIT as usize - (16 << 10);
 
+/// Describes the invalid delivery time or expiry of a record.
+fn mistyped_time(record: &Record) -> Option<String> {
+    match delivery_time(&record.headers) {
+        Ok(_) => headers::check_expiry(&record.headers)
+            .err()
+            .map(|it| it.to_string()),
+        Err(error) => Some(error.to_string()),
+    }
+}
+
 /// Returns the dead letter of a record, with Quipu's headers and those of KIP-1191. `original` is
 /// `None` if compaction has removed the record.
 pub(crate) fn dead_letter(
@@ -23,8 +33,8 @@ pub(crate) fn dead_letter(
         .as_ref()
         .map_or(TimestampMs::NONE, |it| it.timestamp);
     let mistyped = original.as_ref().filter(|_| *failed.cause == *EXPIRED);
-    let mistyped = mistyped.and_then(|it| delivery_time(&it.headers).err());
-    let cause = mistyped.map_or_else(|| failed.cause.to_string(), |it| it.to_string());
+    let mistyped = mistyped.and_then(mistyped_time);
+    let cause = mistyped.unwrap_or_else(|| failed.cause.to_string());
     let fields = [
         (headers::ORIGIN_TOPIC, queue.topic.to_string()),
         (headers::ORIGIN_PARTITION, partition.to_string()),

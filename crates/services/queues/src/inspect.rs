@@ -48,13 +48,16 @@ pub(crate) fn inspect(
         },
     });
     let mut attributes = attributes(record, config);
+    // The expiry of a record that waits for its publication is meant for its later queue.
+    let is_passing = config.queue.publishes || config.queue.holds_delays;
+    let is_expiry_valid = is_passing || headers::check_expiry(given).is_ok();
     let deliver_at = match due_time(record, given, plan.delay) {
-        Ok(time) => time,
-        Err(_) if buries_mistyped(config) => {
+        Ok(time) if is_expiry_valid => time,
+        _ if buries_mistyped(config) => {
             attributes.expires_at = Some(Attributes::UNDELIVERABLE);
             None
         }
-        Err(_) => Some(TimestampMs::new(i64::MAX)),
+        _ => Some(TimestampMs::new(i64::MAX)),
     };
     Some(ScannedRecord {
         offset: record.offset,
@@ -83,22 +86,23 @@ fn due_time(
     Ok(quipu_model::delivery_time(&given[..index])?.or(of_queue))
 }
 
-/// Returns whether a record with an invalid delivery time becomes a dead letter. Otherwise, it
-/// stays delayed, because its expiry would drop, publish or deliver it.
+/// Returns whether a record with an invalid time becomes a dead letter. Otherwise, it stays
+/// delayed, because its expiry would drop, publish or deliver it.
 fn buries_mistyped(config: &GroupConfig) -> bool {
     config.queue.has_dead_letters && !config.queue.publishes && !config.queue.follows_amqp
 }
 
-/// Identifies the original of a record that a move task has copied.
+/// Identifies the original of a record that a move task or a redrive has copied.
 pub(crate) fn moved_copy(record: &Record) -> Option<Box<MovedCopy>> {
     let (original, runs) = headers::text(&record.headers, headers::MOVED)?.split_once(';')?;
+    let (runs, selection) = runs.split_once(';').unwrap_or((runs, ""));
     let position = headers::text(&record.headers, headers::REDRIVEN)?;
     let (source, _) = position.split_once('/')?;
     let hash = |text: &str| XxHash3_64::oneshot(text.as_bytes());
     let mut runs = runs.split(' ').take(MovedCopy::MAX_RUNS).map(hash);
     Some(Box::new(MovedCopy {
         id: MoveId {
-            source: hash(source),
+            source: hash(&format!("{source}{selection}")),
             message: hash(&format!("{position} {original}")),
         },
         run: runs.next()?,
