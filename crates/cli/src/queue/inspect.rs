@@ -1,13 +1,18 @@
 //! `quipu queue list`, `describe` and `pending`.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeSet,
+    io::{self, Write},
+};
 
 use anyhow::Result;
 use clap::Args;
+use futures::{StreamExt, stream};
 use quipu_client::{
     Client, Offset, PendingRange, PendingState, Queue, QueueDescription, TimestampMs,
 };
 use quipu_notation::Owners;
+use quipu_options::open_transaction_warning;
 use serde_json::{Value, json};
 
 use super::Target;
@@ -29,8 +34,55 @@ pub(super) struct PendingArgs {
     json: bool,
 }
 
+const MAX_CONCURRENT_TOPICS: usize = 32;
+
+/// The queues whose length lacks the records behind an open transaction.
+struct HeldBack<'a>(BTreeSet<(&'a str, &'a str)>);
+
+impl<'a> HeldBack<'a> {
+    /// Also prints a warning for each of their topics. The queues are sorted by topic.
+    async fn find(client: &Client, queues: &'a [QueueDescription]) -> Self {
+        let mut lookups = Vec::new();
+        for of_topic in queues.chunk_by(|a, b| topic_of(a) == topic_of(b)) {
+            lookups.push(Self::in_topic(client, of_topic));
+        }
+        let found = stream::iter(lookups).buffered(MAX_CONCURRENT_TOPICS);
+        Self(found.concat().await)
+    }
+
+    async fn in_topic(
+        client: &Client,
+        queues: &'a [QueueDescription],
+    ) -> BTreeSet<(&'a str, &'a str)> {
+        let (admin, topic, mut held) = (client.admin(), topic_of(&queues[0]), BTreeSet::new());
+        let described = admin.describe_topic(topic).await.unwrap_or_default();
+        let partitions = Vec::from_iter(described.partitions.iter().map(|it| it.partition));
+        let Some(warning) = open_transaction_warning(&admin, topic, &partitions).await else {
+            return held;
+        };
+        for queue in queues {
+            let (_, group) = names_of(queue);
+            let described = Queue::with_group(client, topic, group).describe().await;
+            let settings = described.unwrap_or_default().settings;
+            let isolation = settings.get("share.isolation.level");
+            if isolation.is_none_or(|it| it != "read_uncommitted") {
+                held.insert((topic, group));
+            }
+        }
+        if !held.is_empty() {
+            eprintln!("{warning}");
+        }
+        held
+    }
+
+    fn contains(&self, queue: &QueueDescription) -> bool {
+        self.0.contains(&names_of(queue))
+    }
+}
+
 pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
     let queues = Queue::list(client).await?;
+    let held = HeldBack::find(client, &queues).await;
     let owners = Owners::read_with_groups(client).await?;
     match json {
         true => writeln!(
@@ -38,10 +90,10 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
             "{}",
             queues
                 .iter()
-                .map(|it| queue_json(it, &owners))
+                .map(|it| queue_json(it, &held, &owners))
                 .collect::<Value>()
         )?,
-        false => write_lengths(&queues, &owners)?,
+        false => write_lengths(&queues, &held, &owners)?,
     }
     Ok(())
 }
@@ -49,13 +101,14 @@ pub(super) async fn list(client: &Client, json: bool) -> Result<()> {
 pub(super) async fn describe(client: &Client, queue: &Queue, json: bool) -> Result<()> {
     let queue = queue.describe().await?;
     warn_of_held_messages(&queue);
+    let held = HeldBack::find(client, std::slice::from_ref(&queue)).await;
     let owners = Owners::read_with_groups(client).await?;
     if json {
-        let mut object = queue_json(&queue, &owners);
+        let mut object = queue_json(&queue, &held, &owners);
         object["settings"] = json!(queue.settings);
         return Ok(writeln!(stdout(), "{object}")?);
     }
-    write_lengths(std::slice::from_ref(&queue), &Owners::default())?;
+    write_lengths(std::slice::from_ref(&queue), &held, &Owners::default())?;
     if let Some(label) = owners.label(topic_of(&queue)) {
         writeln!(stdout(), "\nowner: {}", table::escape(label))?;
     }
@@ -94,7 +147,11 @@ fn names_of(queue: &QueueDescription) -> (&str, &str) {
     (topic_of(queue), group)
 }
 
-fn write_lengths(queues: &[QueueDescription], owners: &Owners) -> io::Result<()> {
+fn write_lengths(
+    queues: &[QueueDescription],
+    held: &HeldBack<'_>,
+    owners: &Owners,
+) -> io::Result<()> {
     let owner = OwnerColumn::of_groups(owners, queues.iter().map(names_of));
     let row = |queue: &QueueDescription| {
         let name = queue.queue.clone().unwrap_or_default();
@@ -102,7 +159,11 @@ fn write_lengths(queues: &[QueueDescription], owners: &Owners) -> io::Result<()>
         [
             name.topic,
             printable(name.group.as_bytes(), usize::MAX),
-            length.waiting.to_string(),
+            match (held.contains(queue), length.waiting) {
+                (true, 0) => "unknown".to_owned(),
+                (true, waiting) => format!("at least {waiting}"),
+                (false, waiting) => waiting.to_string(),
+            },
             length.locked.to_string(),
             length.delayed.to_string(),
             length.dead.to_string(),
@@ -132,10 +193,10 @@ fn time(ms: Option<i64>) -> String {
         .unwrap_or_else(|| "-".to_owned())
 }
 
-fn queue_json(queue: &QueueDescription, owners: &Owners) -> Value {
+fn queue_json(queue: &QueueDescription, held: &HeldBack<'_>, owners: &Owners) -> Value {
     let name = queue.queue.clone().unwrap_or_default();
     let length = queue.length.unwrap_or_default();
-    let object = json!({
+    let mut object = json!({
         "topic": name.topic,
         "group": name.group,
         "waiting": length.waiting,
@@ -144,6 +205,9 @@ fn queue_json(queue: &QueueDescription, owners: &Owners) -> Value {
         "unstored_dead": length.dead,
         "oldest_timestamp": length.oldest_timestamp_ms,
     });
+    if held.contains(queue) {
+        object["is_held_back"] = true.into();
+    }
     owners.add_to(topic_of(queue), object)
 }
 

@@ -27,7 +27,7 @@ pub use log::LogArgs;
 pub use login::LoginArgs;
 pub use option_order::AnyOrder;
 pub use read::{
-    CompletenessArgs, ReadArgs, Selector, TimeRange, explain_read_error, select_partitions,
-    warn_of_open_transactions,
+    CompletenessArgs, ReadArgs, Selector, TimeRange, explain_read_error, open_transaction_warning,
+    select_partitions, warn_of_open_transactions,
 };
 pub use secrets::with_password;

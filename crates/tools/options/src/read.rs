@@ -17,7 +17,7 @@ pub use self::{
     completeness::{CompletenessArgs, explain_read_error},
     selector::Selector,
     times::TimeRange,
-    transactions::warn_of_open_transactions,
+    transactions::{open_transaction_warning, warn_of_open_transactions},
 };
 use crate::{connect::ConnectArgs, decode::DecodeArgs};
 

@@ -12,13 +12,18 @@ pub fn warn_of_open_transactions<'a>(
     partitions: &'a [u32],
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        if let Some(warning) = warning(admin, topic, partitions).await {
+        if let Some(warning) = open_transaction_warning(admin, topic, partitions).await {
             eprintln!("{warning}");
         }
     })
 }
 
-async fn warning(admin: &Admin, topic: &str, partitions: &[u32]) -> Option<String> {
+/// Returns a warning if an open transaction holds back records in these partitions.
+pub async fn open_transaction_warning(
+    admin: &Admin,
+    topic: &str,
+    partitions: &[u32],
+) -> Option<String> {
     let (admin, mut held) = (&admin.allowing_stale_offsets(), Vec::new());
     for some in partitions.chunks(MAX_CONCURRENT_LOOKUPS) {
         let mut lookups = Vec::new();
