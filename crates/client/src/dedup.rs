@@ -15,8 +15,8 @@ type MessageIdFn = Box<dyn Fn(&Work) -> Option<Bytes> + Send + Sync>;
 
 /// A [`Handler`] that skips messages with a recently processed id.
 ///
-/// Duplicates arise if a producer, a relay or a redrive sends a message twice. Messages without an
-/// id are always processed. If a duplicate arrives while the first message is being processed, the
+/// Duplicates arise if a producer or a relay sends a message twice. Messages without an id are
+/// always processed. If a duplicate arrives while the first message is being processed, the
 /// duplicate fails with a [transient failure](Failure::Transient) and is retried.
 ///
 /// The ids are kept in memory, so a duplicate is processed again if it reaches another process or

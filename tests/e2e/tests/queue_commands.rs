@@ -1,5 +1,8 @@
 //! Tests `quipu queue`, `quipu schedule` and `quipu dlq` with a real broker.
 
+use std::time::{Duration, Instant};
+
+use quipu_client::{Client, DeadLetterFilter, Offset};
 use quipu_tests::{Broker, Launch, scratch};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -154,4 +157,59 @@ fn bad_input_is_explained() {
     shell.fails("schedule create nowhere x --delay 1s", "nowhere");
     shell.fails("schedule create jobs x --cron never --name n", "cron");
     shell.fails("schedule delete jobs clock", "no schedule");
+}
+
+/// Waits until the broker has forwarded this many dead letters, and returns them.
+fn dead_letters(shell: &Shell, count: usize) -> String {
+    let deadline = Instant::now() + Duration::from_mins(2);
+    loop {
+        let letters = shell.run("dlq list jobs --json --limit 1000");
+        if letters.lines().count() == count {
+            return letters;
+        }
+        assert!(Instant::now() < deadline, "{letters}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_redrive_skips_the_finished_letters_of_an_interrupted_one() {
+    let shell = Shell::with_queue("--partitions 1");
+    shell.pipe(&"a\n".repeat(330), "queue send jobs");
+    shell.receive("jobs -n 330 --action reject");
+    dead_letters(&shell, 330);
+    assert_eq!(shell.run("dlq redrive jobs --from 300"), "sent back: 30\n");
+    shell.receive("jobs -n 30");
+    // A program that is killed before its commit leaves this state.
+    shell.run("group delete jobs.jobs.dead.redrive --yes");
+
+    assert_eq!(shell.run("dlq redrive jobs"), "sent back: 330\n");
+    assert_eq!(shell.json("queue describe jobs")["waiting"], 300);
+    shell.receive("jobs -n 300");
+
+    let client = Client::connect(shell.broker.grpc()).await.unwrap();
+    let last_again = DeadLetterFilter {
+        from: Some(Offset::new(329)),
+        include_redriven: true,
+        ..DeadLetterFilter::default()
+    };
+    for _ in 0..2 {
+        let letters = client.dead_letter_queue("jobs.jobs.dead");
+        letters.redrive(&last_again).await.unwrap();
+        assert_eq!(shell.run("queue receive jobs --format raw"), "a\n");
+    }
+}
+
+#[test]
+fn message_with_a_mistyped_expiry_becomes_a_dead_letter_that_quotes_it() {
+    let shell = Shell::with_queue("--partitions 1");
+    let mistyped = ["tomorrow", "1800000000000000"];
+    for time in mistyped.into_iter().chain(["253402300799000"]) {
+        let line = format!("produce jobs --header quipu-expires-at-ms={time}");
+        shell.pipe(&format!("{time}\n"), &line);
+    }
+    assert_eq!(shell.receive("jobs -n 1"), "253402300799000\n");
+    for (letter, time) in dead_letters(&shell, 2).lines().zip(mistyped) {
+        let cause = format!(r#"the expiry \"{time}\" is invalid"#);
+        assert!(letter.contains(&cause), "{letter}");
+    }
 }

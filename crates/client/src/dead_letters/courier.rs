@@ -1,21 +1,34 @@
 //! Takes dead letters to the group that has failed on them, and to no other reader of its topic.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use quipu_model::{TopicConfig, batch::RecordHeader, headers};
 use quipu_proto::v1::{Header, PlainRecord, RedriveRequest, RedrivenLetter};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep},
+};
 
-use super::{DeadLetter, FailureMetadata, topic_name::redrive_topic};
+use super::{
+    DeadLetter, FailureMetadata,
+    marks::{CopyId, Marks},
+    topic_name::redrive_topic,
+};
 use crate::{
-    Client, DeliveryFuture, Error, ErrorReason, NewTopic, Outcome, OwnedRecord, Producer,
-    QueueName, Result, rpc::dead_letters::REDRIVE,
+    Assignment, Client, ConsumerConfig, DeliveryFuture, EndOffset, Error, ErrorReason, NewTopic,
+    Outcome, OwnedRecord, Producer, QueueName, Result, StartOffset, rpc::dead_letters::REDRIVE,
 };
 
 /// The size from which a request takes no further letter.
 const MAX_REQUEST_BYTES: usize = 1 << 20;
 const ASSIGNMENT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of records at the end of a redrive topic in which a second copy is recognized.
+const COMPARED_RECORDS: u64 = 1000;
 
 /// A dead letter on its way back.
 pub(super) struct Parcel {
@@ -24,18 +37,18 @@ pub(super) struct Parcel {
 }
 
 impl Parcel {
-    /// `topic` is the dead-letter topic.
-    pub(super) fn new(topic: &str, letter: DeadLetter, origin: FailureMetadata) -> Self {
-        let place = format!("{topic}/{}/{}", letter.partition, letter.offset);
+    pub(super) fn new(marks: &Marks<'_>, letter: DeadLetter, origin: FailureMetadata) -> Self {
+        let marks = marks.of(&letter);
         let mut record = OwnedRecord::new(origin.topic.to_string());
         (record.key, record.value, record.headers) = (letter.key, letter.value, letter.headers);
-        let marks = [
+        let earlier = [
+            headers::MOVED,
             headers::REDRIVEN,
             headers::REDRIVEN_FOR,
             headers::REDRIVEN_TO,
         ];
-        record.headers.retain(|it| !marks.contains(&it.key_str()));
-        record.headers.push(headers::new(headers::REDRIVEN, place));
+        record.headers.retain(|it| !earlier.contains(&it.key_str()));
+        record.headers.extend(marks);
         Self { origin, record }
     }
 
@@ -84,21 +97,51 @@ impl Parcel {
 
 /// What has become of a parcel.
 pub(super) enum Fate {
-    InQueue,
+    Arrived,
     Appending(DeliveryFuture),
     /// Its group cannot receive it.
     Skipped,
     Failed(Error),
 }
 
+/// The topic from which transforming workers read their redriven records.
+struct RedriveTopic {
+    name: String,
+    /// The letters at its end before this redrive, which an interrupted one may have appended.
+    last: HashSet<CopyId>,
+}
+
+impl RedriveTopic {
+    async fn read(client: &Client, name: String) -> Result<Self> {
+        let mut consumer = client.consumer(ConsumerConfig::default());
+        let end = Assignment::new(&name, 0, StartOffset::FromEnd(COMPARED_RECORDS));
+        consumer.assign([end.until(EndOffset::Latest)]).await?;
+        let mut last = HashSet::new();
+        while let Some(batch) = consumer.next_batch().await {
+            let records = batch?.records;
+            last.extend(records.iter().filter_map(|it| CopyId::of(&it.headers)));
+        }
+        Ok(Self { name, last })
+    }
+
+    fn has(&self, parcel: &Parcel) -> bool {
+        CopyId::of(&parcel.record.headers).is_some_and(|it| self.last.contains(&it))
+    }
+}
+
 pub(super) struct Courier<'a> {
     client: &'a Client,
     producer: &'a Producer,
+    redrive_topics: Mutex<HashMap<String, Arc<RedriveTopic>>>,
 }
 
 impl<'a> Courier<'a> {
     pub(super) fn new(client: &'a Client, producer: &'a Producer) -> Self {
-        Self { client, producer }
+        Self {
+            client,
+            producer,
+            redrive_topics: Mutex::default(),
+        }
     }
 
     /// Returns the fates of the parcels, in their order.
@@ -138,7 +181,7 @@ impl<'a> Courier<'a> {
             Ok(accepted) => {
                 for (parcel, is_accepted) in run.iter().zip(accepted) {
                     fates.push(match is_accepted {
-                        true => Fate::InQueue,
+                        true => Fate::Arrived,
                         // The queue has a new topic of its own, which lacks the record.
                         false if *origin.topic == origin.group => {
                             self.append(parcel.to_copy()).await?
@@ -151,7 +194,8 @@ impl<'a> Courier<'a> {
                 let topic = self.open_redrive_topic(origin).await?;
                 for parcel in run {
                     fates.push(match &topic {
-                        Some(topic) => self.append(parcel.to_redrive_topic(topic)).await?,
+                        Some(topic) if topic.has(parcel) => Fate::Arrived,
+                        Some(topic) => self.append(parcel.to_redrive_topic(&topic.name)).await?,
                         None => Fate::Skipped,
                     });
                 }
@@ -193,17 +237,31 @@ impl<'a> Courier<'a> {
         enqueued.map(Fate::Appending)
     }
 
-    /// Returns the topic from which transforming workers read their redriven records, or `None` if
-    /// the group does not exist.
-    async fn open_redrive_topic(&self, origin: &FailureMetadata) -> Result<Option<String>> {
-        let (admin, group) = (self.client.admin(), &origin.group);
-        let described = admin.describe_group(group).await;
+    /// Returns `None` if the group does not exist.
+    async fn open_redrive_topic(
+        &self,
+        origin: &FailureMetadata,
+    ) -> Result<Option<Arc<RedriveTopic>>> {
+        let group = &origin.group;
+        let name = redrive_topic(&origin.topic, group);
+        let mut opened = self.redrive_topics.lock().await;
+        if let Some(topic) = opened.get(&name) {
+            return Ok(Some(Arc::clone(topic)));
+        }
+        let described = self.client.admin().describe_group(group).await;
         if described.is_err_and(|it| it.is(ErrorReason::UnknownGroup)) {
             return Ok(None);
         }
-        let name = redrive_topic(&origin.topic, group);
         let topic = NewTopic::new(&name).config("retention.ms", -1);
         ensure_topic(self.client, &name, topic).await?;
+        self.wait_for_readers(group, &name).await?;
+        let topic = Box::pin(RedriveTopic::read(self.client, name.clone())).await?;
+        Ok(Some(Arc::clone(opened.entry(name).or_insert(topic.into()))))
+    }
+
+    /// Waits until a member of the group reads the topic, unless the group has no members.
+    async fn wait_for_readers(&self, group: &str, name: &str) -> Result<()> {
+        let admin = self.client.admin();
         let deadline = Instant::now() + self.client.cluster().request_timeout();
         loop {
             let members = match admin.describe_group(group).await {
@@ -212,7 +270,7 @@ impl<'a> Courier<'a> {
             };
             let mut owned = members.iter().flat_map(|it| &it.owned);
             if members.is_empty() || owned.any(|it| it.topic == name) {
-                return Ok(Some(name));
+                return Ok(());
             }
             if Instant::now() >= deadline {
                 let message = format_args!(

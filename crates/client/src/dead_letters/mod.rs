@@ -5,6 +5,7 @@ mod discard;
 mod failure_metadata;
 mod handled;
 mod intent;
+mod marks;
 mod pages;
 mod plan;
 mod progress;
@@ -27,8 +28,8 @@ pub use self::{
     failure_metadata::FailureMetadata, progress::DeadLetterProgress, topic_name::dead_letter_topic,
 };
 use self::{
-    handled::Place, intent::Intent, progress::SharedProgress, redrive::PartitionRedrive,
-    sqs::SqsPartition, stored::Stored,
+    handled::Place, intent::Intent, marks::Marks, progress::SharedProgress,
+    redrive::PartitionRedrive, sqs::SqsPartition, stored::Stored,
 };
 use crate::{
     Assignment, Client, ConsumerConfig, EndOffset, OffsetSpec, ProducerConfig, QueueName, Result,
@@ -189,8 +190,8 @@ impl DeadLetterQueue {
     /// dead-letter topic. If the topic does not have its default name, this check needs
     /// `DescribeConfigs` on the queue's group.
     ///
-    /// Progress is committed every thousand records, and after an error. If the process ends during
-    /// a redrive that is then repeated, up to that many records are sent twice.
+    /// An interrupted redrive can be repeated. The letters that have arrived before are then
+    /// counted as sent, but not delivered again.
     ///
     /// # Errors
     /// Returns an error if the dead-letter topic cannot be read or an original topic cannot be
@@ -199,14 +200,18 @@ impl DeadLetterQueue {
     pub async fn redrive(&self, filter: &DeadLetterFilter) -> Result<RedriveSummary> {
         let producer = self.client.producer(ProducerConfig::default()).await?;
         let mut summary = RedriveSummary::default();
+        let described = self.client.admin().describe_topic(&self.topic).await?;
+        let topic_id = described.topic.unwrap_or_default().id;
         for partition in self.begin(filter).await? {
+            let marks = Marks::new(&self.topic, &topic_id, partition, filter);
             let redriving = async {
                 let stored = self.load_partition(partition).await?;
                 let sqs = self.writable_sqs(partition).await?;
                 let mut letters = self
                     .open(filter, partition, &stored.offsets, sqs.as_ref())
                     .await?;
-                PartitionRedrive::new(Intent::new(self, &mut letters, stored), &producer, sqs)
+                let sent = Intent::new(self, &mut letters, stored);
+                PartitionRedrive::new(sent, marks, &producer, sqs)
                     .run(letters, &mut summary)
                     .await
             };

@@ -9,18 +9,21 @@ use super::{
     courier::{Courier, Fate, Parcel},
     handled::{Handled, Place},
     intent::Intent,
+    marks::Marks,
     sqs::{SqsPartition, push_span},
 };
 use crate::{Error, FailureMetadata, Producer, Queue, Result, dead_letter_topic};
 
-/// The number of dead letters after which the progress of a redrive is committed.
-const LETTERS_PER_COMMIT: usize = 1000;
+/// The number of dead letters after which the progress of a redrive is committed. A queue
+/// recognizes the second copies of that many.
+const LETTERS_PER_COMMIT: usize = 100;
 /// The same for their size. They wait in memory until then.
 const BYTES_PER_COMMIT: usize = 16 << 20;
 
 pub(super) struct PartitionRedrive<'a> {
     queue: &'a DeadLetterQueue,
     courier: Courier<'a>,
+    marks: Marks<'a>,
     sqs: Option<SqsPartition>,
     /// Whether the caller wants to send handled letters again.
     repeats: bool,
@@ -36,10 +39,16 @@ pub(super) struct PartitionRedrive<'a> {
 }
 
 impl<'a> PartitionRedrive<'a> {
-    pub(super) fn new(sent: Intent<'a>, producer: &'a Producer, sqs: Option<SqsPartition>) -> Self {
+    pub(super) fn new(
+        sent: Intent<'a>,
+        marks: Marks<'a>,
+        producer: &'a Producer,
+        sqs: Option<SqsPartition>,
+    ) -> Self {
         Self {
             queue: sent.queue,
             courier: Courier::new(&sent.queue.client, producer),
+            marks,
             sqs,
             repeats: false,
             redriven: sent.handled.clone(),
@@ -77,7 +86,7 @@ impl<'a> PartitionRedrive<'a> {
             let has_parcel = match letter.failure.take().filter(|_| !letter.value_omitted) {
                 Some(failure) if is_trusted || self.is_origin(&failure).await? => {
                     self.sent.add(&place).await?;
-                    let parcel = Parcel::new(&self.queue.topic, letter, failure);
+                    let parcel = Parcel::new(&self.marks, letter, failure);
                     bytes += parcel.size();
                     self.parcels.push(parcel);
                     true
@@ -126,7 +135,7 @@ impl<'a> PartitionRedrive<'a> {
         let mut first_failure = Ok(());
         for (place, has_parcel) in self.places.drain(..) {
             let has_arrived = match has_parcel.then(|| fates.next()).flatten() {
-                Some(Fate::InQueue) => Ok(true),
+                Some(Fate::Arrived) => Ok(true),
                 Some(Fate::Appending(delivery)) => delivery.await.map(|_| true),
                 Some(Fate::Failed(error)) => Err(error),
                 Some(Fate::Skipped) | None => {

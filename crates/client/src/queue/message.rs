@@ -40,7 +40,7 @@ impl Message {
         // A slice would keep the whole response in memory for as long as its slowest message.
         let copy = |bytes: Bytes| Bytes::copy_from_slice(&bytes);
         // Applications copy headers to new records, which are meant for all groups.
-        let hidden = [headers::REDRIVEN_FOR, headers::REDRIVEN_TO];
+        let hidden = [headers::REDRIVEN_FOR, headers::REDRIVEN_TO, headers::MOVED];
         let headers = record
             .headers
             .into_iter()

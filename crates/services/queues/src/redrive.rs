@@ -14,6 +14,7 @@ use quipu_metadata::{
 use quipu_model::{
     LeaderEpoch, PartitionId, TimestampMs,
     batch::{BatchBuilder, Compression, Record, RecordHeader},
+    headers,
 };
 use quipu_node::Records;
 use quipu_proto::peer::v1::change_request::Change;
@@ -88,7 +89,7 @@ impl LedQueue<'_> {
         let redrives = letters.iter().map(|letter| {
             let record = detached(&letter.record, now);
             let attributes = attributes(&record, &config);
-            let moved = moved_copy(&record);
+            let moved = moved_copy(&letter.record);
             Redrive {
                 record,
                 attributes,
@@ -132,7 +133,8 @@ impl LedQueue<'_> {
 /// Returns a copy with a new time. The parts of the original keep a whole request in memory.
 fn detached(record: &Record, now: TimestampMs) -> Record {
     let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-    let headers = record.headers.iter().map(|it| RecordHeader {
+    let for_consumers = record.headers.iter().filter(|it| it.key != headers::MOVED);
+    let headers = for_consumers.map(|it| RecordHeader {
         key: copy(&it.key),
         value: it.value.as_ref().map(copy),
     });

@@ -187,7 +187,7 @@ pub(crate) async fn plan(visit: &Visit, queue: &QueueName) -> Result<Plan> {
     }
 }
 
-/// The work continues if the visitor disconnects, because an interrupted redrive repeats records.
+/// The work continues if the visitor disconnects, so that the redrive does not end halfway.
 pub(crate) async fn redrive(
     visit: &Visit,
     queue: &QueueName,

@@ -4,8 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
 use quipu_client::{
-    Client, ClientConfig, Failure, Record, Transaction, TransactionError, TransactionalProducer,
-    TransactionalProducerConfig, TransformConfig, Work, Worker,
+    Client, ClientConfig, DeadLetterFilter, Failure, Record, Transaction, TransactionError,
+    TransactionalProducer, TransactionalProducerConfig, TransformConfig, Work, Worker,
 };
 use quipu_tests::{Broker, Launch, scratch};
 use serde_json::{Value, json};
@@ -233,5 +233,58 @@ async fn a_file_of_offsets_identifies_a_record_before_the_markers_at_the_end() -
     let line: Value = serde_json::from_slice(&std::fs::read(file)?)?;
     assert_eq!(line["offset"], 3);
     assert_eq!(line["record"]["offset"], 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn repeated_redrive_appends_no_letter_of_an_interrupted_one_for_a_transform() -> Result<()> {
+    let node = Node::start().await?;
+    let config = TransformConfig::new("g", "t", "p");
+    let reject = |_: Arc<Work>| async { Err(Failure::permanent("invalid")) };
+    let worker = Worker::transform(&node.client, config, reject).await?;
+    node.broker.client_ok(&["produce", "t"], b"a\nb\n")?;
+    let deadline = Instant::now() + Duration::from_mins(2);
+    while node.run("dlq list t --group g --json")?.lines().count() < 2 {
+        ensure!(Instant::now() < deadline, "a dead letter is missing");
+        sleep(Duration::from_millis(50)).await;
+    }
+    worker.close().await?;
+    node.run("dlq redrive t --group g --to 1")?;
+    // A program that is killed before its commit leaves this state.
+    node.run("group delete t.g.dead.redrive --yes")?;
+
+    let appended = || node.run("consume t.g.dead.redrive --format raw");
+    assert_eq!(node.run("dlq redrive t --group g")?, "sent back: 2\n");
+    assert_eq!(appended()?, "a\nb\n");
+    let again = DeadLetterFilter {
+        include_redriven: true,
+        ..DeadLetterFilter::default()
+    };
+    let letters = node.client.dead_letter_queue("t.g.dead");
+    letters.redrive(&again).await?;
+    assert_eq!(appended()?, "a\nb\na\nb\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_behind_an_open_transaction_does_not_look_empty() -> Result<()> {
+    let node = Node::start().await?;
+    node.run("queue create t")?;
+    node.run("queue create t --group u --config share.isolation.level=read_uncommitted")?;
+    let mut producer = node.producer("p").await?;
+    let open = write(&mut producer, "a").await?;
+    node.broker.client_ok(&["produce", "t"], b"b\n")?;
+    let listed = node.broker.client(&["queue", "list"], b"")?;
+    let table = String::from_utf8(listed.stdout)?;
+    let cells = table.lines().flat_map(|it| it.split_whitespace().nth(2));
+    assert_eq!(Vec::from_iter(cells), ["WAITING", "unknown", "2"]);
+    assert!(String::from_utf8(listed.stderr)?.contains("quipu txn list"));
+    assert_eq!(node.json("queue describe t")?["is_held_back"], true);
+
+    open.commit().await?;
+    assert_eq!(node.consume("")?, "ab");
+    let queues = node.json("queue list")?;
+    assert_eq!(queues[0]["waiting"], 2);
+    assert_eq!(queues[0].get("is_held_back"), None);
     Ok(())
 }

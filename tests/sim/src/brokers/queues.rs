@@ -71,11 +71,16 @@ struct Job {
     settled_at: Option<Instant>,
     /// The number of restores that may have repeated its dead letter.
     restores: usize,
-    /// The message that a worker has rejected, until its redrive begins.
+    /// The message that a worker has rejected, until its last redrive begins.
     letter: Option<QueueMessage>,
     may_be_redriven: bool,
     is_redriven: bool,
     is_delivered_again: bool,
+    settled_again_at: Option<Instant>,
+}
+
+fn is_redriven(message: &QueueMessage) -> bool {
+    headers::value(&message.record.headers, headers::REDRIVEN).is_some()
 }
 
 impl Jobs {
@@ -105,10 +110,13 @@ impl Jobs {
         }
     }
 
-    /// Gives a rejected message back to the queue.
+    /// Gives a rejected message back to the queue. Half of the redrives lose their progress, and
+    /// are repeated.
     async fn redrive(&self, client: &mut Client) {
+        let is_last = client.rng.within(0..2) == 0;
         let find = |(number, job): (usize, &mut Job)| {
-            let message = job.letter.take()?;
+            let message = job.letter.clone()?;
+            job.letter.take_if(|_| is_last);
             job.may_be_redriven = true;
             Some((number, message))
         };
@@ -124,7 +132,10 @@ impl Jobs {
         else {
             return;
         };
-        record.headers = vec![headers::new(headers::REDRIVEN, number.to_string())];
+        record.headers = vec![
+            headers::new(headers::REDRIVEN, format!("{DEAD_LETTER_TOPIC}/0/{number}")),
+            headers::new(headers::MOVED, "letter;;all"),
+        ];
         let letters = [Letter {
             origin_timestamp: record.timestamp,
             record,
@@ -136,7 +147,7 @@ impl Jobs {
         };
         let node = client.any_node();
         let accepted = client.on(node, redrive).await;
-        self.0.lock()[number].is_redriven = accepted.is_ok_and(|it| it == [true]);
+        self.0.lock()[number].is_redriven |= accepted.is_ok_and(|it| it == [true]);
     }
 
     pub(super) async fn work(self, mut client: Client) {
@@ -184,9 +195,12 @@ impl Jobs {
             let is_rejected = matches!(settlement.action, SettleAction::Reject { .. });
             if result.is_ok() && (is_rejected || settlement.action == SettleAction::Accept) {
                 jobs[number].is_rejected |= is_rejected;
+                let settled = messages.iter().find(|it| it.receipt == settlement.receipt);
                 if is_rejected && !jobs[number].may_be_redriven {
-                    let is_settled = |it: &&QueueMessage| it.receipt == settlement.receipt;
-                    jobs[number].letter = messages.iter().find(is_settled).cloned();
+                    jobs[number].letter = settled.cloned();
+                }
+                if settled.is_some_and(is_redriven) {
+                    jobs[number].settled_again_at.get_or_insert(Instant::now());
                 }
                 jobs[number].settled_at.get_or_insert(Instant::now());
             }
@@ -203,9 +217,12 @@ impl Jobs {
     ) -> Option<(usize, Settlement)> {
         let number = number(&message.record)?;
         let job = &mut self.0.lock()[number];
-        let is_redriven = headers::value(&message.record.headers, headers::REDRIVEN).is_some();
-        job.is_delivered_again |= is_redriven;
-        if !is_redriven && job.settled_at.is_some_and(|at| at < asked_at) {
+        job.is_delivered_again |= is_redriven(message);
+        let settled_at = match is_redriven(message) {
+            true => job.settled_again_at,
+            false => job.settled_at,
+        };
+        if settled_at.is_some_and(|at| at < asked_at) {
             let detail = format!("{message:?} is delivered again: {job:?}");
             client.cluster.invariants.note(violated("settled", detail));
         }
@@ -229,7 +246,7 @@ impl Jobs {
             job.settled_at.take_if(|it| *it >= point.positions);
             job.is_rejected &= job.settled_at.is_some();
             job.restores += 1;
-            (job.letter, job.is_redriven) = (None, false);
+            (job.letter, job.is_redriven, job.settled_again_at) = (None, false, None);
         }
     }
 

@@ -62,7 +62,7 @@ impl RedriveTopics {
         {
             (record.partition, record.offset) = (partition, Offset::new(offset));
         }
-        given.retain(|it| !headers::is_failure_metadata(it.key_str()));
+        given.retain(|it| !headers::is_failure_metadata(it.key_str()) && it.key != headers::MOVED);
     }
 }
 

@@ -15,6 +15,7 @@ impl DeadLetters for Services {
                 record
                     .headers
                     .iter()
+                    .filter(|it| it.key != quipu_model::headers::MOVED)
                     .map(|it| (&*it.key, it.value.as_deref())),
             );
             let mut batch = quipu_model::batch::BatchBuilder::new(quipu_client::Compression::None);

@@ -1,7 +1,7 @@
-//! The last messages that move tasks have brought to a group.
+//! The last messages that move tasks and redrives have brought to a group.
 //!
-//! A task copies some messages, and then finishes their originals. After a crash between the two,
-//! it copies them again. The group skips these, however long the task was interrupted.
+//! Both copy some messages, and then finish their originals. After a crash between the two steps,
+//! they copy them again. The group skips these, however long the interruption has lasted.
 //!
 //! A paused node can send its copy after so many of its successor that the id is forgotten. The
 //! successor's copies therefore name the runs that it has replaced, whose copies are skipped too.
@@ -11,7 +11,8 @@ use std::collections::VecDeque;
 /// The hashes that identify the original of a moved message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MoveId {
-    /// The queue from which it came.
+    /// The queue or the selection of dead letters from which it came. Only later messages of the
+    /// same source displace it, but a copy from any source is recognized.
     pub source: u64,
     pub message: u64,
 }
@@ -19,6 +20,10 @@ pub struct MoveId {
 impl MoveId {
     /// The maximum number of messages that a task may copy before it finishes their originals.
     pub const MAX_UNSETTLED: usize = 100;
+
+    pub(super) fn is_same_message(self, other: Self) -> bool {
+        self.message == other.message
+    }
 
     /// Replaced runs are stored like the messages of a further source.
     fn of_run(run: u64) -> Self {
@@ -66,7 +71,7 @@ impl Moved {
     const MAX_IDS: usize = 100 * Self::MAX_OF_SOURCE;
 
     pub(super) fn contains(&self, id: MoveId) -> bool {
-        self.0.contains(&id)
+        self.0.iter().any(|it| it.is_same_message(id))
     }
 
     pub(super) fn to_vec(&self) -> Vec<MoveId> {

@@ -31,7 +31,7 @@ pub struct Redrive {
 /// What a group has done with a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Redriven {
-    /// It delivers the letter, or has got it from an earlier attempt of a move.
+    /// It delivers the letter, or has got it from an earlier attempt.
     Stored,
     /// Nothing, because it has yet to finish the record that the log has at this offset.
     Unfinished,

@@ -13,7 +13,7 @@ use super::{
     error::QueueError,
     group::Group,
     message_ids::MessageId,
-    moved::MovedCopy,
+    moved::{MoveId, MovedCopy},
     order::Attributes,
     range::{OffsetRange, covers, push_range},
     window::{MAX_SCAN_RECORDS, Sorted, Window},
@@ -317,7 +317,8 @@ fn classify(
     for record in records.iter().filter(|it| covers(&scanned, it.offset)) {
         let offset = record.offset;
         if let Some(copy) = record.moved.as_ref().filter(|_| offset >= group.next) {
-            let is_known = |id| group.moved.contains(id) || moved.contains(&id);
+            let is_in_scan = |id: MoveId| moved.iter().any(|it| id.is_same_message(*it));
+            let is_known = |id| group.moved.contains(id) || is_in_scan(id);
             if copy.is_second(is_known) {
                 continue;
             }

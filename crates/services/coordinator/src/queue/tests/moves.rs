@@ -18,6 +18,7 @@ fn copy_in_run(queue: &mut Queue, source: u64, step: u64, runs: &[u64]) -> u64 {
     let (run, replaced) = runs.split_last().unwrap();
     let (before, count) = (queue.harness.view().waiting, MoveId::MAX_UNSETTLED as u64);
     for message in step * count..(step + 1) * count {
+        let message = (source << 32) + message;
         queue.append(0, 0).moved = Some(Box::new(MovedCopy {
             id: MoveId { source, message },
             run: *run,
