@@ -1,5 +1,6 @@
 //! `quipu acl`.
 
+mod own_user;
 mod selection;
 
 use std::io::Write;
@@ -13,7 +14,7 @@ use quipu_model::acl::{
 use serde_json::{Value, json};
 
 use self::selection::Selection;
-pub(crate) use self::selection::parse_pattern;
+pub(crate) use self::{own_user::own_user, selection::parse_pattern};
 use crate::{
     confirm::name_cluster, connect::ConnectArgs, existing::IfNotExists, table, terminal::stdout,
     values::parse_principal,

@@ -4,6 +4,7 @@ mod cluster;
 mod data_dir;
 mod redact;
 mod resources;
+mod rights;
 mod section;
 
 use std::{
@@ -99,7 +100,7 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
     bundle.insert("command".to_owned(), command);
     bundle.insert("data_dirs".to_owned(), directories);
     let sections = match connect.connect().await {
-        Ok(client) => collect(&client, timeout).await,
+        Ok(client) => collect(&client, &connect, timeout).await,
         Err(error) => vec![("cluster", Err(error))],
     };
     let mut missing = Map::new();
@@ -116,6 +117,10 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
             }
         };
     }
+    let note = match missing.is_empty() {
+        true => "",
+        false => ", which is incomplete: see its key \"missing\"",
+    };
     bundle.insert("missing".to_owned(), missing.into());
 
     let mut bundle = Value::from(bundle);
@@ -124,14 +129,20 @@ pub(crate) async fn run(args: DebugArgs) -> Result<()> {
         return Ok(writeln!(stdout(), "{bundle:#}")?);
     }
     files::create(&path, &format!("{bundle:#}\n"), Readers::Owner)?;
-    Ok(writeln!(stdout(), "wrote {}", path.display())?)
+    Ok(writeln!(stdout(), "wrote {}{note}", path.display())?)
 }
 
 /// Reads all sections at the same time. Each names its fields, so that a new field of a response
 /// never reaches a bundle unseen.
-async fn collect(client: &Client, timeout: Duration) -> Vec<(&'static str, Result<Value>)> {
+async fn collect(
+    client: &Client,
+    connect: &ConnectArgs,
+    timeout: Duration,
+) -> Vec<(&'static str, Result<Value>)> {
     let mut sections: Vec<Section<'_>> = cluster::sections(client);
     sections.extend(resources::sections(client, timeout));
     let (names, reads): (Vec<_>, Vec<_>) = sections.into_iter().unzip();
-    names.into_iter().zip(join_all(reads).await).collect()
+    let (results, sees_all) = tokio::join!(join_all(reads), rights::check(client, connect));
+    let hidden = sees_all.err().map(|cause| ("hidden_resources", Err(cause)));
+    names.into_iter().zip(results).chain(hidden).collect()
 }

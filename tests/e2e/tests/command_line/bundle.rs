@@ -82,6 +82,36 @@ fn a_bundle_has_no_secrets_and_no_records() -> Result<()> {
 }
 
 #[test]
+fn a_bundle_says_that_its_user_may_not_see_everything() -> Result<()> {
+    let mut shell = Shell::new()?;
+    let broker = shell.start_secure()?;
+    shell.export("QUIPU_BROKER", broker.grpc());
+    shell.export("QUIPU_CERTS_DIR", "secure/certs/users/admin");
+    shell.ok("cert user secure/certs ada")?;
+    shell.ok("topic create secret")?;
+    let ada = "--certs-dir secure/certs/users/ada";
+    let allow = "[[acl]]\nprincipal='ada'\nallow='all'\ncluster=true\ntopics='*'\n";
+    shell.write("f", allow)?;
+    shell.ok("apply f")?;
+    let found = bundle(&shell, "topics.json", ada)?;
+    let hidden = found["missing"]["hidden_resources"].to_string();
+    assert!(hidden.contains("Describe on all groups"), "{hidden}");
+    assert!(!hidden.contains("all topics"), "{hidden}");
+
+    shell.write("f", format!("{allow}groups='*'"))?;
+    shell.ok("apply f")?;
+    assert_eq!(bundle(&shell, "all.json", ada)?["missing"], json!({}));
+
+    shell.write("f", "[[acl]]\nprincipal='ada'\ndeny='all'\ntopics='secret'")?;
+    shell.ok("apply f")?;
+    let printed = shell.ok(&format!("debug bundle --out some.json {ada}"))?;
+    for expected in ["which is incomplete", "Describe on all topics"] {
+        assert!(printed.contains(expected), "{printed}");
+    }
+    Ok(())
+}
+
+#[test]
 fn a_bundle_has_what_the_remaining_nodes_know() -> Result<()> {
     let mut shell = Shell::new()?;
     let mut cluster = Cluster::start(shell.path(""))?;
