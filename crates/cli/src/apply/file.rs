@@ -22,7 +22,7 @@ pub(super) struct Wanted {
     pub(super) schemas: Vec<WantedSchema>,
     pub(super) acls: BTreeSet<Acl>,
     pub(super) quotas: Rates,
-    /// Empty without `--prune`.
+    /// Deletes nothing without `--prune`.
     pub(super) scope: Scope,
 }
 
@@ -68,6 +68,8 @@ impl Wanted {
             wanted.scope = scope.context(
                 "--prune needs the table [prune] at the end of the file: check that the file is complete, and name there what may be deleted",
             )?;
+        } else if let Some(scope) = scope {
+            wanted.scope.later_topics = scope.later_topics;
         }
         Ok(wanted)
     }

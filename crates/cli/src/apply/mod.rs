@@ -131,19 +131,20 @@ async fn make_plan(client: &Client, connect: &ConnectArgs, wanted: &Wanted) -> R
         topic.plan(&catalog, &mut plan)?;
     }
     let mut queues = Queues::read(client, &wanted.queues, scope).await?;
-    // Only pruning reads the settings of all queues, and only it needs this result.
     let earlier_dead_letters = queues.dead_letter_topics();
     queues.plan(&wanted.queues, &after_queues, &catalog, &mut plan)?;
     for topic in after_queues {
         topic.plan_after_queue(&catalog, &mut plan)?;
     }
     queues.prune(&wanted.queues, scope, &catalog, &mut plan);
+    let of_queues = wanted.queues.iter().map(|it| it.topic.as_str());
+    let declared = wanted.topics.iter().map(|it| it.name.as_str());
+    let (declared, in_use) = (declared.chain(of_queues).collect(), queues.topics_in_use());
+    let undeclared = topics::undeclared(&declared, &scope.later_topics, &catalog);
+    topics::check_dead_letters(&undeclared, &earlier_dead_letters, &in_use)?;
     if !scope.topics.is_empty() {
-        let of_queues = wanted.queues.iter().map(|it| it.topic.as_str());
-        let declared = wanted.topics.iter().map(|it| it.name.as_str());
-        let declared = declared.chain(of_queues).collect();
-        let in_use = queues.topics_in_use(earlier_dead_letters?)?;
-        topics::prune(&declared, &in_use, &scope.topics, &catalog, &mut plan);
+        queues.check_dead_letter_topics_are_visible()?;
+        topics::prune(&undeclared, &in_use, &catalog, &mut plan);
     }
     if plan.deletes_topics() {
         topics::check_deletion_is_enabled(client).await?;

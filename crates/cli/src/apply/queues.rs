@@ -125,7 +125,7 @@ impl Queues {
         scope: &Scope,
     ) -> Result<Self> {
         let mut queues = Self::default();
-        let prunes = !scope.topics.is_empty() || !scope.queues.is_empty();
+        let prunes = !scope.later_topics.is_empty() || !scope.queues.is_empty();
         if wanted.is_empty() && !prunes {
             return Ok(queues);
         }
@@ -296,41 +296,40 @@ impl Queues {
         });
     }
 
-    /// Returns the topics that the queues read or send dead letters to, each with one such queue.
-    /// `earlier` has the dead-letter topics from before the plan.
-    pub(super) fn topics_in_use(&self, earlier: Values) -> Result<Values> {
+    /// Returns the topics that the queues read or send dead letters to, each with the reason.
+    pub(super) fn topics_in_use(&self) -> Values {
         let mut in_use = HashMap::new();
-        for (target, queue) in earlier {
-            let reason = format!(
-                "it can have dead letters of {queue}. Add it to the file, or the next --prune deletes it"
-            );
-            in_use.insert(target, reason);
-        }
-        for (target, queue) in self.dead_letter_topics()? {
+        for (target, queue) in self.dead_letter_topics() {
             in_use.insert(target, format!("{queue} sends its dead letters there"));
         }
         for (topic, group) in self.lengths.keys() {
             in_use.insert(topic.clone(), format!("{} reads it", subject(topic, group)));
         }
-        Ok(in_use)
+        in_use
     }
 
-    /// Returns the topics that the queues send dead letters to, each with one such queue.
-    pub(super) fn dead_letter_topics(&self) -> Result<Values> {
-        let mut targets = HashMap::new();
-        for (topic, group) in self.lengths.keys() {
-            let queue = subject(topic, group);
-            let settings = self.settings.get(group);
-            let template = settings.and_then(|it| it.get(DEAD_LETTER_TOPIC));
-            let template = template.with_context(|| {
-                format!(
-                    "no topic can be pruned while the dead-letter topic of {queue} is hidden: an administrator can allow DescribeConfigs on its group"
-                )
-            })?;
-            let target = template.replace("{topic}", topic);
+    /// Returns the visible topics that the queues send dead letters to, each with one such queue.
+    pub(super) fn dead_letter_topics(&self) -> Values {
+        let targets = self.lengths.keys().filter_map(|(topic, group)| {
+            let target = self.dead_letter_template(group)?.replace("{topic}", topic);
             let target = target.replace("{group}", &escape_group(group));
-            targets.insert(target, queue);
+            Some((target, subject(topic, group)))
+        });
+        targets.collect()
+    }
+
+    pub(super) fn check_dead_letter_topics_are_visible(&self) -> Result<()> {
+        for (topic, group) in self.lengths.keys() {
+            ensure!(
+                self.dead_letter_template(group).is_some(),
+                "no topic can be pruned while the dead-letter topic of {} is hidden: an administrator can allow DescribeConfigs on its group",
+                subject(topic, group)
+            );
         }
-        Ok(targets)
+        Ok(())
+    }
+
+    fn dead_letter_template(&self, group: &str) -> Option<&String> {
+        self.settings.get(group)?.get(DEAD_LETTER_TOPIC)
     }
 }

@@ -6,7 +6,7 @@ use quipu_model::TopicName;
 use super::entry::{Entry, Field};
 
 /// Names of topics, each of which can end with `*`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Patterns(Vec<String>);
 
 impl Patterns {
@@ -44,6 +44,8 @@ impl Patterns {
 pub(super) struct Scope {
     pub(super) line: usize,
     pub(super) topics: Patterns,
+    /// Like `topics`, but also without `--prune`, because a later run can have that option.
+    pub(super) later_topics: Patterns,
     /// The topics whose queues may be deleted.
     pub(super) queues: Patterns,
     pub(super) acls: bool,
@@ -53,9 +55,11 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn read(table: &Field) -> Result<Self> {
         let entry = Entry::new(table, &["topics", "queues", "acls", "quotas"])?;
+        let topics = Patterns::read(entry.items("topics"))?;
         Ok(Self {
             line: entry.line,
-            topics: Patterns::read(entry.items("topics"))?,
+            later_topics: topics.clone(),
+            topics,
             queues: Patterns::read(entry.items("queues"))?,
             acls: entry.flag("acls")?,
             quotas: entry.flag("quotas")?,

@@ -211,21 +211,50 @@ fn check_together(settings: &HashMap<String, String>, replicas: u32) -> Result<(
     Ok(())
 }
 
-/// Deletes the logs and the topics of deleted queues that the file lacks. `in_use` has the reason
-/// to keep each topic that a queue needs.
-pub(super) fn prune(
+/// Returns the logs and the topics of queues that `scope` names, and that the file lacks.
+pub(super) fn undeclared<'a>(
     declared: &BTreeSet<&str>,
-    in_use: &HashMap<String, String>,
     scope: &Patterns,
+    catalog: &'a Catalog,
+) -> Vec<&'a Topic> {
+    let undeclared = catalog.topics.values().filter(|topic| {
+        let (name, roles) = (
+            topic.name.as_str(),
+            [Role::Log, Role::Unclaimed, Role::Queue],
+        );
+        let is_own = roles.into_iter().any(|role| catalog.has_role(name, role));
+        is_own && !topic.internal && scope.matches(name) && !declared.contains(name)
+    });
+    undeclared.collect()
+}
+
+/// Refuses a plan that takes the last queue from a dead-letter topic that a user has created. Only
+/// that queue shows what the topic is, so the next `--prune` would delete it as an unused log.
+/// `earlier` has a queue for each dead-letter topic from before the plan.
+pub(super) fn check_dead_letters(
+    undeclared: &[&Topic],
+    earlier: &HashMap<String, String>,
+    in_use: &HashMap<String, String>,
+) -> Result<()> {
+    for Topic { name, .. } in undeclared {
+        if let Some(queue) = earlier.get(name).filter(|_| !in_use.contains_key(name)) {
+            bail!(
+                "topic {name} can have dead letters of {queue}, which would no longer protect it from --prune, so nothing was changed: give it a [[topic]], leave it out of [prune], or run `quipu topic delete {name}`"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// `in_use` has the reason to keep each topic that a queue needs.
+pub(super) fn prune(
+    undeclared: &[&Topic],
+    in_use: &HashMap<String, String>,
     catalog: &Catalog,
     plan: &mut Plan,
 ) {
-    for (name, topic) in &catalog.topics {
-        let roles = [Role::Log, Role::Unclaimed, Role::Queue];
-        let is_own = roles.into_iter().any(|role| catalog.has_role(name, role));
-        if !is_own || topic.internal || !scope.matches(name) || declared.contains(name.as_str()) {
-            continue;
-        }
+    for topic in undeclared {
+        let name = &topic.name;
         let schedules = format!("{}{}", TopicName::SCHEDULE_PREFIX, topic.id);
         match in_use.get(name) {
             Some(reason) => plan.keep(format!("topic {name}: {reason}")),
@@ -260,7 +289,7 @@ mod tests {
     use quipu_client::NewTopic;
     use quipu_testing::TestCluster;
 
-    use super::{Catalog, Plan, prune};
+    use super::{Catalog, Plan, prune, undeclared};
     use crate::apply::file::Wanted;
 
     #[tokio::test]
@@ -285,14 +314,8 @@ mod tests {
         producer.send(record).await.unwrap();
         let catalog = Catalog::read(&client).await.unwrap();
         let (mut deletion, mut change) = (Plan::default(), Plan::default());
-        let (declared, in_use) = (Default::default(), Default::default());
-        prune(
-            &declared,
-            &in_use,
-            &wanted.scope.topics,
-            &catalog,
-            &mut deletion,
-        );
+        let undeclared = undeclared(&Default::default(), &wanted.scope.topics, &catalog);
+        prune(&undeclared, &Default::default(), &catalog, &mut deletion);
         wanted.topics[0].plan(&catalog, &mut change).unwrap();
         for plan in [&mut deletion, &mut change] {
             plan.review(&client, false).await.unwrap();

@@ -305,17 +305,28 @@ fn pruning_keeps_schedules_and_the_dead_letters_that_it_replaces() -> Result<()>
     }
     shell.ok("queue create q --dead-letter-topic failures")?;
     shell.ok("schedule create timed later --delay 30d")?;
+    let queue = "[[queue]]\ntopic='q'\ndead-letter-topic='new'\n";
+    // After any of these runs, the next one would take the topic for an unused log.
+    for (tables, options) in [
+        (queue, "--prune --yes"),
+        (queue, "--yes"),
+        ("[[queue]]\ntopic='other'\n", "--prune --yes"),
+    ] {
+        shell.write("f", format!("{tables}[prune]\ntopics='*'\nqueues='*'"))?;
+        let cause = "topic failures can have dead letters of queue q";
+        shell.refuses(&format!("apply f {options}"), cause)?;
+    }
     shell.write(
         "f",
-        "[[queue]]\ntopic='q'\ndead-letter-topic='new'\n[prune]\ntopics='*'",
+        format!("{queue}[[topic]]\nname='failures'\n[prune]\ntopics='*'"),
     )?;
     shell.ok("cluster config --set delete.topic.enable=false")?;
     shell.refuses("apply f --prune --yes", "so nothing was changed")?;
     shell.ok("cluster config --reset delete.topic.enable")?;
     let plan = shell.ok("apply f --prune --yes")?;
     assert_eq!(steps(&plan, "delete"), ["topic old"], "{plan}");
-    assert_eq!(steps(&plan, "keep"), ["topic failures", "topic timed"]);
-    Ok(())
+    assert_eq!(steps(&plan, "keep"), ["topic timed"]);
+    shell.prints("apply f --prune --yes", "nothing to change")
 }
 
 #[test]
