@@ -139,7 +139,9 @@ impl<'a> PlainCalls<'a> {
     ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
         Box::pin(async move {
             let plain = self.authorize_member(&group, topic)?;
-            plain.open_consumer(group, topic, options).await
+            plain
+                .open_consumer(group, topic, options, self.client())
+                .await
         })
     }
 

@@ -165,7 +165,11 @@ async fn commit(
         .as_ref()
         .map(convert::transactional_producer)
         .transpose()?;
-    let committer = committer(request.member)?;
+    let committer = match request.member {
+        // This is how a consumer stores its first start, beside the members of other topics.
+        None if !request.expected.is_empty() => Committer::NonReader,
+        member => committer(member)?,
+    };
     let (mut offsets, mut refused) = (Vec::new(), Vec::new());
     for topic in request.topics {
         for partition in topic.partitions {

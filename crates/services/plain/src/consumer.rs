@@ -1,7 +1,7 @@
 //! A consumer in a group that only polls. Each poll commits the previous one, and reads from the
 //! committed offsets. So its repetition skips no record.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem::take, time::Duration};
 
 use futures::{
     StreamExt,
@@ -18,7 +18,7 @@ use crate::{
     LEADER_TIMEOUT, Plain, find_topic,
     member::{Client, PollingMember, Step, SyncMember},
     read::{PartitionRead, Read, ReadBatches, ReadFrom},
-    start::{ConsumerOptions, Positions, Start},
+    start::{ConsumerOptions, Positions, Start, StartChoice},
     until_stop,
 };
 
@@ -164,6 +164,7 @@ impl Plain {
         group: GroupId,
         topic: &'a str,
         options: ConsumerOptions,
+        client: Client,
     ) -> BoxFuture<'a, Result<ConsumerToken, BrokerError>> {
         Box::pin(async move {
             let topic = find_topic(&self.node, topic, None, None).await?;
@@ -176,11 +177,23 @@ impl Plain {
                 owned: BTreeMap::new(),
                 session_timeout: options.session_timeout,
             };
+            let mut start = until_stop(&self.node, Start::find(self, &topic, options)).await?;
+            // The end moves. A later consumer would skip records wherever the group has no offset.
+            if let (StartChoice::Latest, Start::OfGroup(ends)) = (options.start, &mut start) {
+                let ends = take(ends).into_iter();
+                let first = PollingMember {
+                    owned: ends
+                        .map(|(partition, end)| (partition, Some(end)))
+                        .collect(),
+                    ..member.clone()
+                };
+                self.sync(first, client, true).await?;
+            }
             Ok(ConsumerToken {
                 member,
                 turn: PartitionId::new(0),
                 skips_deleted: options.skips_deleted,
-                start: until_stop(&self.node, Start::find(self, &topic, options)).await?,
+                start,
             })
         })
     }

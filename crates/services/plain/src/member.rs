@@ -102,7 +102,7 @@ impl LeaderCall for SyncMember<'_> {
         let step = self.1.clone();
         let applicant = self.0.node.newcomers.applicant(step.client.holder.clone());
         let calling = coordinator.call_confirmed(move |groups, now, effects| {
-            if !step.leaves {
+            if !step.leaves || step.is_first_start() {
                 applicant.admit_group(groups, &step.member.group)?;
             }
             step.apply(groups, now, effects)
@@ -130,7 +130,15 @@ impl Step {
         effects: &mut Effects,
     ) -> Result<PollingMember, BrokerError> {
         let (group, refused) = (&self.member.group, |error| self.refusal(error));
-        self.commit(groups, now, effects).map_err(refused)?;
+        if self.is_first_start() {
+            self.start_if_new(groups, now, effects).map_err(refused)?;
+            return Ok(self.member);
+        }
+        let member = Committer::Member {
+            id: self.member.id.clone(),
+            epoch: self.member.epoch,
+        };
+        self.commit(member, groups, now, effects).map_err(refused)?;
         if self.leaves {
             return match groups.consumer_leave(now, group, (&self.member.id, None), false, effects)
             {
@@ -161,9 +169,32 @@ impl Step {
         })
     }
 
+    /// Returns whether the step only leaves offsets behind, for a member that has not joined.
+    fn is_first_start(&self) -> bool {
+        self.leaves && self.member.epoch == 0 && !self.member.owned.is_empty()
+    }
+
+    /// Commits the offsets, unless the group has an offset in the topic or a member that reads it.
+    fn start_if_new(
+        &self,
+        groups: &mut GroupCoordinator,
+        now: Now,
+        effects: &mut Effects,
+    ) -> Result<(), GroupError> {
+        let stored = groups.fetch(&self.member.group, None);
+        if stored.iter().any(|it| it.0.topic == self.member.topic_id) {
+            return Ok(());
+        }
+        match self.commit(Committer::NonReader, groups, now, effects) {
+            Err(GroupError::NotEmpty(_)) => Ok(()),
+            committed => committed,
+        }
+    }
+
     /// Commits only the offsets that advance, so a repetition or a late copy changes nothing.
     fn commit(
         &self,
+        committer: Committer,
         groups: &mut GroupCoordinator,
         now: Now,
         effects: &mut Effects,
@@ -190,10 +221,6 @@ impl Step {
         if offsets.is_empty() {
             return Ok(());
         }
-        let committer = Committer::Member {
-            id: member.id.clone(),
-            epoch: member.epoch,
-        };
         let commit = Commit { committer, offsets };
         let mut refused = groups.commit(now, &member.group, commit, effects)?;
         refused.pop().map_or(Ok(()), |(_, error)| Err(error))

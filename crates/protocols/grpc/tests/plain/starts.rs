@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quipu_proto::v1::{self, ErrorReason, open_consumer_request::Start};
 
-use super::client::{Client, reason, values};
-use crate::support::Node;
+use super::client::{Client, add_partitions, read_request, reason, values};
+use crate::support::{Node, records_request};
 
 async fn start(texts: &[&str]) -> (Node, Client) {
     let node = Node::start().await;
@@ -49,6 +49,30 @@ async fn latest_is_the_end_when_the_consumer_opens_and_yields_to_the_offsets_of_
     let rest = client.records(&mut next, 0).await.unwrap();
     assert_eq!(values(&rest.records), ["c"]);
     assert_eq!(rest.lag, [(0, 0)].into());
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn latest_applies_only_to_the_first_start_of_the_group() {
+    let (node, client) = start(&["old"]).await;
+    // This consumer crashes before its first poll.
+    open(&client, Start::Latest(true)).await;
+    client.fill("orders", &["meanwhile"]).await;
+    add_partitions(&node, "orders", 2).await;
+    let added = records_request("orders", 1, &["added"]);
+    // A read waits for the leader.
+    client.read(read_request("orders", 1)).await.unwrap();
+    node.log().await.produce(added).await.unwrap();
+
+    let mut next = open(&client, Start::Latest(true)).await;
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let polled = client.records(&mut next, 0).await.unwrap();
+        received.extend(values(&polled.records));
+        next = polled.consumer;
+    }
+    received.sort();
+    assert_eq!(received, ["added", "meanwhile"]);
     node.stop().await;
 }
 

@@ -34,6 +34,8 @@ use crate::{Now, StateMachine, counts::resized, topics::TopicsView};
 pub enum Committer {
     /// A client that is not a member of the group.
     NonMember,
+    /// Like `NonMember`, but the group may have members that read other topics.
+    NonReader,
     /// A member, with the epoch of the newest assignment that it has received.
     Member { id: MemberId, epoch: u64 },
     /// A member of a classic group.

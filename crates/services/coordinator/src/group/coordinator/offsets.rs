@@ -26,6 +26,9 @@ impl GroupCoordinator {
     ) -> Result<Vec<(PartitionKey, GroupError)>, GroupError> {
         let committer = self.committer(group, commit.committer);
         self.check_committer(now, group, &committer)?;
+        if committer == Committer::NonReader && self.has_readers(group, &commit.offsets) {
+            return Err(GroupError::NotEmpty(group.clone()));
+        }
         self.check_limits(group)?;
         let mut refused = Vec::new();
         for (partition, mut value) in commit.offsets {
@@ -41,6 +44,19 @@ impl GroupCoordinator {
             }
         }
         Ok(refused)
+    }
+
+    /// Returns whether a member of a group may read one of the topics of these offsets.
+    fn has_readers(&self, group: &GroupId, offsets: &[(PartitionKey, CommittedOffset)]) -> bool {
+        let Some(group) = self.groups.get(group).filter(|it| it.has_members()) else {
+            return false;
+        };
+        let Some(read) = group.read_topics(&self.topics) else {
+            return true;
+        };
+        // The subscriptions lack a topic that is newer than this coordinator's view.
+        let mut topics = offsets.iter().map(|(key, _)| key.topic);
+        topics.any(|it| read.contains(&it) || !self.topics.exists(it))
     }
 
     /// Returns whether a group has these positions with this metadata. A partition without an
@@ -81,7 +97,7 @@ impl GroupCoordinator {
             Committer::NonMember if known.is_some_and(Group::has_members) => {
                 Err(GroupError::NotEmpty(group.clone()))
             }
-            Committer::NonMember => Ok(()),
+            Committer::NonMember | Committer::NonReader => Ok(()),
             Committer::Member { id, .. } => self.heartbeat(now, group, id),
             Committer::Classic(member) => self.check_classic_commit(now, group, member),
         }
