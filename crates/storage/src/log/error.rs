@@ -84,9 +84,19 @@ pub enum RepairError {
     /// repair it.
     #[error(
         "{damage}; it cannot be repaired in place, so the log of another replica must replace \
-         it: start the other replicas, or restore the file from a backup and restart the node"
+         it: start the other replicas, or restore the file from a backup and restart the node; \
+         the last resort is `quipu topic salvage`"
     )]
     NotRepairable {
+        /// The damage.
+        damage: Arc<PartitionDamage>,
+    },
+    /// The log could not go on without its damaged batches, because its end is unknown.
+    #[error(
+        "{damage}; the rest of the log cannot be read without this file: restore it from a backup \
+         and restart the node, or delete the topic"
+    )]
+    Unsalvageable {
         /// The damage.
         damage: Arc<PartitionDamage>,
     },

@@ -64,12 +64,14 @@ mod tail;
 mod time_spans;
 mod transactions;
 mod transfer;
+mod trim_damage;
 mod truncation;
 mod types;
 mod unneeded_files;
 mod unreplayed;
 mod unstable;
 mod upload;
+mod wreck;
 
 use std::{
     collections::VecDeque,

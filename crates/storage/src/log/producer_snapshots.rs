@@ -99,14 +99,24 @@ impl ProducerSnapshots {
         end: Offset,
         now: TimestampMs,
     ) -> Result<ProducerTable, (Arc<Segment>, SegmentError)> {
+        self.at_with(end, |table, segment| {
+            apply_batches(table, segment, (Position::default(), end), now)
+        })
+    }
+
+    /// Like [`Self::at`]. `apply` reads each segment that no snapshot includes.
+    pub(super) fn at_with(
+        &self,
+        end: Offset,
+        apply: impl Fn(&mut ProducerTable, &Segment) -> Result<(), SegmentError>,
+    ) -> Result<ProducerTable, (Arc<Segment>, SegmentError)> {
         let before = self
             .closed
             .partition_point(|closed| closed.segment.next_offset() <= end);
         let (from, mut table) = self.newest(before);
         let since = self.segments().skip(from);
         for segment in since.take_while(|segment| segment.base < end) {
-            apply_batches(&mut table, segment, (Position::default(), end), now)
-                .map_err(|e| (Arc::clone(segment), e))?;
+            apply(&mut table, segment).map_err(|e| (Arc::clone(segment), e))?;
         }
         table.set_committed(end);
         Ok(table)

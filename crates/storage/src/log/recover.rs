@@ -42,6 +42,7 @@ use super::{
     state::{PartitionState, STATE_FORMAT, SegmentState, SetAside},
     summarize::SummaryFile,
     transfer::remove_stale_transfer,
+    trim_damage::TrimDamage,
     truncation::{TRIM_KEPT_ACTIVE, purged_membership},
     types::{Control, ControlKind},
     unneeded_files::{orphaned_files, remove_unneeded},
@@ -72,6 +73,7 @@ pub(crate) struct RecoveringLog {
     /// The state for checkpoints, once the unreplayed records are set aside.
     pub(super) stored: Option<Box<PartitionState>>,
     pub(super) damage: Option<PartitionDamage>,
+    pub(super) trim_damage: TrimDamage,
     /// Damage that was recorded before the restart and is not repaired.
     marked_damage: Option<PartitionDamage>,
     /// Segments that do not match the checkpoint. This is damage, unless the write-ahead log later
@@ -110,6 +112,7 @@ impl RecoveringLog {
             set_aside: None,
             stored: None,
             damage: None,
+            trim_damage: TrimDamage::Stops,
             marked_damage: None,
             unloadable: Vec::new(),
             segment_starts: None,
@@ -419,9 +422,7 @@ impl RecoveringLog {
         }
         self.core.clear_producer_snapshots();
         let base = self.core.base_after_trim(start);
-        let known = self.core.producer_snapshots().at(base, self.now);
-        let known =
-            known.map_err(|(segment, error)| CoreError::Segment(segment.path.clone(), error))?;
+        let known = self.trim_damage.producers_at(&self.core, base, self.now)?;
         self.core.trim(start, (base, &known));
         Ok(())
     }
@@ -430,6 +431,7 @@ impl RecoveringLog {
     /// including its damage. `state` also contains the vote that was valid before.
     fn install(&mut self, state: PartitionState) -> io::Result<()> {
         self.damage = None;
+        self.trim_damage.forget();
         self.unloadable.clear();
         self.core.closed.clear();
         self.core.active = None;

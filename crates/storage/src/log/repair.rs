@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quipu_model::{LogId, Offset, Vote};
 
 use super::{
-    LogTransfer, Manifest, PartitionLog, ReadBatches, ReadError, RepairError, SegmentRepair,
+    Inner, LogTransfer, Manifest, PartitionLog, ReadBatches, ReadError, RepairError, SegmentRepair,
     damage::DAMAGE_MARKER_FILE,
     raft_metadata::RaftMetadata,
     read::read_batches_with,
@@ -95,7 +95,7 @@ impl DamagedLog {
         examined.filter_map(Result::transpose).collect()
     }
 
-    pub(super) fn not_repairable(&self) -> RepairError {
+    fn not_repairable(&self) -> RepairError {
         RepairError::NotRepairable {
             damage: Arc::clone(&self.damage),
         }
@@ -223,20 +223,26 @@ impl DamagedLog {
         }
         let _files = log.lock_files()?;
         let mut inner = log.inner.lock();
-        let mut sound = recovered.inner;
-        // The fields below may have changed while the segments were checked without the lock.
-        sound.core.config = inner.core.config.clone();
-        sound.replayed_segment_bytes = inner.replayed_segment_bytes;
-        sound.core.reserved_bytes = inner.core.reserved_bytes;
-        // A compaction that is running must not replace segments of the reopened log.
-        sound.core.install_count = inner.core.install_count + 1;
         // Dropping the old state closes files.
-        let _damaged = std::mem::replace(&mut *inner, sound);
+        let _damaged = inner.replace_with(recovered.inner);
         log.publish_first_unstable(&inner);
         // Clear the damage under the lock, so that the new state and the cleared damage become
         // visible together.
         log.damage.replace(None);
         drop(inner);
         Ok(None)
+    }
+}
+
+impl Inner {
+    /// Replaces the state with one that was opened without the lock, and returns the old one.
+    pub(super) fn replace_with(&mut self, mut new: Self) -> Self {
+        // The fields below may have changed meanwhile.
+        new.core.config = self.core.config.clone();
+        new.replayed_segment_bytes = self.replayed_segment_bytes;
+        new.core.reserved_bytes = self.core.reserved_bytes;
+        // A compaction that is running must not replace segments of the reopened log.
+        new.core.install_count = self.core.install_count + 1;
+        std::mem::replace(self, new)
     }
 }

@@ -3,31 +3,22 @@
 //! A new segment gets the intact batches, and a batch without records for each damaged range. It
 //! has fewer batches than Raft has entries for it, so these entries are purged. An *install* record
 //! makes the change atomic.
+//!
+//! If damage in a deleted segment has stopped the replay, the replay runs again and passes over it.
 
 use std::{io, ops::Range, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use quipu_model::{LogId, Offset, Position, RaftIndex, RecordBatch};
+use parking_lot::MutexGuard;
+use quipu_model::{LogId, Offset, RaftIndex};
 
 use super::{
-    ControlKind, DamagedLog, Inner, PartitionLog, RepairError,
-    check::parse_complete_batches,
-    compact::SegmentWriter,
-    core::ClosedSegment,
-    corrupt_ranges::{CorruptRange, find_by_batches},
-    install::encode_state,
-    raft_metadata::RaftMetadata,
-    reference::RemovedEntries,
-    segment::{Segment, SegmentError},
-    state::SegmentState,
+    ControlKind, DamagedLog, Inner, PartitionLog, RecoveringLog, RepairError,
+    compact::SegmentWriter, core::ClosedSegment, install::encode_state, reference::RemovedEntries,
+    segment::Segment, state::PartitionState, summary::SUMMARY_FILE, trim_damage::TrimDamage,
+    wreck::Wreck,
 };
-use crate::{
-    PartitionDamage,
-    io::{DiskFile, OpenMode},
-    wal::RecordKind,
-};
-
-const COPY_BYTES: usize = 1 << 20;
+use crate::{PartitionDamage, wal::RecordKind};
 
 /// Batches that cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,36 +35,7 @@ pub struct SalvagePlan {
     pub lost: Vec<LostRange>,
 }
 
-/// A damaged segment, and the ranges that a check of each batch has rejected.
-struct Wreck {
-    state: SegmentState,
-    path: PathBuf,
-    file: Option<Arc<dyn DiskFile>>,
-    ranges: Vec<CorruptRange>,
-}
-
 impl Wreck {
-    fn examine(log: &PartitionLog, state: SegmentState, raft: &RaftMetadata) -> io::Result<Self> {
-        let path = state.path(&log.inner.lock().core.dir, "log");
-        let file = match log.context.disk.open(&path, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            opened => Some(opened?),
-        };
-        // A file that was cut short keeps its first batches.
-        let len = file.as_ref().map_or(Ok(0), |it| it.len())?;
-        let bytes = state.bytes.min(len);
-        let mut ranges = find_by_batches(file.as_deref(), &SegmentState { bytes, ..state }, raft)?;
-        if let Some(last) = ranges.last_mut().filter(|it| it.positions.end == bytes) {
-            last.positions.end = state.bytes;
-        }
-        Ok(Self {
-            state,
-            path,
-            file,
-            ranges,
-        })
-    }
-
     fn plan(&self) -> SalvagePlan {
         let lost = self.ranges.iter().map(|it| LostRange {
             offsets: it.offsets.clone(),
@@ -82,47 +44,6 @@ impl Wreck {
         SalvagePlan {
             path: self.path.clone(),
             lost: lost.collect(),
-        }
-    }
-
-    fn write_to(&self, writer: &mut SegmentWriter, index_interval: u32) -> io::Result<()> {
-        let (mut position, mut epoch) = (0, self.state.first.term.leader_epoch());
-        for range in self.ranges.iter().map(Some).chain([None]) {
-            let end = range.map_or(self.state.bytes, |it| it.positions.start);
-            while position < end {
-                for batch in self.read_batches(position..end)? {
-                    position += batch.bytes().len() as u64;
-                    epoch = batch.header().leader_epoch;
-                    writer.push(&batch, index_interval)?;
-                }
-                writer.write()?;
-            }
-            let Some(range) = range else { break };
-            let mut next = range.offsets.start;
-            while next < range.offsets.end {
-                let gap = RecordBatch::gap(next, range.offsets.end).stamped(next, epoch);
-                next = gap.header().next_offset();
-                writer.push(&gap, index_interval)?;
-            }
-            position = range.positions.end;
-        }
-        Ok(())
-    }
-
-    /// Returns at least one batch of an intact range.
-    fn read_batches(&self, positions: Range<u64>) -> io::Result<Vec<RecordBatch>> {
-        let file = self.file.as_ref().ok_or(io::ErrorKind::NotFound)?;
-        let most = (positions.end - positions.start) as usize;
-        let mut len = COPY_BYTES.min(most);
-        loop {
-            let mut bytes = vec![0; len];
-            file.read_into(Position::new(positions.start), &mut bytes)?;
-            match parse_complete_batches(&bytes.into(), positions.start) {
-                Ok((batches, _)) if !batches.is_empty() => return Ok(batches),
-                Ok((_, needed)) if len < needed && needed <= most => len = needed,
-                Err(SegmentError::Io(error)) => return Err(error),
-                _ => return Err(io::Error::other("further batches were damaged meanwhile")),
-            }
         }
     }
 }
@@ -134,7 +55,14 @@ impl DamagedLog {
     /// Returns an error if the damage is not limited to the bytes of a segment, or if the disk
     /// fails.
     pub fn plan_salvage(&self) -> Result<SalvagePlan, RepairError> {
-        Ok(self.find_wreck()?.plan())
+        Ok(match self.state_to_replay()? {
+            // The log has deleted the records of the damaged segment.
+            Some(_) => SalvagePlan {
+                path: self.damage().path.clone(),
+                lost: Vec::new(),
+            },
+            None => self.find_wreck()?.plan(),
+        })
     }
 
     /// Replaces the damaged segment with its intact batches, and counts their entries as committed.
@@ -144,6 +72,15 @@ impl DamagedLog {
     /// Returns [`RepairError::PlanChanged`] if the loss would differ from `plan`, and the errors of
     /// [`Self::plan_salvage`].
     pub fn salvage(&self, plan: &SalvagePlan) -> Result<(), RepairError> {
+        if let Some(state) = self.state_to_replay()? {
+            if self.plan_salvage()? != *plan {
+                return Err(RepairError::PlanChanged);
+            }
+            self.replay_again(state)?;
+            let inner = self.log.inner.lock();
+            inner.check_writable()?;
+            return self.store_state(inner);
+        }
         let (log, wreck) = (&*self.log, self.find_wreck()?);
         if wreck.plan() != *plan {
             return Err(RepairError::PlanChanged);
@@ -159,28 +96,97 @@ impl DamagedLog {
         let mut inner = log.inner.lock();
         inner.check_writable()?;
         inner.adopt_salvaged(segment);
+        // If the damage named no segment of the log, a repair would examine all of them.
+        log.damage.replace(Some(damage));
+        self.store_state(inner)
+    }
+
+    /// Returns the state from which the replay began, if damage has stopped it.
+    fn state_to_replay(&self) -> Result<Option<PartitionState>, RepairError> {
+        let inner = self.log.inner.lock();
+        let Some(unreplayed) = &inner.unreplayed else {
+            return Ok(None);
+        };
+        let state = inner.state_before_replay();
+        let state = state.filter(|_| unreplayed.trim_damage == TrimDamage::HasStopped);
+        state.map(Some).ok_or_else(|| self.unsalvageable())
+    }
+
+    /// Replays the records that were set aside, as a start would with an intact file.
+    fn replay_again(&self, state: PartitionState) -> Result<(), RepairError> {
+        let (log, context) = (&*self.log, &self.log.context);
+        let _no_checkpoint = context.checkpointing.lock();
+        let (dir, config) = {
+            let inner = log.inner.lock();
+            inner.check_writable()?;
+            (inner.core.dir.clone(), inner.core.config.clone())
+        };
+        let failed = |error| RepairError::io(&dir, error);
+        let (disk, now) = (Arc::clone(&context.disk), context.clock.now());
+        let mut replaying = RecoveringLog::new(disk, dir.clone(), log.key, config, now);
+        replaying.trim_damage = TrimDamage::GivenUp;
+        replaying.load(state).map_err(failed)?;
+        let replayed = (replaying.preview_set_aside()).and_then(|()| replaying.replay_set_aside());
+        replayed.map_err(|error| failed(io::Error::other(error)))?;
+        if replaying.has_unreplayed_records() {
+            return Err(self.unsalvageable());
+        }
+        // No later start replays these batches.
+        for segment in replaying.core.segments().filter(|it| !it.is_sealed()) {
+            let synced = segment.file.sync();
+            synced.map_err(|error| log.fail("sync", segment.path.clone(), error))?;
+        }
+        let synced = context.disk.sync_dir(&dir);
+        synced.map_err(|error| log.fail("sync", dir.clone(), error))?;
+        context.remove_files_now(&[dir.join(SUMMARY_FILE)]);
+        let mut replayed = replaying.verify().map_err(failed)?;
+        // If the damage named no segment of the log, a repair would examine all of them.
+        let newest = replayed.inner.core.segments().next_back();
+        let damage = replayed.damage.unwrap_or_else(|| PartitionDamage {
+            path: newest.map_or(dir.clone(), |it| it.path.clone()),
+            ..self.damage().clone()
+        });
+        let _files = log.lock_files()?;
+        let mut inner = log.inner.lock();
+        // Votes are not set aside.
+        replayed.inner.lsn = replayed.inner.lsn.max(inner.lsn);
+        replayed.inner.core.vote = inner.core.vote;
+        replayed.inner.core.min_vote_index = inner.core.min_vote_index;
+        let _stopped = inner.replace_with(replayed.inner);
+        log.damage.replace(Some(damage));
+        drop(inner);
+        Ok(())
+    }
+
+    /// Makes the salvaged state of the log durable.
+    fn store_state(&self, mut inner: MutexGuard<'_, Inner>) -> Result<(), RepairError> {
+        let log = &*self.log;
         let (last, end) = (inner.core.last.unwrap_or_default(), inner.core.end_offset);
         let payload = [encode_state(&inner, log.key), Bytes::new()];
         let record = log.record(RecordKind::Install, last, end, payload);
         log.submit(&mut inner, vec![record], Box::new(drop))?;
-        // If the damage named no segment of the log, a repair would examine all of them.
-        log.damage.replace(Some(damage));
         log.plan_erasure(&inner.core);
         drop(inner);
         Ok(log.context.flush()?)
     }
 
+    fn unsalvageable(&self) -> RepairError {
+        let damage = Arc::new(self.damage().clone());
+        RepairError::Unsalvageable { damage }
+    }
+
     fn find_wreck(&self) -> Result<Wreck, RepairError> {
         let (segments, raft) = self.suspect_segments()?;
         let is_named = segments.len() == 1;
+        let dir = self.log.inner.lock().core.dir.clone();
         for state in segments {
-            let wreck = Wreck::examine(&self.log, state, &raft);
+            let wreck = Wreck::examine(&*self.log.context.disk, &dir, state, &raft);
             let wreck = wreck.map_err(|error| RepairError::io(&self.damage().path, error))?;
             if is_named || !wreck.ranges.is_empty() {
                 return Ok(wreck);
             }
         }
-        Err(self.not_repairable())
+        Err(self.unsalvageable())
     }
 }
 

@@ -15,6 +15,7 @@ use quipu_model::LogId;
 use super::{
     Inner, PartitionLog, RecoveringLog,
     state::{PartitionState, SetAside},
+    trim_damage::TrimDamage,
 };
 use crate::{
     OpenError,
@@ -29,6 +30,7 @@ pub(super) struct Unreplayed {
     pub(super) newest: LogId,
     /// The state for checkpoints. `None` if the records are only in the write-ahead log.
     pub(super) stored: Option<Box<PartitionState>>,
+    pub(super) trim_damage: TrimDamage,
 }
 
 impl SetAside {
@@ -120,8 +122,12 @@ impl RecoveringLog {
 
     pub(super) fn take_unreplayed(&mut self) -> Option<Box<Unreplayed>> {
         let (newest, stored) = (self.newest(), self.stored.take());
-        self.has_unreplayed_records()
-            .then(|| Box::new(Unreplayed { newest, stored }))
+        let unreplayed = Unreplayed {
+            newest,
+            stored,
+            trim_damage: self.trim_damage,
+        };
+        self.has_unreplayed_records().then(|| Box::new(unreplayed))
     }
 
     fn newest(&self) -> LogId {

@@ -10,7 +10,8 @@ use quipu_storage::{
 };
 
 use super::{
-    repair::{file, replica, segments},
+    repair::{assert_whole, file, replica, segments},
+    replace::{LEADER, crash_with_unreplayed_records, open_corrupt},
     support::*,
 };
 
@@ -132,5 +133,109 @@ fn a_crash_leaves_the_damaged_log_or_the_salvaged_one() {
         if has_ended {
             break;
         }
+    }
+}
+
+/// Returns a disk whose replay stops at a trim, and the records that the trim has left.
+fn stopped_at_a_trim() -> (FaultyDisk, Vec<Vec<u8>>) {
+    let original = FaultyDisk::new(1);
+    let store = open(&original);
+    let log = store.create_partition(key(0), small_segments()).unwrap();
+    // The replay does not write a referenced batch, so its sector stays broken.
+    let mut written: Vec<_> = (0..7).map(|n| value(n, 1900)).collect();
+    written.push(b"only in the write-ahead log".to_vec());
+    written[..4].iter().for_each(|it| append(&log, 1, it));
+    log.trim(Offset::new(2)).unwrap();
+    written[4..].iter().for_each(|it| append(&log, 1, it));
+    log.save_vote(LEADER, Box::new(drop)).unwrap();
+    written.push(b"after a vote".to_vec());
+    append(&log, 1, &written[8]);
+    let disk = original.fork(7);
+    disk.crash();
+    disk.break_sector(file(&original, 0, "log"), 0);
+    (disk, written.split_off(2))
+}
+
+/// Lets a log whose replay has stopped go on, and appends a record.
+fn replay_and_append(log: &Arc<PartitionLog>, value: &[u8]) {
+    let damaged = log.damaged().unwrap();
+    let plan = damaged.plan_salvage().unwrap();
+    assert!(plan.lost.is_empty());
+    damaged.salvage(&plan).unwrap();
+    let damaged = log.damaged().unwrap();
+    assert!(damaged.examine().unwrap().is_empty());
+    assert!(damaged.reopen().unwrap().is_none());
+    assert_eq!(log.vote(), Some(LEADER));
+    append(log, 1, value);
+}
+
+#[test]
+fn a_replay_that_a_deleted_segment_has_stopped_goes_on_without_a_loss() {
+    for seed in 0..8 {
+        let (disk, mut expected) = stopped_at_a_trim();
+        let (store, log) = open_corrupt(&disk);
+        assert_eq!(log.state().end_offset, Offset::new(4));
+        let (checkpoints_before, checkpoints_after) = (seed & 1 == 1, seed & 2 == 2);
+        if checkpoints_before {
+            store.checkpoint().unwrap();
+        }
+        replay_and_append(&log, b"more");
+        expected.push(b"more".to_vec());
+        assert!(values(&log).unwrap() == expected);
+        if checkpoints_after {
+            store.checkpoint().unwrap();
+        }
+
+        let disk = disk.fork(seed);
+        disk.crash();
+        let store = open(&disk);
+        assert_eq!(store.partition(key(0)).unwrap().vote(), Some(LEADER));
+        store.checkpoint().unwrap();
+        assert!(!disk.exists(format!("{}/unreplayed.1", dir(0)).as_ref()));
+        assert_whole(store, &disk, &expected, &format!("seed {seed}"));
+    }
+}
+
+#[test]
+fn a_crash_leaves_the_stopped_replay_or_the_complete_one() {
+    let (original, mut expected) = stopped_at_a_trim();
+    expected.push(b"more".to_vec());
+    for failing in 1.. {
+        let disk = original.fork(failing);
+        let (store, log) = open_corrupt(&disk);
+        let damaged = log.damaged().unwrap();
+        let plan = damaged.plan_salvage().unwrap();
+        let has_ended = has_fewer_syncs(&disk, failing, || damaged.salvage(&plan));
+        let disk = disk.fork(failing);
+        drop((damaged, log, store));
+        disk.crash();
+        let store = try_open(&disk).unwrap().0;
+        let log = store.partition(key(0)).unwrap();
+        assert!(log.damage().is_none() || !has_ended);
+        match log.damage() {
+            Some(_) => replay_and_append(&log, b"more"),
+            None => append(&log, 1, b"more"),
+        }
+        assert!(values(&log).unwrap() == expected, "sync {failing}");
+        if has_ended {
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_log_whose_end_is_unknown_is_not_salvaged() {
+    let (truncated, _) = crash_with_unreplayed_records(&replica().0, LEADER);
+    let (incomplete, _) = stopped_at_a_trim();
+    open_corrupt(&incomplete).0.close().unwrap();
+    incomplete.flip_bit(format!("{}/unreplayed.1", dir(0)), 200, 1);
+    for disk in [truncated, incomplete] {
+        let store = try_open(&disk).unwrap().0;
+        let log = store.partition(key(0)).unwrap();
+        let plan = log.damaged().unwrap().plan_salvage();
+        assert!(
+            matches!(plan, Err(RepairError::Unsalvageable { .. })),
+            "{plan:?}"
+        );
     }
 }
