@@ -103,7 +103,7 @@ class Migration:
         writer.init_transactions(TIMEOUT)
         writer.begin_transaction()
         logs.write(writer, "payments", [("slow", "open")])
-        self.terminal.run("quipu mirror promote old --no-wait")
+        self.terminal.run("quipu mirror promote old --no-wait --yes")
 
         def waits():
             return "transaction" in str(json.loads(self.cluster.quipu("mirror", "status", "old", "--json").stdout)["waits_for"])

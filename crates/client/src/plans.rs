@@ -125,6 +125,12 @@ impl Change {
         Self::new(Kind::StartMaintenance(node))
     }
 
+    /// Starts the promotion of some topics of a mirror, or of the whole mirror if there are none.
+    pub fn promote_mirror(name: &str, topics: Vec<String>) -> Self {
+        let mirror = name.to_owned();
+        Self::new(Kind::PromoteMirror(v1::MirrorPromotion { mirror, topics }))
+    }
+
     /// Lets the deletion of a topic or a queue also take the records that arrive after its plan.
     #[must_use]
     pub fn with_new_records(mut self) -> Self {

@@ -6,8 +6,9 @@ use quipu_mirror::Mirrors;
 use quipu_model::acl::Operation;
 use quipu_proto::v1::{
     ChangeMirrorRequest, CreateMirrorRequest, DescribeMirrorsRequest, DescribeMirrorsResponse,
-    FetchLateRecordsRequest, FetchLateRecordsResponse, MirrorPlan, MirrorStatus, PromotionReview,
-    ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest, VerifyMirrorResponse,
+    FetchLateRecordsRequest, FetchLateRecordsResponse, MirrorPlan, MirrorPromotion, MirrorStatus,
+    PromotionReview, ReconfigureMirrorRequest, ReviewPromotionRequest, VerifyMirrorRequest,
+    VerifyMirrorResponse, change::Kind, change_mirror_request::Action,
 };
 
 use super::{GroupId, Resource, Session};
@@ -62,16 +63,22 @@ impl<'a> MirrorCalls<'a> {
     /// Pauses, resumes or deletes a mirror, or starts its promotion or its failover.
     ///
     /// # Errors
-    /// Returns an error if the mirror does not exist, or if its state does not allow the change.
+    /// Returns an error if the mirror does not exist, if its state does not allow the change, or if
+    /// a promotion would repeat messages.
     pub fn change(
         self,
         request: ChangeMirrorRequest,
     ) -> BoxFuture<'a, Result<MirrorStatus, BrokerError>> {
         Box::pin(async move {
-            let changing = self
-                .authorize(Operation::Alter)?
-                .change(request, self.session.author());
-            changing.await
+            let mirrors = self.authorize(Operation::Alter)?;
+            if request.action() == Action::Promote {
+                let promotion = Kind::PromoteMirror(MirrorPromotion {
+                    mirror: request.name.clone(),
+                    topics: request.topics.clone(),
+                });
+                self.session.plans().require_harmless(promotion).await?;
+            }
+            mirrors.change(request, self.session.author()).await
         })
     }
 

@@ -6,6 +6,7 @@
 mod contents;
 mod deletions;
 mod groups;
+mod mirrors;
 mod settings;
 
 use std::sync::Arc;
@@ -45,6 +46,7 @@ impl<'a> PlanCalls<'a> {
                 Kind::AddPartitions(add) => self.plan_partitions(add).await?,
                 Kind::SetReplicationFactor(set) => self.plan_replicas(set)?,
                 Kind::StartMaintenance(node) => self.plan_maintenance(*node).await?,
+                Kind::PromoteMirror(promotion) => self.plan_promotion(promotion).await?,
                 Kind::DeleteTopic(name) => self.plan_topic_deletion(name, is_open).await?,
                 Kind::DeleteRecords(deletion) => self.plan_record_deletion(deletion).await?,
                 Kind::PurgeQueue(queue) => self.plan_purge(queue).await?,
@@ -94,6 +96,7 @@ impl<'a> PlanCalls<'a> {
                 Kind::AddPartitions(add) => self.add_partitions(add, &plan).await,
                 Kind::SetReplicationFactor(set) => self.set_replicas(set, &plan).await,
                 Kind::StartMaintenance(node) => self.start_maintenance(*node, &plan).await,
+                Kind::PromoteMirror(promotion) => self.promote(promotion, &plan).await,
             }
         })
     }

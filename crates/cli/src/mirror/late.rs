@@ -3,6 +3,7 @@
 use std::{cell::Cell, io::Write};
 
 use anyhow::{Context, Result, ensure};
+use clap::Args;
 use futures::{StreamExt, stream};
 use quipu_client::operations::{
     Operations,
@@ -17,7 +18,17 @@ const MAX_CONCURRENT_PARTITIONS: usize = 4;
 /// The first range can be that of an interrupted command. A live producer never lets them end.
 const MAX_RANGES: usize = 2;
 
-pub(super) async fn run(args: &Selection) -> Result<()> {
+#[derive(Debug, Args)]
+pub(super) struct LateArgs {
+    /// Also fetch into compacted topics, where a late record replaces a newer value of its key
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+pub(super) async fn run(late: &LateArgs) -> Result<()> {
+    let args = &late.selection;
     let (name, operations) = (&args.name, args.connect.connect().await?.operations());
     let mirror = operations.mirror(name).await?;
     let mut topics = args.topics(&mirror)?;
@@ -36,6 +47,7 @@ pub(super) async fn run(args: &Selection) -> Result<()> {
                 name: name.clone(),
                 topic: topic.name.clone(),
                 partition: it.partition,
+                replaces_values: late.replace,
             };
             (request, count)
         })

@@ -65,7 +65,7 @@ Examples:
     Failover(switch::FailoverArgs),
     /// Append the records that a forgotten producer has written to the source after the promotion
     #[command(after_help = "Examples:\n  quipu mirror fetch-late old")]
-    FetchLate(Selection),
+    FetchLate(late::LateArgs),
     /// Delete a mirror and its credentials. Promoted topics stay
     #[command(
         after_help = "Examples:\n  quipu mirror delete old\n  quipu mirror delete trial --delete-topics"

@@ -3,9 +3,12 @@
 use anyhow::{Result, bail};
 use clap::Args;
 use futures::FutureExt;
-use quipu_client::operations::{
-    Operations,
-    mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus, PromotionReview},
+use quipu_client::{
+    Change,
+    operations::{
+        Operations,
+        mirrors::{MirrorAction, MirrorState, MirrorStatus, MirroredTopicStatus, PromotionReview},
+    },
 };
 use quipu_notation::mirrors::{self, Lag};
 
@@ -18,12 +21,16 @@ use crate::{confirm::ApproveArgs, table, units};
 
 /// A partition reports no lag until its source has been silent for this long.
 const MIN_LAG_SECONDS: f64 = 2.0;
+const DRY_RUN_HELP: &str =
+    "Only list what will not continue as it was. Fails if something blocks the promotion";
+const YES_HELP: &str = "Do not ask for confirmation if finished messages are repeated. Without a terminal, this is required then";
 
 #[derive(Debug, Args)]
+#[command(mut_arg("dry_run", |it| it.help(DRY_RUN_HELP)))]
+#[command(mut_arg("yes", |it| it.help(YES_HELP)))]
 pub(super) struct PromoteArgs {
-    /// Only list what will not continue as it was. Fails if something blocks the promotion
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    approve: ApproveArgs,
     #[command(flatten)]
     switch: SwitchArgs,
 }
@@ -47,18 +54,27 @@ pub(super) struct FailoverArgs {
 
 pub(super) async fn promote(args: &PromoteArgs) -> Result<()> {
     let selection = &args.switch.selection;
-    let operations = selection.connect.connect().await?.operations();
-    if args.dry_run {
+    let client = selection.connect.connect().await?;
+    let operations = client.operations();
+    if args.approve.dry_run {
         return review::dry_run(&operations, selection).await;
     }
     let before = review::show(&operations, selection, &PromotionReview::default()).await;
+    let request = selection.change(MirrorAction::Promote);
+    let change = Change::promote_mirror(&selection.name, selection.topics.clone());
+    (args
+        .approve
+        .guard(&client, change, operations.change_mirror(&request)))
+    .await?;
     let mut cancel = format!("quipu mirror resume {}", selection.name);
     cancel.extend(selection.topics.iter().map(|it| format!(" --topic {it}")));
     let remains = format!(
         "the promotion stays armed, and takes effect for good once the source is quiet: cancel it with `{cancel}`"
     );
-    let switching = switch(&operations, &args.switch, MirrorAction::Promote, &remains);
-    watch::interruptible(switching, &remains).await?;
+    if args.switch.no_wait && !selection.json {
+        eprintln!("{remains}");
+    }
+    watch::interruptible(follow(&operations, &args.switch, &remains), &remains).await?;
     if args.switch.no_wait {
         return Ok(());
     }
@@ -90,25 +106,21 @@ pub(super) async fn failover(args: &FailoverArgs) -> Result<()> {
         "the failover continues, and cannot be cancelled: see `quipu mirror status {}`",
         selection.name
     );
-    let switching = switch(&operations, &args.switch, MirrorAction::Failover, &remains);
+    let switching = async {
+        let request = selection.change(MirrorAction::Failover);
+        operations.change_mirror(&request).await?;
+        follow(&operations, &args.switch, &remains).await
+    };
     watch::interruptible(switching, &remains).await
 }
 
-async fn switch(
-    operations: &Operations,
-    args: &SwitchArgs,
-    action: MirrorAction,
-    remains: &str,
-) -> Result<()> {
+/// Reports the end of a promotion or a failover that has started.
+async fn follow(operations: &Operations, args: &SwitchArgs, remains: &str) -> Result<()> {
     let selection = &args.selection;
     let (name, subject) = (&selection.name, selection.subject());
-    let mirror = operations.change_mirror(&selection.change(action)).await?;
     if args.no_wait {
-        if action == MirrorAction::Promote && !selection.json {
-            eprintln!("{remains}");
-        }
         return selection.report(
-            &mirror,
+            &operations.mirror(name).await?,
             &format!("started: see `quipu mirror status {name}`"),
         );
     }
@@ -167,7 +179,8 @@ fn losses(mirror: &MirrorStatus, topics: &[&MirroredTopicStatus]) -> String {
     let mut text = format!(
         "records known to be missing: {}\n\
          possibly missing: what the source has received in the {} before the failover\n\
-         open transactions that the failover aborts, counted in each partition: {transactions}",
+         open transactions that the failover aborts, counted in each partition: {transactions}\n\
+         possibly repeated: what queues, share groups and Redis streams have finished",
         lag.records,
         units::format_seconds(lag.seconds.ceil().max(MIN_LAG_SECONDS))
     );

@@ -88,7 +88,9 @@ impl Operations {
     /// once [`Self::mirror`] shows them as [`MirrorState::Promoted`].
     ///
     /// # Errors
-    /// Returns an error if the mirror does not exist, or if its state does not allow the change.
+    /// Returns an error if the mirror does not exist, or if its state does not allow the change. A
+    /// promotion that would repeat messages needs the plan of
+    /// [`Change::promote_mirror`](crate::Change::promote_mirror).
     pub async fn change_mirror(&self, change: &MirrorChange) -> Result<MirrorStatus> {
         self.cluster
             .call_long_running(&mirrors::CHANGE_MIRROR.with(change))
@@ -125,7 +127,8 @@ impl Operations {
     /// Repeat the call until it is done. No repetition appends a record twice.
     ///
     /// # Errors
-    /// Returns an error if the partition is not promoted, or if a side does not answer.
+    /// Returns an error if the partition is not promoted, or if a side does not answer. A compacted
+    /// topic with late records needs `replaces_values`.
     pub async fn fetch_late_records(
         &self,
         request: &FetchLateRecordsRequest,

@@ -8,7 +8,7 @@ mod committed;
 
 use std::time::Duration;
 
-use quipu_metadata::{BrokerError, Topic};
+use quipu_metadata::{BrokerError, Reason, Topic};
 use quipu_model::{
     Holder, Isolation, Offset, PartitionId, PartitionKey, ProducerEpoch, ProducerId, RecordBatch,
     Sequence, TimestampMs,
@@ -59,6 +59,7 @@ struct Transfer<'a> {
     source: &'a dyn Source,
     original: SourcePartition,
     leader: SourceLeader,
+    replaces_values: bool,
 }
 
 /// The next offset of the source, and the sequence number of its record here.
@@ -104,6 +105,7 @@ pub(crate) async fn fetch(
         source: &*source,
         original: SourcePartition::of(topic, number),
         leader,
+        replaces_values: request.replaces_values,
     };
     Ok(FetchLateRecordsResponse {
         source_partitions: listed.leaders.len() as u32,
@@ -121,7 +123,10 @@ impl Transfer<'_> {
         let mut reached = from;
         let unfinished = stored.late.filter(|it| it.from < it.until);
         let range = match unfinished {
-            Some(range) => Some(range),
+            Some(range) => {
+                self.check_replacement(range.from, range.until)?;
+                Some(range)
+            }
             None => self.begin(&stored, from).await?,
         };
         if let Some(range) = range {
@@ -173,6 +178,21 @@ impl Transfer<'_> {
             .ok_or_else(|| invalid("the source has not named an offset: try again"))??)
     }
 
+    /// No comparison of keys could show that the late records replace nothing: producers go on
+    /// writing, and compaction removes their tombstones.
+    fn check_replacement(&self, from: u64, until: u64) -> Result<(), BrokerError> {
+        if self.replaces_values || !self.topic.config.cleanup.compact {
+            return Ok(());
+        }
+        let message = format!(
+            "topic {} is compacted, so late records would replace the newer values of their keys: read the offsets {from} to {} of partition {} at the source, and send the records that still apply. Or accept the replacement with --replace",
+            self.topic.name,
+            until - 1,
+            self.key.partition
+        );
+        Err(BrokerError::new(Reason::ConfirmationRequired, message))
+    }
+
     /// Stores the range of the late records, if there are any.
     async fn begin(
         &self,
@@ -194,6 +214,7 @@ impl Transfer<'_> {
         if until <= from {
             return Ok(None);
         }
+        self.check_replacement(from, until)?;
         let range = LateFetch {
             from,
             until,

@@ -19,6 +19,7 @@ mod offsets;
 mod peer;
 mod plan;
 mod puller;
+mod repeats;
 mod review;
 mod selection;
 pub mod source;

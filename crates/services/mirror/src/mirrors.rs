@@ -15,7 +15,7 @@ use quipu_proto::{
     v1::{
         ChangeMirrorRequest, CreateMirrorRequest, FetchLateRecordsRequest,
         FetchLateRecordsResponse, MirrorAccess, MirrorOptions, MirrorPlan, MirrorSource,
-        MirrorSpec, MirrorState, MirrorStatus, PromotionReview, ReconfigureMirrorRequest,
+        MirrorSpec, MirrorState, MirrorStatus, Plan, PromotionReview, ReconfigureMirrorRequest,
         ReviewPromotionRequest, VerifyMirrorRequest, VerifyMirrorResponse,
         change_mirror_request::Action,
     },
@@ -31,6 +31,7 @@ use crate::{
     offsets, peer,
     plan::plan,
     puller::pull,
+    repeats,
     review::review,
     selection::{Choice, MAX_AWAITED_TOPICS, Selection, check_commas},
     source::SourceOpener,
@@ -293,6 +294,20 @@ impl Mirrors {
             host.alter(&mirror, step, author).await?;
             host.node.propagate().await;
             Ok(status(host, mirror).await)
+        })
+    }
+
+    /// Returns the plan of a promotion, whose losses are the messages that it would repeat.
+    ///
+    /// # Errors
+    /// Returns an error if the mirror does not exist, or if its state does not allow a promotion.
+    pub fn plan_promotion(
+        &self,
+        command: ChangeMirrorRequest,
+    ) -> BoxFuture<'_, Result<Plan, BrokerError>> {
+        Box::pin(async move {
+            self.0.catch_up().await?;
+            repeats::plan(&self.0, &self.0.mirror(&command.name)?, command).await
         })
     }
 

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use crate::{
     host::{Host, Known, invalid},
     peer::Reports,
+    repeats::Scope,
     selection::Selection,
     source::{Catalog, Source},
     status::status_of,
@@ -87,6 +88,7 @@ pub(crate) async fn review(
         ("late records", other, Box::pin(topics::late(&review))),
         ("the schemas", blocking, Box::pin(schemas(&review))),
         ("the groups", other, Box::pin(groups::concerns(&review))),
+        ("the queues", other, Box::pin(repeats(&review, names))),
         ("the producers", other, Box::pin(topics::producers(&review))),
         ("the ACLs", other, Box::pin(access::rights(&review))),
         ("the users", other, Box::pin(access::users(&review))),
@@ -137,6 +139,20 @@ fn shortened(mut concerns: Vec<PromotionConcern>) -> Vec<PromotionConcern> {
     kept
 }
 
+async fn repeats(review: &Review<'_>, names: &[String]) -> Concerns {
+    let scope = Scope {
+        image: review.image,
+        mirror: review.mirror,
+        names,
+        before: MirrorState::Stopping,
+    };
+    let remedy = "let the consumers finish at the source, and purge or trim the copy before they start here, unless they tolerate duplicates. The promotion needs a confirmation";
+    let found = scope.repeats(review.source, &review.catalog).await?;
+    let each =
+        (found.into_iter()).map(|it| concern("repeated_messages", &it.topic, it.problem, remedy));
+    Ok(each.collect())
+}
+
 async fn schemas(review: &Review<'_>) -> Concerns {
     let Some(registry) = review.mirror.registry() else {
         let has_registry = review
@@ -163,8 +179,7 @@ async fn schemas(review: &Review<'_>) -> Concerns {
                     .collect()
             }
             Err(error) => {
-                let remedy =
-                    "remove the cause. If the source has erased a version, erase it here too";
+                let remedy = "take that step, and promote again";
                 vec![concern("blocked_schemas", "", error.message, remedy)]
             }
         },

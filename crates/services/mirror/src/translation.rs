@@ -142,6 +142,12 @@ fn has_amqp_owner(settings: &[Setting]) -> bool {
     settings.iter().any(names_owner)
 }
 
+/// A Quipu that does not tell may have queues on any topic.
+pub(crate) fn may_have_queues(settings: &[Setting]) -> bool {
+    let denies = |it: &Setting| it.name == HAS_QUEUES_SETTING && it.value == "false";
+    settings.iter().any(|it| it.name == QUIPU_SETTING) && !settings.iter().any(denies)
+}
+
 /// `is_usable` selects further settings, which only a new topic gets.
 fn translate_settings(
     settings: Vec<Setting>,
@@ -149,15 +155,7 @@ fn translate_settings(
     is_usable: impl Fn(&str) -> bool,
 ) -> (HashMap<String, String>, Vec<String>) {
     // The limits would delete the waiting messages of a queue as soon as its topic is a plain log.
-    // A source that does not tell may have queues on any topic.
-    let value_of = |name: &str| {
-        settings
-            .iter()
-            .find(|it| it.name == name)
-            .map(|it| &*it.value)
-    };
-    let may_have_queues =
-        value_of(QUIPU_SETTING).is_some() && value_of(HAS_QUEUES_SETTING) != Some("false");
+    let may_have_queues = may_have_queues(&settings);
     // No default of this cluster may delete what the source keeps.
     let unlimited = EFFECTIVE.iter().filter(|it| it.starts_with("retention."));
     let mut copied: HashMap<_, _> = unlimited

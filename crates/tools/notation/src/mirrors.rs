@@ -152,6 +152,7 @@ pub fn sections(review: &PromotionReview) -> Vec<(&'static str, &[PromotionConce
         "live_members" => "Consumers that still read from the source",
         "recent_producers" => "Recent producers",
         "group_offsets" => "Groups that do not continue where they were",
+        "repeated_messages" => "Finished messages that are delivered again",
         "lost_right" => "Rights that clients lose",
         "missing_user" => "Users that are missing here",
         "missing_quota" => "Quotas that are missing here",

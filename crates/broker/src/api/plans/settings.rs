@@ -277,7 +277,7 @@ impl PlanCalls<'_> {
     }
 
     /// Fails if the change has a loss that the plan has not shown.
-    async fn check_shown(self, plan: &Plan) -> Result<Applied, BrokerError> {
+    pub(super) async fn check_shown(self, plan: &Plan) -> Result<Applied, BrokerError> {
         let present = self.prepare_again(plan).await?;
         let is_open = (plan.change.as_ref()).is_some_and(|it| it.includes_new_records);
         let is_shown = !plan.losses.is_empty()

@@ -7073,6 +7073,7 @@ pub mod change_mirror_request {
         Pause = 1,
         /// Also lets failed partitions try again, and cancels a promotion that still waits.
         Resume = 2,
+        /// Fails with CONFIRMATION_REQUIRED if messages would be repeated. See the service Plans.
         Promote = 3,
         Failover = 4,
         /// Needs all topics to be promoted, or `deletes_topics`.
@@ -7150,7 +7151,8 @@ pub struct PromotionReview {
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PromotionConcern {
     /// blocked_topic, blocked_schemas, late_records, live_members, recent_producers, group_offsets,
-    /// lost_right, missing_user, missing_quota, omitted_topic, schemas or unchecked.
+    /// repeated_messages, lost_right, missing_user, missing_quota, omitted_topic, schemas or
+    /// unchecked.
     #[prost(string, tag = "1")]
     pub kind: ::prost::alloc::string::String,
     /// The name of the topic, the group or the user. It can be empty.
@@ -7174,6 +7176,10 @@ pub struct FetchLateRecordsRequest {
     pub topic: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub partition: u32,
+    /// Whether late records may replace newer values of their keys. Without it, a compacted topic with
+    /// late records fails with CONFIRMATION_REQUIRED.
+    #[prost(bool, tag = "4")]
+    pub replaces_values: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FetchLateRecordsResponse {
@@ -10212,7 +10218,7 @@ pub struct Change {
     /// Whether the deletion of a topic or a queue also takes the records that arrive after its plan.
     #[prost(bool, tag = "13")]
     pub includes_new_records: bool,
-    #[prost(oneof = "change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(oneof = "change::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 14")]
     pub kind: ::core::option::Option<change::Kind>,
 }
 /// Nested message and enum types in `Change`.
@@ -10246,6 +10252,8 @@ pub mod change {
         /// The id of the node.
         #[prost(uint64, tag = "12")]
         StartMaintenance(u64),
+        #[prost(message, tag = "14")]
+        PromoteMirror(super::MirrorPromotion),
     }
 }
 /// Changes the settings of a queue's group, and creates the queue if it is missing.
@@ -10281,6 +10289,14 @@ pub mod record_deletion {
         #[prost(int64, tag = "4")]
         TimestampMs(i64),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MirrorPromotion {
+    #[prost(string, tag = "1")]
+    pub mirror: ::prost::alloc::string::String,
+    /// Names of topics. Empty for the whole mirror.
+    #[prost(string, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct OffsetReset {

@@ -95,13 +95,6 @@ fn position(
             offset.topic
         );
         (cause, "let it catch up at the source first".to_owned())
-    } else if group.is_share_group {
-        let cause =
-            "is a share group, and gets again what it has acknowledged beyond its start offset";
-        (
-            cause.to_owned(),
-            "check that its consumers tolerate duplicates".to_owned(),
-        )
     } else {
         return None;
     };

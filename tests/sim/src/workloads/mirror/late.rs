@@ -41,6 +41,7 @@ async fn fetch(session: &Session, name: &str, partition: u32) -> Result<bool, Br
         name: name.to_owned(),
         topic: name.to_owned(),
         partition,
+        replaces_values: false,
     };
     Ok(session.mirrors().fetch_late(request).await?.is_done)
 }
