@@ -9,30 +9,33 @@ use futures::future::BoxFuture;
 use quipu_metadata::{BrokerError, Reason};
 use quipu_mirror::SchemaImport;
 use quipu_proto::v1::{
-    ConfigureSchemasRequest, GetSchemaRequest, ListSchemasRequest, MirrorSource,
-    RegisterSchemaRequest, SchemaSettings, SchemaVersion, get_schema_request::Selector,
+    ConfigureSchemasRequest, GetSchemaRequest, ListSchemasRequest, MirrorSource, SchemaSettings,
+    SchemaVersion, get_schema_request::Selector,
 };
 use quipu_registry::RestClient;
-use quipu_schemas::Schemas;
+use quipu_schemas::{Follower, Schemas};
 
 #[derive(Debug)]
 pub(crate) struct RegistryImport(pub(crate) Arc<Schemas>);
 
 impl RegistryImport {
     /// Consumers would decode mirrored records with the wrong schema if an id had two meanings.
-    async fn check_ids(&self, versions: Vec<SchemaVersion>) -> Result<(), BrokerError> {
+    async fn check_ids(
+        &self,
+        follower: Follower<'_>,
+        versions: Vec<SchemaVersion>,
+    ) -> Result<(), BrokerError> {
         let all = ListSchemasRequest {
             include_deleted: true,
             ..ListSchemasRequest::default()
         };
-        let (mut subjects, mut ids) = (HashMap::new(), HashMap::new());
+        let mut subjects = HashMap::new();
         for own in self.0.list(all, &|_| true).await?.versions {
-            subjects.insert(own.id, own.subject.clone());
-            ids.insert((own.subject, own.version), own.id);
+            subjects.insert(own.id, own.subject);
         }
-        for schema in self.missing(versions).await {
+        for schema in versions.into_iter().filter(|it| !follower.has(it)) {
             let (id, place) = (schema.id, (schema.subject.clone(), schema.version));
-            let mut fits = ids.get(&place).is_none_or(|own| *own == id);
+            let mut fits = follower.has_room_for(&schema);
             if let Some(subject) = subjects.get(&id) {
                 let request = GetSchemaRequest {
                     subject: subject.clone(),
@@ -53,34 +56,6 @@ impl RegistryImport {
             }
         }
         Ok(())
-    }
-
-    /// Leaves out the versions that the registry has, because each registration needs a quorum.
-    async fn missing(&self, mut versions: Vec<SchemaVersion>) -> Vec<SchemaVersion> {
-        let all = ListSchemasRequest {
-            include_deleted: true,
-            with_text: true,
-            ..ListSchemasRequest::default()
-        };
-        // If the list is too large, all versions are registered again.
-        let own = self
-            .0
-            .list(all, &|_| true)
-            .await
-            .unwrap_or_default()
-            .versions;
-        let own: HashMap<_, _> = own
-            .into_iter()
-            .map(|it| ((it.subject.clone(), it.version), it))
-            .collect();
-        versions.retain(|it| {
-            own.get(&(it.subject.clone(), it.version))
-                .is_none_or(|own| {
-                    (own.id, own.is_deleted, &own.text, &own.references)
-                        != (it.id, it.is_deleted, &it.text, &it.references)
-                })
-        });
-        versions
     }
 
     async fn configure(&self, subject: String, changes: SchemaSettings) -> Result<(), BrokerError> {
@@ -107,8 +82,9 @@ impl SchemaImport for RegistryImport {
                 tokio::task::spawn_blocking(move || RestClient::new(&url, "--source-registry"));
             let client = opening.await.map_err(refused)?.map_err(refused)?;
             let contents = client.contents().await.map_err(refused)?;
+            let follower = self.0.follower(&source.registry_url).await?;
             if dry_run {
-                self.check_ids(contents.versions).await?;
+                self.check_ids(follower, contents.versions).await?;
                 return Ok(contents.warnings);
             }
             // An empty level removes that of a subject.
@@ -119,15 +95,11 @@ impl SchemaImport for RegistryImport {
             levels.extend(contents.levels);
             // One schema must not hold up the others.
             let mut result = Ok(contents.warnings);
-            for schema in self.missing(contents.versions).await {
+            follower.delete_erased(&contents.versions).await?;
+            for schema in contents.versions {
                 let place = format!("version {} of subject {:?}", schema.version, schema.subject);
-                let request = RegisterSchemaRequest {
-                    schema: Some(schema),
-                    normalize: false,
-                    is_import: true,
-                };
-                match self.0.register(request).await.map_err(BrokerError::from) {
-                    Ok(_) => {}
+                match follower.copy(schema).await.map_err(BrokerError::from) {
+                    Ok(()) => {}
                     Err(error) if error.reason.is_retryable() => return Err(error),
                     Err(error) => {
                         result = result.and(Err(refused(format!(

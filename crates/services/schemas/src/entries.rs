@@ -1,7 +1,7 @@
 //! The keys of the entries. They are stored, so their form must not change.
 
 use quipu_proto::{
-    internal::v1::{SchemaEntry, StoredSchema, schema_entry::Kind},
+    internal::v1::{SchemaEntry, StoredSchema, StoredVersion, schema_entry::Kind},
     peer::v1::SchemaChange,
 };
 use uuid::Uuid;
@@ -11,7 +11,20 @@ use crate::error::{Result, SchemaCode};
 pub const MAX_SUBJECT_BYTES: usize = 1024;
 /// Clients keep ids and versions in signed integers.
 pub(crate) const MAX_NUMBER: u32 = i32::MAX as u32;
+/// The deletion of a subject is one batch.
+pub(crate) const MAX_VERSIONS: usize = 10_000;
+/// The numbers from here on keep the versions whose own numbers a mirror's source has used again.
+pub(crate) const FIRST_ASIDE: u32 = MAX_NUMBER - MAX_VERSIONS as u32;
 const ENTRY_OVERHEAD_BYTES: usize = 256;
+
+pub(crate) fn is_set_aside(version: &StoredVersion) -> bool {
+    version.is_deleted && version.version >= FIRST_ASIDE
+}
+
+/// Returns whether a mirror has copied a version from the registry `origin`.
+pub(crate) fn is_from(version: &StoredVersion, origin: &str) -> bool {
+    !origin.is_empty() && version.origin == origin
+}
 
 fn key_of(kind: &Kind) -> String {
     match kind {

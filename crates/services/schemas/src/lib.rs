@@ -7,6 +7,7 @@
 mod catalog;
 mod entries;
 mod error;
+mod follower;
 mod ids;
 mod metrics;
 mod plan;
@@ -23,5 +24,6 @@ mod validation;
 
 pub use entries::MAX_SUBJECT_BYTES;
 pub use error::{SchemaCode, SchemaError};
+pub use follower::Follower;
 pub use metrics::SchemaMetrics;
 pub use schemas::{Schemas, SchemasService};

@@ -13,15 +13,16 @@ use quipu_proto::{
 };
 
 use crate::{
-    entries::{MAX_NUMBER, check_subject, guids, put, remove, weight},
+    entries::{
+        FIRST_ASIDE, MAX_NUMBER, MAX_VERSIONS, check_subject, guids, is_from, is_set_aside, put,
+        remove, weight,
+    },
     error::{Result, SchemaCode, SchemaError, no_schema},
     ids::{History, after_gap, pass_id, take_id},
     registry::{MAX_BYTES, Registry},
     settings::{self, Mode},
 };
 
-/// The deletion of a subject is one batch.
-const MAX_VERSIONS: usize = 10_000;
 const WRITABLE: &[Mode] = &[Mode::ReadWrite, Mode::Import];
 
 type Plan = Result<Vec<SchemaChange>>;
@@ -113,23 +114,56 @@ impl Registry {
             changes.push(Kind::Ids(counter));
         }
         match self.imported_version(add, id) {
+            Some(known) if known.id != id && is_from(known, &add.origin) => {
+                changes.extend(self.set_aside(known)?);
+                changes.push(Kind::Version(self.new_version(add, id)?));
+            }
             Some(known) if known.id != id => {
                 return Err(taken(format!(
                     "version {} of subject {subject:?} has the id {}",
                     known.version, known.id
                 )));
             }
-            Some(known) if known.is_deleted == add.is_deleted => {}
-            Some(known) => changes.push(Kind::Version(StoredVersion {
-                is_deleted: add.is_deleted,
-                ..known.clone()
-            })),
+            Some(known) => {
+                let mut after = known.clone();
+                after.is_deleted = add.is_deleted;
+                if after.origin.is_empty() {
+                    after.origin.clone_from(&add.origin);
+                }
+                changes.extend((after != *known).then_some(Kind::Version(after)));
+            }
             None => changes.push(Kind::Version(self.new_version(add, id)?)),
         }
         if !changes.is_empty() {
             self.effective(subject).mode.require(WRITABLE, subject)?;
         }
         Ok(changes.into_iter().map(put).collect())
+    }
+
+    /// Gives a version another number, as a deleted one. Copied records can name its id, or that of
+    /// a schema that refers to it, so it must not be erased.
+    fn set_aside(&self, old: &StoredVersion) -> Result<Vec<Kind>> {
+        let is_free = |number: &u32| {
+            let holder = self.numbered(&old.subject, *number);
+            holder.is_none_or(|it| it.is_deleted && it.id == old.id)
+        };
+        let free = (FIRST_ASIDE..=MAX_NUMBER).rfind(is_free);
+        let version = free.ok_or_else(|| too_many_versions(&old.subject))?;
+        let mut changes = vec![Kind::Version(StoredVersion {
+            version,
+            is_deleted: true,
+            ..old.clone()
+        })];
+        for id in BTreeSet::from_iter(self.referrers(old).map(|it| it.id)) {
+            let mut referrer = StoredSchema::clone(self.schema(id)?);
+            for to in &mut referrer.references {
+                if to.subject == old.subject && to.version == old.version {
+                    to.version = version;
+                }
+            }
+            changes.push(Kind::Schema(referrer));
+        }
+        Ok(changes)
     }
 
     /// Returns the version that an import means, if it exists.
@@ -179,19 +213,19 @@ impl Registry {
         let subject = add.subject.clone();
         let others = self.subjects.get(&subject).map_or(&[][..], Vec::as_slice);
         let version = match add.version {
-            0 => others.last().map_or(1, |it| it.version + 1),
+            0 => (others.iter().rfind(|it| !is_set_aside(it))).map_or(1, |it| it.version + 1),
             given => given,
         };
-        if others.len() >= MAX_VERSIONS || version > MAX_NUMBER {
-            return Err(SchemaCode::NotPermitted.error(format!(
-                "subject {subject:?} can have {MAX_VERSIONS} versions, with numbers up to {MAX_NUMBER}: delete some permanently"
-            )));
+        let is_used = add.version == 0 && self.numbered(&subject, version).is_some();
+        if others.len() >= MAX_VERSIONS || version > MAX_NUMBER || is_used {
+            return Err(too_many_versions(&subject));
         }
         Ok(StoredVersion {
             subject,
             version,
             id,
             is_deleted: add.is_deleted,
+            origin: add.origin.clone(),
         })
     }
 
@@ -284,6 +318,12 @@ impl Registry {
         }
         Ok(changes)
     }
+}
+
+fn too_many_versions(subject: &str) -> SchemaError {
+    SchemaCode::NotPermitted.error(format!(
+        "subject {subject:?} can have {MAX_VERSIONS} versions, with numbers up to {MAX_NUMBER}: delete some permanently"
+    ))
 }
 
 fn taken(conflict: String) -> SchemaError {

@@ -198,8 +198,7 @@ impl Registry {
             (subject.is_empty() || it.subject == subject)
                 && it.subject.starts_with(prefix)
                 && (with_deleted || !it.is_deleted)
-                && (!request.latest_only
-                    || self.versions(&it.subject, with_deleted).next_back() == Some(*it))
+                && (!request.latest_only || self.latest(&it.subject, with_deleted) == Some(*it))
                 && is_visible(&it.subject)
         });
         let limit = if request.limit == 0 {

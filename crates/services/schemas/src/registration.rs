@@ -37,6 +37,15 @@ impl Schemas {
         &self,
         request: RegisterSchemaRequest,
     ) -> BoxFuture<'_, Result<RegisterSchemaResponse>> {
+        self.register_from(request, "")
+    }
+
+    /// `origin` is the registry that a mirror follows, or empty.
+    pub(crate) fn register_from<'a>(
+        &'a self,
+        request: RegisterSchemaRequest,
+        origin: &'a str,
+    ) -> BoxFuture<'a, Result<RegisterSchemaResponse>> {
         let registering = async move {
             let given = request.schema.unwrap_or_default();
             check_subject(&given.subject)?;
@@ -46,7 +55,7 @@ impl Schemas {
                 .await;
             loop {
                 let result = match request.is_import || given.id != 0 {
-                    true => self.import(&given, request.is_import).await,
+                    true => self.import(&given, request.is_import, origin).await,
                     false => self.add(&given, request.normalize).await,
                 };
                 match result {
@@ -135,6 +144,7 @@ impl Schemas {
         &self,
         given: &SchemaVersion,
         in_any_mode: bool,
+        origin: &str,
     ) -> Result<RegisterSchemaResponse> {
         let (subject, id) = (&given.subject, given.id);
         if !(1..=MAX_NUMBER).contains(&id) {
@@ -165,6 +175,7 @@ impl Schemas {
             schema: Some(schema),
             version: given.version,
             is_deleted: given.is_deleted,
+            origin: origin.to_owned(),
             ..AddSchema::default()
         };
         let is_new = self.execute(Command::Add(add.clone())).await?;

@@ -16,7 +16,7 @@ use quipu_schema::Level;
 use uuid::Uuid;
 
 use crate::{
-    entries::{guids, put, settings_of_key, version_of_key, weight},
+    entries::{guids, is_set_aside, put, settings_of_key, version_of_key, weight},
     error::{Result, no_schema, no_subject, no_version},
     settings::Effective,
 };
@@ -145,6 +145,12 @@ impl Registry {
         all.filter(move |it| with_deleted || !it.is_deleted)
     }
 
+    pub(crate) fn latest(&self, subject: &str, with_deleted: bool) -> Option<&StoredVersion> {
+        let versions = || self.versions(subject, with_deleted);
+        let regular = versions().rfind(|it| !is_set_aside(it));
+        regular.or_else(|| versions().next_back())
+    }
+
     pub(crate) fn numbered(&self, subject: &str, version: u32) -> Option<&StoredVersion> {
         let versions = self.subjects.get(subject)?;
         versions.get(
@@ -160,7 +166,7 @@ impl Registry {
         version: u32,
         with_deleted: bool,
     ) -> Result<&StoredVersion> {
-        let latest = self.versions(subject, with_deleted).next_back();
+        let latest = self.latest(subject, with_deleted);
         let latest = latest.ok_or_else(|| no_subject(subject))?;
         if version == LATEST {
             return Ok(latest);

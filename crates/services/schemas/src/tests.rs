@@ -107,6 +107,19 @@ impl Logged {
         }))
     }
 
+    /// Imports a version as a mirror of the registry `origin` does.
+    fn copy(&mut self, origin: &str, place: (&str, u32), field: &str, id: u32) -> Result<()> {
+        let (subject, version) = place;
+        let Command::Add(add) = self.command(subject, &record(subject, field), id) else {
+            unreachable!()
+        };
+        self.execute(&Command::Add(AddSchema {
+            version,
+            origin: origin.to_owned(),
+            ..add
+        }))
+    }
+
     fn restored(&self, mark: &'static str) -> Self {
         Self {
             registry: self.replay(),
@@ -172,6 +185,49 @@ fn references_resolve_as_long_as_the_id_of_their_referrer() {
     }
     it.register("A", &record("A", "string"));
     assert_ne!(it.register("B", &record("B", "A")), id);
+}
+
+#[test]
+fn a_mirror_replaces_only_its_own_versions_and_keeps_their_ids() {
+    let mut it = Logged::default();
+    it.copy("", ("A", 1), "int", 1).unwrap();
+    it.copy("east", ("A", 1), "long", 3).unwrap_err();
+    it.copy("east", ("A", 1), "int", 1).unwrap();
+    it.copy("east", ("B", 1), "A", 2).unwrap();
+    for other in ["", "west"] {
+        it.copy(other, ("A", 1), "int", 1).unwrap();
+        it.copy(other, ("A", 1), "long", 3).unwrap_err();
+    }
+    for (field, id) in [("long", 3), ("int", 1), ("long", 3)] {
+        it.copy("east", ("A", 1), field, id).unwrap();
+        assert_eq!(it.registry.version("A", LATEST, true).unwrap().id, id);
+        let to = &it.registry.schema(2).unwrap().references[0];
+        assert_eq!(it.registry.version("A", to.version, true).unwrap().id, 1);
+    }
+    assert_eq!(it.registry.versions("A", true).count(), 3);
+    it.register("A", &record("A", "double"));
+    assert_eq!(it.registry.version("A", LATEST, true).unwrap().version, 2);
+}
+
+#[test]
+fn a_mirror_deletes_its_versions_that_a_listed_subject_lacks() {
+    let mut it = Logged::default();
+    it.copy("east", ("A", 1), "int", 1).unwrap();
+    it.copy("east", ("A", 2), "long", 2).unwrap();
+    it.copy("", ("A", 3), "float", 3).unwrap();
+    it.copy("east", ("B", 1), "int", 4).unwrap();
+    let listed = [SchemaVersion {
+        subject: "A".to_owned(),
+        version: 1,
+        ..SchemaVersion::default()
+    }];
+    assert!(it.registry.deletions("", &listed).unwrap().is_empty());
+    for deletion in it.registry.deletions("east", &listed).unwrap() {
+        it.execute(&deletion).unwrap();
+    }
+    let all = it.registry.subjects.values().flatten();
+    let deleted = Vec::from_iter(all.map(|it| it.is_deleted));
+    assert_eq!(deleted, [false, true, false, false]);
 }
 
 #[test]

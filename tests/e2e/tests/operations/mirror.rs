@@ -360,3 +360,112 @@ fn late_records_are_fetched_once() -> Result<()> {
     run(&target, "mirror status old");
     Ok(())
 }
+
+#[test]
+fn late_records_replace_no_newer_value_unasked() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    let write = |broker: &Broker, value: &str| {
+        let line = json!({"key": "tea", "value": value}).to_string();
+        broker.client_ok(&words("produce prices --format json"), line.as_bytes())
+    };
+    let (fetch, read) = ("mirror fetch-late old", "consume prices --format raw");
+    run(
+        &source,
+        "topic create prices --partitions 1 --config cleanup.policy=compact",
+    );
+    run(&target, &create);
+    run(&target, "mirror failover old --yes");
+    assert_eq!(run(&target, fetch), "fetched 0 late record(s)\n");
+    write(&source, "old")?;
+    write(&target, "new")?;
+    run(&source, PRODUCE);
+
+    let refused = target.client(&words(fetch), b"")?;
+    assert_eq!(run(&target, read), "new\n");
+    let report = String::from_utf8_lossy(&refused.stdout);
+    assert!(!refused.status.success(), "{report}");
+    for text in [
+        "fetched 3 late",
+        "the offsets 0 to 0 of partition 0",
+        "--replace",
+    ] {
+        assert!(report.contains(text), "{report}");
+    }
+    run(&target, &format!("{fetch} --replace"));
+    assert!(run(&target, read).ends_with("old\n"));
+    Ok(())
+}
+
+#[test]
+fn a_promotion_that_repeats_messages_needs_a_confirmation() -> Result<()> {
+    let directory = scratch()?;
+    let (source, create) = source(&directory)?;
+    let target = Launch::dev(&directory.path().join("target")).start()?;
+    let refuses = |options: &str, text| {
+        let command = format!("mirror promote old --no-wait {options}");
+        assert_refused(target.client(&words(&command), b""), text);
+    };
+    run(&source, "queue create jobs");
+    run(&source, "queue send jobs");
+    run(&source, "queue receive jobs --count 3");
+    run(
+        &source,
+        "topic create events --partitions 1 --config redis.stream.enable=true",
+    );
+    run(&target, &create);
+
+    refuses("", "add --yes");
+    refuses("--topic jobs", "topic jobs, with 3 record(s), has queues");
+    refuses("--topic events", "XDEL");
+    let concerns = run(&target, "mirror promote old --dry-run --json");
+    assert_eq!(concerns.matches("repeated_messages").count(), 2);
+    assert!(!run(&target, "mirror status old --json").contains("promoting"));
+    run(&target, "mirror promote old --topic orders --no-wait");
+    run(&target, "mirror promote old --topic jobs --yes");
+    run(&target, "mirror promote old --topic jobs");
+
+    source.kill()?;
+    refuses("", "the source does not tell");
+    run(&target, "mirror promote old --no-wait --yes");
+    Ok(())
+}
+
+#[test]
+fn a_version_follows_the_source_that_has_used_it_again() -> Result<()> {
+    let (directory, registry) = (scratch()?, free_address()?);
+    let launch = |name| Launch::dev(&directory.path().join(name));
+    let source = launch("source")
+        .argument(&format!("--schema-listen={registry}"))
+        .start()?;
+    let mut target = launch("target").start()?;
+    let register = |broker: &Broker, kind: &str| {
+        let file = directory.path().join(format!("{kind}.avsc"));
+        fs::write(&file, format!("{kind:?}")).unwrap();
+        run(broker, &format!("schema register sums {}", file.display()))
+    };
+    run(&source, "topic create orders");
+    register(&source, "int");
+    register(&source, "long");
+    let from = format!(
+        "--source {} --source-registry http://{registry}",
+        source.kafka()
+    );
+    run(&target, &format!("mirror create old {from}"));
+    let latest = "schema show sums --json";
+    until_printed(&target, latest, &run(&source, latest));
+
+    // The mirror sees none of the steps in between.
+    target.terminate()?;
+    run(&source, "schema delete sums --yes");
+    run(&source, "schema delete sums --permanent --yes");
+    register(&source, "string");
+    target = launch("target").start()?;
+    run(&target, "mirror promote old --dry-run");
+    run(&target, "mirror promote old");
+    assert_eq!(run(&target, latest), run(&source, latest));
+    assert!(run(&target, "schema show --id 1").contains("int"));
+    assert!(register(&target, "bytes").contains("version 3,"));
+    Ok(())
+}

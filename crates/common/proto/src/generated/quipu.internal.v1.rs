@@ -1232,6 +1232,10 @@ pub struct StoredVersion {
     pub id: u32,
     #[prost(bool, tag = "4")]
     pub is_deleted: bool,
+    /// The URL of the registry from which a mirror has copied the version. Empty for all others, and
+    /// below feature level 13.
+    #[prost(string, tag = "5")]
+    pub origin: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StoredSchemaSettings {

@@ -5056,6 +5056,9 @@ pub struct AddSchema {
     pub version: u32,
     #[prost(bool, tag = "6")]
     pub is_deleted: bool,
+    /// Only for a mirror. The import replaces another schema that has this version and this origin.
+    #[prost(string, tag = "7")]
+    pub origin: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RemoveVersions {
