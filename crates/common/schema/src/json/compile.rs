@@ -11,7 +11,7 @@ use serde_json::Value;
 use url::Url;
 
 use super::{
-    keywords::{Keywords, names},
+    keywords::{Draft, Keywords, names},
     model::{ANYTHING, Array, Id, Model, NOTHING, Node, Object, Opaque, Plain, Types},
 };
 use crate::{
@@ -78,8 +78,7 @@ pub(super) fn compile(
 #[derive(Clone)]
 struct Scope {
     base: Rc<Url>,
-    /// Up to draft 7, a `$ref` hides the keywords beside it.
-    is_old_draft: bool,
+    draft: Draft,
     checks: Checks,
 }
 
@@ -103,11 +102,9 @@ impl<'a> Compiler<'a> {
         }
         let mut base = self.origin.join(name).map_err(|error| error.to_string())?;
         base.set_fragment(None);
-        let draft = document.get("$schema").and_then(Value::as_str);
-        let is_old_draft = draft.is_some_and(|it| it.contains("/draft-0"));
         let scope = Scope {
             base: Rc::new(base.clone()),
-            is_old_draft,
+            draft: Draft::of(document),
             checks,
         };
         let inner = self.enter(document, &scope)?;
@@ -119,7 +116,7 @@ impl<'a> Compiler<'a> {
     fn enter(&mut self, schema: &'a Value, outer: &Scope) -> Result<Scope, String> {
         let mut scope = outer.clone();
         let text = |keyword| schema.get(keyword).and_then(Value::as_str);
-        let id = text("$id").or(text("id").filter(|_| scope.is_old_draft));
+        let id = text("$id").or(text("id").filter(|_| scope.draft.is_old()));
         let anchors = ["$anchor", "$dynamicAnchor"].into_iter().filter_map(text);
         for name in id
             .map(str::to_owned)
@@ -181,6 +178,7 @@ impl<'a> Compiler<'a> {
         let keywords = match schema {
             Value::Object(all) => Keywords {
                 all,
+                draft: outer.draft,
                 checks: outer.checks,
             },
             Value::Bool(false) => return Ok(NOTHING),
@@ -199,7 +197,7 @@ impl<'a> Compiler<'a> {
         self.named(keywords, "definitions", scope)?;
         self.named(keywords, "$defs", scope)?;
         let mut parts = Vec::new();
-        if !(scope.is_old_draft && keywords.has("$ref")) {
+        if !(scope.draft.is_old() && keywords.has("$ref")) {
             parts.push(self.plain(keywords, scope)?);
             self.combinations(keywords, scope, &mut parts)?;
         }
@@ -258,11 +256,6 @@ impl<'a> Compiler<'a> {
         let rest = rest_keyword(keywords, "additionalProperties", "unevaluatedProperties");
         object.declares_rest = keywords.has(rest);
         object.rest = self.child(keywords, rest, scope)?;
-        for (name, schema) in keywords.entries("properties")? {
-            if schema.get("default").is_some() {
-                object.with_default.insert(name.clone());
-            }
-        }
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             for (name, dependency) in keywords.entries(keyword)? {
                 let schema = match names(dependency) {
@@ -406,8 +399,7 @@ impl<'a> Compiler<'a> {
         scope: &Scope,
     ) -> Result<Id, String> {
         let id = keywords
-            .all
-            .get(keyword)
+            .value(keyword)
             .map_or(Ok(ANYTHING), |it| self.schema(it, scope));
         id.map_err(|problem| format!("{keyword}: {problem}"))
     }

@@ -7,13 +7,64 @@ use serde_json::{Map, Value};
 use super::model::{Bound, Constant, Count, Plain, Types};
 use crate::input::Checks;
 
+/// The draft that a document names in `$schema`.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum Draft {
+    Four,
+    Six,
+    Seven,
+    /// 2019-09 or 2020-12.
+    Later,
+    /// All keywords count.
+    Unnamed,
+}
+
+impl Draft {
+    pub(super) fn of(document: &Value) -> Self {
+        match document.get("$schema").and_then(Value::as_str) {
+            Some(name) if name.contains("/draft-07") => Self::Seven,
+            Some(name) if name.contains("/draft-06") => Self::Six,
+            Some(name) if name.contains("/draft-0") => Self::Four,
+            Some(name) if name.contains("/draft/20") => Self::Later,
+            _ => Self::Unnamed,
+        }
+    }
+
+    /// Up to draft 7, a `$ref` hides the keywords beside it, and `id` stands for `$id`.
+    pub(super) fn is_old(self) -> bool {
+        self <= Self::Seven
+    }
+
+    /// A keyword that validators ignore promises nothing about the values of a writer.
+    fn enforces(self, keyword: &str) -> bool {
+        match keyword {
+            "const" | "contains" | "propertyNames" => self >= Self::Six,
+            "if" => self >= Self::Seven,
+            "dependentRequired"
+            | "dependentSchemas"
+            | "minContains"
+            | "maxContains"
+            | "prefixItems"
+            | "unevaluatedItems"
+            | "unevaluatedProperties" => !self.is_old(),
+            "format" => self != Self::Later,
+            _ => true,
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Keywords<'a> {
     pub(super) all: &'a Map<String, Value>,
+    pub(super) draft: Draft,
     pub(super) checks: Checks,
 }
 
 impl<'a> Keywords<'a> {
+    pub(super) fn value(self, keyword: &str) -> Option<&'a Value> {
+        (self.all.get(keyword)).filter(|_| self.draft.enforces(keyword))
+    }
+
     /// Lenient checks ignore a keyword whose value `read` does not accept.
     pub(super) fn get<T>(
         self,
@@ -21,7 +72,7 @@ impl<'a> Keywords<'a> {
         expected: &str,
         read: fn(&'a Value) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let Some(value) = self.all.get(keyword) else {
+        let Some(value) = self.value(keyword) else {
             return Ok(None);
         };
         match read(value) {
@@ -33,7 +84,7 @@ impl<'a> Keywords<'a> {
     }
 
     pub(super) fn has(self, keyword: &str) -> bool {
-        self.all.contains_key(keyword)
+        self.value(keyword).is_some()
     }
 
     pub(super) fn string(self, keyword: &str) -> Result<Option<&'a str>, String> {
@@ -76,6 +127,10 @@ impl<'a> Keywords<'a> {
             multiple_of: self.get("multipleOf", "a positive number", positive)?,
             length: self.count("minLength", "maxLength")?,
             pattern: self.string("pattern")?.map(str::to_owned),
+            format: self
+                .value("format")
+                .and_then(Value::as_str)
+                .map(str::to_owned),
             ..Plain::default()
         });
         plain.array.count = self.count("minItems", "maxItems")?;
@@ -94,7 +149,7 @@ impl<'a> Keywords<'a> {
     }
 
     fn values(self) -> Result<Option<Vec<Constant>>, String> {
-        let only = self.all.get("const").map(Constant::new);
+        let only = self.value("const").map(Constant::new);
         let Some(listed) = self.get("enum", "an array", Value::as_array)? else {
             return Ok(only.map(|it| vec![it]));
         };

@@ -6,6 +6,7 @@ mod containers;
 mod goal;
 mod keywords;
 mod model;
+mod overlap;
 mod patterns;
 mod scalars;
 

@@ -8,6 +8,9 @@ use super::{
 };
 use crate::{proof::Examined, work::TooComplex};
 
+/// From here on, a double cannot tell an integer from its neighbours.
+const MAX_EXACT_INTEGER: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
+
 /// Compares with a writer that lists its values.
 pub(super) fn constants(
     case: &mut Case<'_>,
@@ -20,8 +23,9 @@ pub(super) fn constants(
         if !case.goal.types.overlaps(Types::of(&constant.value)) {
             continue;
         }
-        let is_read =
-            accepts(case, read, constant)?.unwrap_or_else(|| read.pattern == written.pattern);
+        let is_read = accepts(case, read, constant)?
+            .unwrap_or_else(|| read.pattern == written.pattern)
+            && !(constant.value.is_string() && added_format(read, written).is_some());
         if !is_read && accepts(case, written, constant)? != Some(false) {
             case.lacks(
                 "",
@@ -33,7 +37,15 @@ pub(super) fn constants(
     Ok(())
 }
 
-/// Ignores the content of arrays and objects. Returns `None` if only the pattern is in doubt.
+/// Validators differ in the strings that a format allows, so it reads only its equal.
+fn added_format<'a>(read: &'a Plain, written: &Plain) -> Option<&'a String> {
+    read.format
+        .as_ref()
+        .filter(|_| read.format != written.format)
+}
+
+/// Ignores the format, and the content of arrays and objects. Returns `None` if only the pattern
+/// is in doubt.
 pub(super) fn accepts(
     case: &mut Case<'_>,
     schema: &Plain,
@@ -87,6 +99,13 @@ pub(super) fn ranges(case: &mut Case<'_>, read: &Plain, written: &Plain) -> Exam
             let message = format!("only {} demands the pattern {pattern:?}", case.roles.reader);
             case.proof.refuse("", "PATTERN_CHANGED", &message)?;
         }
+        case.proof
+            .work
+            .spend(read.format.as_ref().map_or(0, String::len))?;
+        if let Some(format) = added_format(read, written) {
+            let message = format!("only {} demands the format {format:?}", case.roles.reader);
+            case.proof.refuse("", "STRING_FORMAT_ADDED", &message)?;
+        }
     }
     Ok(())
 }
@@ -94,7 +113,7 @@ pub(super) fn ranges(case: &mut Case<'_>, read: &Plain, written: &Plain) -> Exam
 fn numbers(case: &mut Case<'_>, read: &Plain, written: &Plain) -> Examined {
     let is_integer = !case.goal.types.overlaps(Types::FRACTION);
     let tighten = |bound: Bound| match bound {
-        _ if !is_integer => bound,
+        _ if !is_integer || bound.limit.abs() >= MAX_EXACT_INTEGER => bound,
         Bound {
             limit,
             is_inclusive: true,
@@ -133,8 +152,31 @@ fn numbers(case: &mut Case<'_>, read: &Plain, written: &Plain) -> Examined {
     Ok(())
 }
 
-/// Tolerates the error of binary fractions: 0.1 divides 0.3.
+/// Calculates with the decimal digits, because 0.1 does not divide 0.3 as a binary fraction.
 fn divides(divisor: f64, number: f64) -> bool {
-    let quotient = number / divisor;
-    (quotient - quotient.round()).abs() <= 2.0 * f64::EPSILON * quotient.abs()
+    let Some((divisor, number)) = Decimal::of(divisor).zip(Decimal::of(number)) else {
+        return false;
+    };
+    // The digits of a double have the factors 2 and 5 less often than this.
+    let shift = (number.exponent - divisor.exponent).min(64);
+    let rest = (0..shift).fold(number.digits, |rest, _| rest % divisor.digits * 10);
+    number.digits == 0 || shift >= 0 && rest.is_multiple_of(divisor.digits)
+}
+
+/// The size of a number, as `digits * 10^exponent`. The digits do not end with a zero.
+struct Decimal {
+    digits: u64,
+    exponent: i32,
+}
+
+impl Decimal {
+    fn of(number: f64) -> Option<Self> {
+        let text = format!("{:e}", number.abs());
+        let (digits, exponent) = text.split_once('e')?;
+        let digits = digits.replace('.', "");
+        Some(Self {
+            exponent: exponent.parse::<i32>().ok()? + 1 - digits.len() as i32,
+            digits: digits.parse().ok()?,
+        })
+    }
 }
