@@ -68,6 +68,10 @@ impl<'a> Rows<'a> {
     pub(crate) fn new(task: &'a Task, source: &'a Source) -> Self {
         let mut values = task.values.clone();
         values.read_from(source);
+        // The schema also has the omissions of earlier runs.
+        values
+            .omitted
+            .extend(task.schema.rules.omitted.iter().cloned());
         Self {
             task,
             source,

@@ -9,7 +9,7 @@ use quipu_columnar::{DecodeError, Decoder, Inference, Schema};
 use crate::{
     report::say_once,
     source::{Part, Purpose, Source},
-    values::{Encoding, Values, is_field},
+    values::{DECODED_KEY, Encoding, Values, is_field},
 };
 
 const SAMPLE_RECORDS: u64 = 10_000;
@@ -78,7 +78,11 @@ pub(crate) async fn find_schema(
 
 fn infer(topic: &str, inference: Inference) -> Schema {
     let (schema, absent) = inference.finish_with_absent();
-    for field in absent.iter().filter(|it| is_field(it)) {
+    // The sample does not decode omitted keys.
+    for field in absent
+        .iter()
+        .filter(|it| is_field(it) && *it != DECODED_KEY)
+    {
         say_once(format!(
             "warning: no record in the sample of topic {topic:?} has the field {field:?}: check the name in --omit"
         ));

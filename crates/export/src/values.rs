@@ -2,14 +2,17 @@
 
 use std::fmt;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use quipu_client::StoredRecord;
 use quipu_columnar::{Decoder, Decoders, Notation, Schema};
 use quipu_options::{Decode, DecodeArgs, files};
 use quipu_resolver::{Forbidden, ValueDecoder};
 use serde::{Deserialize, Serialize};
 
-use crate::{report::say_once, source::Source};
+use crate::source::Source;
+
+/// The column of the keys that name a schema.
+pub(crate) const DECODED_KEY: &str = "_decoded_key";
 
 /// The kind of a [`Decoder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,8 +49,6 @@ pub(crate) struct Values {
     decoder: ValueDecoder,
     /// The decoder for keys that name a schema, if the values use a registry.
     keys: Option<ValueDecoder>,
-    /// An export needs no right to the schemas of keys.
-    may_read_keys: bool,
     /// Whether values that name a schema of the cluster's registry are decoded with it.
     uses_cluster_registry: bool,
     /// Whether `--decode` asks for schemas.
@@ -88,7 +89,6 @@ impl Values {
                 .clone()
                 .filter(|it| matches!(it.decoder(), Decoder::Confluent(_))),
             decoder: decoder.unwrap_or(without_schema.into()),
-            may_read_keys: true,
             omitted: Vec::new(),
             schema,
             reads_text: args.infer_types,
@@ -142,18 +142,16 @@ impl Values {
     /// Returns decoders that know the schemas that the record names.
     pub(crate) async fn decoders_for(&mut self, record: &StoredRecord) -> Result<Decoders<'_>> {
         let value = self.decoder.decoder_for(record).await?;
-        let (Some(keys), Some(key), true) = (&mut self.keys, &record.key, self.may_read_keys)
-        else {
+        // An export without the keys needs no right to their schemas.
+        let has_keys = !self.omitted.iter().any(|it| it == DECODED_KEY);
+        let (Some(keys), Some(key), true) = (&mut self.keys, &record.key, has_keys) else {
             return Ok(value.into());
         };
         let key = match keys.decoder_for_key(record, key).await {
-            Err(error) if error.is::<Forbidden>() => {
-                say_once(format!(
-                    "warning: keys are not decoded, so _decoded_key stays null in these rows for good: {error:#}"
-                ));
-                self.may_read_keys = false;
-                None
-            }
+            Err(error) if error.is::<Forbidden>() => bail!(
+                "cannot read the schema of the key at offset {}: {error:#}; without that right, only `quipu export --omit {DECODED_KEY}` works, which leaves the keys out",
+                record.offset
+            ),
             decoder => Some(decoder?),
         };
         Ok(Decoders { key, value })

@@ -283,6 +283,33 @@ fn consume_decodes_avro_unless_only_a_variable_asks_for_it() {
 }
 
 #[test]
+fn a_forbidden_schema_of_the_keys_fails_an_export_that_has_them() {
+    let fixture = Fixture::new(1);
+    let schema = json!({"type": "record", "name": "N", "fields": [{"name": "n", "type": "long"}]});
+    let schema = json!({"schema": schema.to_string()}).to_string();
+    let url = serve(Router::new().fallback(move |uri: Uri| async move {
+        match uri.path() {
+            "/schemas/ids/1" => (StatusCode::OK, schema),
+            _ => (StatusCode::FORBIDDEN, r#"{"error_code":40301}"#.to_owned()),
+        }
+    }));
+    let record = json!({"key": "\0\0\0\0\x02\x02", "value": "\0\0\0\0\x01\x0e"}).to_string();
+    let arguments = ["produce", "t", "--format", "json"];
+    let produce = || fixture.broker.client_ok(&arguments, record.as_bytes());
+    produce().unwrap();
+    let export = format!("export t --out out --registry {url}");
+    fixture.fails(&export, "the schema of the key at offset 0");
+    let stream = format!("consume t --format arrow --registry {url}");
+    fixture.fails(&stream, "the schema of the key at offset 0");
+
+    let printed = stderr(&fixture.ok(&format!("{export} --omit _decoded_key")));
+    assert!(!printed.contains("warning"), "{printed}");
+    produce().unwrap();
+    fixture.ok(&export);
+    assert_eq!(fixture.numbers(0), [7, 7]);
+}
+
+#[test]
 fn keys_that_are_numbers_cause_few_requests() {
     let fixture = Fixture::new(1);
     let requests = Arc::new(AtomicUsize::new(0));
