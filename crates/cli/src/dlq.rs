@@ -63,8 +63,7 @@ Examples:
         json: bool,
     },
     /// Send dead-letter records back to the queue that they came from. Records that were sent back
-    /// before are skipped. If the command is interrupted, run it again: at most 1,000 records are
-    /// sent twice
+    /// before are skipped. If the command is interrupted, run it again
     #[command(after_help = "\
 Examples:
   quipu dlq redrive orders --group billing
