@@ -18,7 +18,7 @@ use super::coordinator;
 use crate::{
     Admin, Result,
     cluster::{Cluster, LEADER_WAIT_TIMEOUT},
-    error::{Error, node_address},
+    error::{Error, ErrorReason, node_address},
     retry::{Attempt, MAX_BACKOFF, is_transient, retry},
     rpc,
 };
@@ -209,6 +209,26 @@ pub(super) fn commit_offsets<'a>(
         expected: Vec::new(),
     };
     Box::pin(async move { commit(cluster, coordinator, &request).await.map(drop) })
+}
+
+/// Commits offsets, unless the group has one in their partitions, or a member in their topics.
+pub(super) async fn commit_first_start(
+    cluster: &Cluster,
+    group: &str,
+    offsets: &[GroupOffset],
+) -> Result<()> {
+    let none = |it: &GroupOffset| GroupOffset::new(&it.topic, it.partition, Offset::ZERO);
+    let request = CommitOffsetsRequest {
+        group: group.to_owned(),
+        member: None,
+        transaction: None,
+        topics: topic_offsets(offsets),
+        expected: topic_offsets(&Vec::from_iter(offsets.iter().map(none))),
+    };
+    match commit(cluster, None, &request).await {
+        Err(error) if error.is(ErrorReason::GroupNotEmpty) => Ok(()),
+        committed => committed.map(drop),
+    }
 }
 
 /// The result of [`replace_offset`].

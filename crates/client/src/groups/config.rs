@@ -92,6 +92,10 @@ pub struct GroupConfig {
     ///
     /// Each start except an offset is committed before the partition is read, even without
     /// automatic commits. A restart or a rebalance therefore skips no records.
+    ///
+    /// [`StartOffset::Latest`] and [`StartOffset::FromEnd`] apply only to the first start, when the
+    /// group has no offset and no member in any of these topics. A partition or a topic that comes
+    /// later is read from its first record.
     pub start: StartOffset,
     /// How often the offsets of processed records are committed. Default: 1 s.
     ///
@@ -138,6 +142,10 @@ pub struct GroupConfig {
 }
 
 impl GroupConfig {
+    pub(super) fn starts_at_end(&self) -> bool {
+        matches!(self.start, StartOffset::Latest | StartOffset::FromEnd(_))
+    }
+
     /// Returns the default settings for a group and a topic.
     pub fn new(group: impl Into<String>, topic: impl Into<String>) -> Self {
         Self {

@@ -1,6 +1,7 @@
 //! The membership in a group: the session with the coordinator, heartbeats, and assigned
 //! partitions.
 
+mod first_start;
 mod partitions;
 mod start;
 
@@ -194,6 +195,9 @@ impl MembershipManager {
     }
 
     async fn maintain(&mut self) -> Result<()> {
+        if !self.await_first_start().await? {
+            return Ok(());
+        }
         let (mut attempt, warnings) = (0, OutageWarnings::default());
         let mut connected_at = Instant::now();
         self.reset_member_id();
@@ -299,11 +303,7 @@ impl MembershipManager {
         // Do not wait beyond the lease. After that, the partitions may belong to another member.
         let deadline = Instant::now() + self.join_timeout;
         let deadline = self.lease.map_or(deadline, |lease| lease.min(deadline));
-        let opening = async {
-            start::note_topics(&self.progress, &self.config).await;
-            self.open_session().await
-        };
-        let mut session = match timeout_at(deadline, opening).await {
+        let mut session = match timeout_at(deadline, self.open_session()).await {
             Ok(Ok(session)) => session,
             Ok(Err(error)) => return self.classify_error(error),
             Err(_) => {

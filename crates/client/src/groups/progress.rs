@@ -44,10 +44,6 @@ pub(super) struct Progress {
     drained: Notify,
     /// The ids of the topics in the newest assignment.
     topic_ids: Mutex<HashMap<String, TopicId>>,
-    /// The ids under which this member first saw its topics.
-    first_topic_ids: Mutex<HashMap<String, TopicId>>,
-    /// The metadata for the commits in partition 0 of each topic.
-    metadata: Mutex<HashMap<String, String>>,
     /// The baselines for the commits of the partitions that have one.
     baselines: Mutex<HashMap<TopicPartition, Baseline>>,
     /// Serializes commits, so that an older offset never overwrites a newer one.
@@ -72,8 +68,6 @@ impl Progress {
             lost: Mutex::default(),
             drained: Notify::new(),
             topic_ids: Mutex::default(),
-            first_topic_ids: Mutex::default(),
-            metadata: Mutex::default(),
             baselines: Mutex::default(),
             commit_lock: AsyncMutex::default(),
             not_polled_since: Mutex::default(),
@@ -123,26 +117,6 @@ impl Progress {
             .is_some_and(|(id, newest)| id != newest)
     }
 
-    /// Notes the start of a topic. Returns whether an earlier one had another topic of this name.
-    pub(super) fn starts_recreated(&self, topic: &str) -> bool {
-        self.topic_id(topic)
-            .is_some_and(|id| self.first_id_or(topic, id) != id)
-    }
-
-    pub(super) fn has_first_id(&self, topic: &str) -> bool {
-        self.first_topic_ids.lock().contains_key(topic)
-    }
-
-    /// Returns the first id of a topic. Without an earlier one, `id` becomes it.
-    pub(super) fn first_id_or(&self, topic: &str, id: TopicId) -> TopicId {
-        let mut first = self.first_topic_ids.lock();
-        *first.entry(topic.to_owned()).or_insert(id)
-    }
-
-    pub(super) fn set_metadata(&self, topic: &str, metadata: String) {
-        self.metadata.lock().insert(topic.to_owned(), metadata);
-    }
-
     pub(super) fn set_baseline(&self, partition: &TopicPartition, baseline: Baseline) {
         let mut baselines = self.baselines.lock();
         match baseline == Baseline::default() {
@@ -158,12 +132,7 @@ impl Progress {
 
     /// Returns an offset as this member commits it.
     pub(super) fn group_offset(&self, topic: &str, partition: u32, offset: Offset) -> GroupOffset {
-        let mut commit = GroupOffset::new(topic, partition, offset);
-        if partition == 0
-            && let Some(metadata) = self.metadata.lock().get(topic)
-        {
-            commit.metadata.clone_from(metadata);
-        }
+        let commit = GroupOffset::new(topic, partition, offset);
         let baseline = self.baseline(&(topic.into(), partition));
         commit.at_cursor(Cursor::with_baseline(offset, baseline))
     }

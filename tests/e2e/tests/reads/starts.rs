@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use quipu_client::{
-    Client, GroupConfig, GroupConsumer, ProducerConfig, Record, StartOffset, TimestampMs,
+    Client, GroupConfig, GroupConsumer, GroupOffset, Offset, ProducerConfig, Record, StartOffset,
+    TimestampMs,
 };
 use quipu_tests::{Launch, scratch};
 
@@ -35,7 +36,72 @@ async fn latest_group_reads_old_timestamps_only_in_an_added_partition() -> Resul
     send(2, "added").await?;
     assert_eq!(consume("g")?, "added\n");
     assert_eq!(consume("new")?, "");
+
+    // Neither do the commits of another client.
+    let commits = [0, 1, 2].map(|it| GroupOffset::new("t", it, Offset::new(1)));
+    client.admin().alter_group_offsets("g", &commits).await?;
+    run("topic alter t --partitions 4")?;
+    send(3, "added later").await?;
+    assert_eq!(consume("g")?, "added later\n");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stopped_group_reads_all_of_one_recreated_topic_among_several() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let create = |topic: &str| {
+        broker.client_ok(&["topic", "create", topic, "--partitions", "1"], b"")?;
+        broker.client_ok(&["produce", topic], b"a\nb\n")
+    };
+    create("kept")?;
+    create("t")?;
+    let client = Client::connect(broker.grpc()).await?;
+    let config = GroupConfig {
+        topics: vec!["kept".into(), "t".into(), "missing".into()],
+        start: StartOffset::Latest,
+        ..GroupConfig::new("g", "t")
+    };
+    let first = client.group_consumer(config.clone())?;
+    let starting = async {
+        while client.admin().list_group_offsets("g").await?.len() < 2 {}
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(Duration::from_secs(120), starting).await??;
+    first.close().await?;
+
+    broker.client_ok(&["topic", "delete", "t", "--yes"], b"")?;
+    create("t")?;
+    assert_eq!(next(&mut client.group_consumer(config)?).await?, 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_with_a_topic_of_its_own_has_its_own_first_start() -> Result<()> {
+    let dir = scratch()?;
+    let broker = Launch::dev(&dir.path().join("data")).start()?;
+    let client = Client::connect(broker.grpc()).await?;
+    let mut members = Vec::new();
+    for topic in ["first", "second"] {
+        broker.client_ok(&["topic", "create", topic, "--partitions", "1"], b"")?;
+        broker.client_ok(&["produce", topic], b"a\nb\n")?;
+        let mut member = client.group_consumer(GroupConfig {
+            start: StartOffset::FromEnd(1),
+            ..GroupConfig::new("g", topic)
+        })?;
+        assert_eq!(next(&mut member).await?, 1);
+        members.push(member);
+    }
+    Ok(())
+}
+
+/// Finishes the next batch, and returns its first offset.
+async fn next(member: &mut GroupConsumer) -> Result<u64> {
+    let tracker = member.tracker();
+    let batch = tokio::time::timeout(Duration::from_secs(120), member.next_batch()).await?;
+    let batch = batch.unwrap()?;
+    tracker.finish_batch(&batch);
+    Ok(batch.records[0].offset.get())
 }
 
 #[test]
@@ -73,16 +139,26 @@ async fn a_command_warns_of_the_partitions_of_other_members() -> Result<()> {
 
 #[tokio::test]
 async fn running_member_reads_all_of_a_recreated_topic() -> Result<()> {
-    read_recreated_topic(false).await
+    read_recreated_topic(GroupConfig::new("g", "t"), false).await
 }
 
 #[tokio::test]
 async fn member_without_partitions_reads_all_of_a_recreated_topic() -> Result<()> {
-    read_recreated_topic(true).await
+    read_recreated_topic(GroupConfig::new("g", "t"), true).await
+}
+
+#[tokio::test]
+async fn member_with_a_pattern_and_no_partitions_reads_all_of_a_recreated_topic() -> Result<()> {
+    let config = GroupConfig {
+        topics: Vec::new(),
+        pattern: Some("s|t".into()),
+        ..GroupConfig::new("g", "t")
+    };
+    read_recreated_topic(config, true).await
 }
 
 /// The commands block the only thread, so the member learns of the new topic after its records.
-async fn read_recreated_topic(by_standby: bool) -> Result<()> {
+async fn read_recreated_topic(config: GroupConfig, by_standby: bool) -> Result<()> {
     let dir = scratch()?;
     let broker = Launch::dev(&dir.path().join("data")).start()?;
     let create = |lines: &[u8]| {
@@ -93,16 +169,9 @@ async fn read_recreated_topic(by_standby: bool) -> Result<()> {
     let client = Client::connect(broker.grpc()).await?;
     let config = GroupConfig {
         start: StartOffset::FromEnd(1),
-        ..GroupConfig::new("g", "t")
+        ..config
     };
     let mut member = client.group_consumer(config.clone())?;
-    let next = async |member: &mut GroupConsumer| {
-        let tracker = member.tracker();
-        let batch = tokio::time::timeout(Duration::from_secs(120), member.next_batch()).await?;
-        let batch = batch.unwrap()?;
-        tracker.finish_batch(&batch);
-        anyhow::Ok(batch.records[0].offset.get())
-    };
     assert_eq!(next(&mut member).await?, 1);
     if by_standby {
         let standby = client.group_consumer(config)?;

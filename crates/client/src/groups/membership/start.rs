@@ -1,8 +1,4 @@
 //! Finds the offset at which a member starts to read a partition.
-//!
-//! A start at the end applies only to the partitions that a topic has when the group begins to read
-//! it. The commits of partition 0 carry their number, so that every later member knows which
-//! partitions were added.
 
 use quipu_model::{Baseline, Cursor, Offset, TimestampMs};
 use quipu_proto::v1::GroupMember;
@@ -17,9 +13,6 @@ use crate::{
     },
     producer::now,
 };
-
-/// Precedes the number of partitions in the metadata of a commit.
-const FIRST_PARTITIONS: &str = "quipu.partitions=";
 
 /// The place at which a member starts to read.
 #[derive(Clone, Copy, Debug)]
@@ -73,17 +66,12 @@ pub(super) async fn start_offset(
 ) -> Result<Start> {
     let began = now();
     let stored = progress.stable_offsets(&[(topic, *partition)]).await?;
-    let is_relative = starts_at_end(config);
-    let is_recreated = is_relative && progress.starts_recreated(topic);
-    if is_relative && *partition == 0 {
-        let count = match stored.first().and_then(first_partitions) {
-            Some(count) => count,
-            None if is_recreated => 0,
-            None => progress.cluster().topic_summary(topic).await?.partitions,
-        };
-        progress.set_metadata(topic, format!("{FIRST_PARTITIONS}{count}"));
-    }
-    let (cluster, start) = (progress.cluster(), config.start);
+    // The first start has committed the end of each partition that existed then.
+    let start = match config.starts_at_end() {
+        true => StartOffset::Earliest,
+        false => config.start,
+    };
+    let cluster = progress.cluster();
     let lookup = Lookup::new(cluster, topic, *partition, config.consumer.isolation);
     let resolve = async |start| {
         let found = lookup.start(start, !config.consumer.skips_losses()).await;
@@ -109,30 +97,15 @@ pub(super) async fn start_offset(
         Some(given) => renewed(lookup, given).await?,
         None => resolve(start).await?,
     };
-    let mut is_oldest = start.is_oldest();
-    let can_have_lost = matches!(start, StartOffset::Earliest) && cursor.offset > Offset::ZERO;
-    if is_recreated {
-        cursor = resolve(StartOffset::Earliest).await?;
-    } else if (is_relative || can_have_lost)
-        && let Some(first) = commit_of_first(progress, topic).await?
+    let mut is_oldest = start.is_oldest() && !config.starts_at_end();
+    let can_have_lost = matches!(start, StartOffset::Earliest)
+        && cursor.offset > Offset::ZERO
+        && !config.consumer.skips_losses();
+    if can_have_lost
+        && (config.starts_at_end() || has_lost_unread(progress, topic, lookup, began).await?)
     {
-        let time = first.committed_at;
-        let is_older = time.get() > 0 && time < began;
-        let is_added = match is_relative {
-            true => first_partitions(&first).is_some_and(|count| *partition >= count),
-            false => is_older && has_lost_since(lookup, time).await?,
-        };
-        if is_added {
-            cursor = resolve(StartOffset::Earliest).await?;
-            if !config.consumer.skips_losses() && cursor.offset > Offset::ZERO {
-                // The first fetch then reports the deleted records, as for any other offset.
-                (cursor.offset, is_oldest) = (Offset::ZERO, false);
-            }
-        } else if is_relative && is_older {
-            // Another client has made the commit, or the group stopped during its first start.
-            let since = lookup.start(StartOffset::Timestamp(time), false).await?;
-            cursor.offset = cursor.offset.min(since.offset);
-        }
+        // The first fetch then reports the deleted records, as for any other offset.
+        (cursor.offset, is_oldest) = (Offset::ZERO, false);
     }
     if start.cursor().is_none() {
         let (group, coordinator) = (progress.group(), progress.coordinator());
@@ -143,8 +116,20 @@ pub(super) async fn start_offset(
     Ok(Start::at(cursor, is_oldest))
 }
 
-/// Returns whether a partition can have lost a record from `time` on.
-async fn has_lost_since(lookup: Lookup<'_>, time: TimestampMs) -> Result<bool> {
+/// Returns whether a partition can have lost a record since the group's commit in partition 0, if
+/// that is older than this lookup.
+async fn has_lost_unread(
+    progress: &Progress,
+    topic: &str,
+    lookup: Lookup<'_>,
+    began: TimestampMs,
+) -> Result<bool> {
+    let (cluster, group, first) = (progress.cluster(), progress.group(), [(topic, 0)]);
+    let stored = fetch_offsets(cluster, group, progress.coordinator(), &first, false).await?;
+    let time = stored.first().map(|it| it.committed_at);
+    let Some(time) = time.filter(|it| it.get() > 0 && *it < began) else {
+        return Ok(false);
+    };
     match lookup.start(StartOffset::Timestamp(time), true).await {
         Err(error) if is_refusal(&error) => Ok(true),
         found => found.map(|_| false),
@@ -176,37 +161,4 @@ async fn check_chosen(
         false => lookup.check_not_past_end(chosen.offset).await,
     };
     checked.map_err(|error| error.context("the listener chose a start that does not exist"))
-}
-
-/// Notes the ids of the topics before a member joins. An assignment has them only for a member with
-/// partitions, and the others must also recognize a topic that is created again.
-pub(super) async fn note_topics(progress: &Progress, config: &GroupConfig) {
-    if !starts_at_end(config) {
-        return;
-    }
-    for topic in &config.topics {
-        // After an error, the next join or the first assignment gives the id.
-        if !progress.has_first_id(topic)
-            && let Ok(summary) = progress.cluster().topic_summary(topic).await
-            && let Some(id) = summary.id
-        {
-            progress.first_id_or(topic, id);
-        }
-    }
-}
-
-fn starts_at_end(config: &GroupConfig) -> bool {
-    matches!(config.start, StartOffset::Latest | StartOffset::FromEnd(_))
-}
-
-fn first_partitions(commit: &GroupOffset) -> Option<u32> {
-    let mut words = commit.metadata.split(' ');
-    words.find_map(|it| it.strip_prefix(FIRST_PARTITIONS)?.parse().ok())
-}
-
-/// Returns the group's commit in partition 0 of a topic.
-async fn commit_of_first(progress: &Progress, topic: &str) -> Result<Option<GroupOffset>> {
-    let (cluster, group, first) = (progress.cluster(), progress.group(), [(topic, 0)]);
-    let stored = fetch_offsets(cluster, group, progress.coordinator(), &first, false).await?;
-    Ok(stored.into_iter().next())
 }

@@ -58,7 +58,16 @@ impl Admin for Services {
         &self,
         _: Request<ListTopicsRequest>,
     ) -> Result<Response<ListTopicsResponse>, Status> {
-        Err(Status::unimplemented("not needed"))
+        self.0.respond_or_fail().await?;
+        let state = self.0.state.lock();
+        let topics = state.topics.iter().map(|(name, partitions)| Topic {
+            name: name.clone(),
+            partitions: partitions.len() as u32,
+            ..Topic::default()
+        });
+        Ok(Response::new(ListTopicsResponse {
+            topics: topics.collect(),
+        }))
     }
 
     async fn alter_topic_config(

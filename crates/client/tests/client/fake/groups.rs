@@ -146,6 +146,16 @@ impl Groups for Services {
         let request = request.into_inner();
         let mut state = self.0.state.lock();
         let mut refused = Vec::new();
+        let is_expected = |TopicOffsets { topic, partitions }: &TopicOffsets| {
+            partitions.iter().all(|it| {
+                let key = (request.group.clone(), topic.clone(), it.partition);
+                state.offsets.get(&key).copied().unwrap_or(0) == it.offset
+            })
+        };
+        if !request.expected.iter().all(is_expected) {
+            let outdated = true;
+            return Ok(Response::new(CommitOffsetsResponse { refused, outdated }));
+        }
         for TopicOffsets { topic, partitions } in request.topics {
             for partition in partitions {
                 let group = state.groups.entry(request.group.clone()).or_default();
