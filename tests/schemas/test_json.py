@@ -1,4 +1,7 @@
-"""Checks that a compatible JSON schema accepts the values of its predecessor."""
+"""Checks that a compatible JSON schema accepts the values of its predecessor.
+
+The schemas have no `oneOf` and no `default`, for which docs/schema-compatibility.md states
+exceptions."""
 
 import collections
 import itertools
@@ -25,7 +28,6 @@ LITERALS = {
     "multipleOf": [0.5, 1, 2, 4],
     "pattern": ["^a", "b$", "(?=a)"],
     "uniqueItems": [True, False],
-    "default": [1, "a"],
     "required": [[], ["a"], ["a", "b"]],
     "dependentRequired": [{"a": ["b"]}, {"b": ["a"]}, {"a": []}],
     **dict.fromkeys(["minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum"], [0, 1, 1.5, 2]),
@@ -42,9 +44,6 @@ FAMILIES = [
     "properties allOf additionalProperties unevaluatedProperties",
     "prefixItems anyOf items unevaluatedItems",
     "type allOf anyOf not",
-    "type enum oneOf",
-    "allOf anyOf oneOf",
-    "type properties required default oneOf",
     "if then else",
 ]
 
@@ -61,7 +60,7 @@ def value(keyword, choices, depth):
         return choices.pick("literal", LITERALS[keyword])
     if keyword in NAMED:
         return {name: schema(choices.at(name), depth) for name in NAMED[keyword] if not choices.one_in(3, name)}
-    if keyword in ("allOf", "anyOf", "oneOf", "prefixItems"):
+    if keyword in ("allOf", "anyOf", "prefixItems"):
         return [schema(choices.at(at), depth) for at in choices.pick("list", ["1", "12", "21"])]
     if keyword in ("items", "additionalProperties") and choices.one_in(8, "recursive"):
         return {"$ref": "#"}

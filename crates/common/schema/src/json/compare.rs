@@ -4,7 +4,6 @@ use super::{
     containers,
     goal::{Case, Goal},
     model::{ANYTHING, Constant, Id, Model, Node, Opaque, Plain, Types},
-    overlap::overlapping,
     patterns::Patterns,
     scalars,
 };
@@ -56,54 +55,30 @@ fn examine(case: &mut Case<'_>) -> Examined {
             )
         }),
         (
+            read,
             Node::Any {
                 branches,
-                is_exclusive: true,
+                is_exclusive,
             },
-            written,
-        ) if !goal.is_exclusive
-            && !matches!(
-                written,
-                Node::Any {
-                    is_exclusive: false,
-                    ..
-                }
-            ) =>
-        {
-            exclusiveness(case, branches, written)
+        ) => {
+            let goal = Goal {
+                is_exclusive: goal.is_exclusive || *is_exclusive,
+                ..goal
+            };
+            if !goal.is_exclusive && branches.len() > 1 {
+                exclusiveness(case, read)?;
+            }
+            (0..).zip(branches).try_for_each(|(near, &writer)| {
+                case.proof.require(
+                    "",
+                    Goal {
+                        writer,
+                        near,
+                        ..goal
+                    },
+                )
+            })
         }
-        // Only as a whole does the writer's `oneOf` exclude the values that match two branches.
-        (
-            Node::Any { branches, .. },
-            Node::Any {
-                is_exclusive: true, ..
-            },
-        ) if !goal.is_split => {
-            let nested = branches
-                .iter()
-                .filter(|it| case.reader.plain(**it).is_none());
-            let whole = Vec::from_iter(nested.map(|&reader| goal.in_branch(reader)));
-            case.proof.work.spend(size_of_val(branches.as_slice()))?;
-            case.proof.require_any(
-                "",
-                Goal {
-                    is_split: true,
-                    ..goal
-                },
-                &whole,
-            )
-        }
-        (_, Node::Any { branches, .. }) => (0..).zip(branches).try_for_each(|(near, &writer)| {
-            case.proof.require(
-                "",
-                Goal {
-                    writer,
-                    near,
-                    is_split: false,
-                    ..goal
-                },
-            )
-        }),
         (Node::Any { branches, .. }, Node::Plain(written)) => union(case, branches, written),
         (Node::Any { branches, .. }, Node::All(parts)) => choose(case, branches, parts),
         (Node::Any { branches, .. }, _) => choose(case, branches, &[]),
@@ -135,46 +110,24 @@ fn examine(case: &mut Case<'_>) -> Examined {
     }
 }
 
-/// A `oneOf` refuses a value that matches two of its branches. So they must not overlap, or the
-/// writer must refuse such a value too.
-fn exclusiveness(case: &mut Case<'_>, branches: &[Id], written: &Node) -> Examined {
-    let goal = case.goal;
-    let read = overlapping(case.reader, branches, goal.types, &mut case.proof.work)?;
-    let counterparts = match written {
-        _ if read.is_empty() => Vec::new(),
-        Node::All(parts) => return choose(case, &[], parts),
-        Node::Any { branches, .. } => {
-            overlapping(case.writer, branches, goal.types, &mut case.proof.work)?
+/// A value can match several branches of an `anyOf`, which a `oneOf` refuses.
+fn exclusiveness(case: &mut Case<'_>, read: &Node) -> Examined {
+    let Node::Any {
+        branches,
+        is_exclusive: true,
+    } = read
+    else {
+        return Ok(());
+    };
+    case.proof.work.spend(size_of_val(branches.as_slice()))?;
+    let mut seen = Types::NONE;
+    for types in branches.iter().map(|it| case.reader.types(*it)) {
+        if seen.overlaps(types) {
+            return case.lacks("", "UNION_NARROWED", &"values that match several branches");
         }
-        _ => Vec::new(),
-    };
-    if counterparts.len() < read.len() {
-        let Roles { reader, writer } = case.roles;
-        let message = format!(
-            "a value of {writer} may match two branches of a oneOf in {reader}: use anyOf, or \
-             give each branch a type and a required property with a constant of its own"
-        );
-        return case.proof.refuse("", "UNION_NARROWED", &message);
+        seen = seen | types;
     }
-    // This goal always ends in the refusal above, which explains more than a reversed goal.
-    let explanation = Goal {
-        writer: ANYTHING,
-        ..goal
-    };
-    for (reader, writer) in read.into_iter().zip(counterparts) {
-        let no_wider = Goal {
-            types: goal.types,
-            ..case.reverse(reader, writer)
-        };
-        case.proof.require_any("", explanation, &[no_wider])?;
-    }
-    case.proof.require(
-        "",
-        Goal {
-            is_exclusive: true,
-            ..goal
-        },
-    )
+    Ok(())
 }
 
 /// Each type and each constant of the writer can have another branch of the reader.
@@ -222,7 +175,7 @@ fn choose(case: &mut Case<'_>, branches: &[Id], parts: &[Id]) -> Examined {
         let may_accept =
             |it: &Plain| it.types.overlaps(types) && constant.is_none_or(|value| it.lists(value));
         if case.reader.plain(reader).is_none_or(may_accept) {
-            candidates.push((at, goal.in_branch(reader)));
+            candidates.push((at, Goal { reader, ..goal }));
         }
     }
     candidates.extend(

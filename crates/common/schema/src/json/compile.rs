@@ -256,6 +256,11 @@ impl<'a> Compiler<'a> {
         let rest = rest_keyword(keywords, "additionalProperties", "unevaluatedProperties");
         object.declares_rest = keywords.has(rest);
         object.rest = self.child(keywords, rest, scope)?;
+        for (name, schema) in keywords.entries("properties")? {
+            if schema.get("default").is_some() {
+                object.with_default.insert(name.clone());
+            }
+        }
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
             for (name, dependency) in keywords.entries(keyword)? {
                 let schema = match names(dependency) {

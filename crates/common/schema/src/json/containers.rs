@@ -46,8 +46,11 @@ pub(super) fn objects(case: &mut Case<'_>, read: &Object, written: &Object) -> E
     case.count("properties", read.count, count)?;
     for name in &read.required {
         case.proof.work.spend(name.len())?;
-        if !written.required.contains(name) {
-            let message = format!("only {} requires the property", case.roles.reader);
+        if !written.required.contains(name) && !read.with_default.contains(name) {
+            let message = format!(
+                "only {} requires the property, and has no default for it",
+                case.roles.reader
+            );
             case.proof
                 .refuse(name, "REQUIRED_PROPERTY_ADDED", &message)?;
         }
@@ -170,7 +173,6 @@ fn names(case: &mut Case<'_>, read: Id, written: &Object) -> Examined {
     }
     if is_closed(written)
         && let Some(read) = case.reader.plain(read)
-        && read.format.is_none()
     {
         let mut accepts_all = true;
         for name in written.properties.keys() {

@@ -22,23 +22,10 @@ pub(super) struct Goal {
     pub(super) constant: Option<u32>,
     /// The place in a list at which the search for a counterpart begins.
     pub(super) near: u32,
-    /// Another goal shows that no value matches two branches of the reader's `oneOf`.
+    /// The writer's node lies within a branch of a `oneOf`.
     pub(super) is_exclusive: bool,
-    /// Each branch of the writer's `oneOf` must hold by itself.
-    pub(super) is_split: bool,
     /// The schemas have changed their roles, as they do within `not`.
     pub(super) is_swapped: bool,
-}
-
-impl Goal {
-    /// Returns the same claim for one branch of the reader's node.
-    pub(super) fn in_branch(self, reader: Id) -> Self {
-        Self {
-            reader,
-            is_exclusive: false,
-            ..self
-        }
-    }
 }
 
 /// The examination of one goal.
@@ -66,18 +53,18 @@ impl Case<'_> {
         self.proof.require(step, self.pair(reader, writer))
     }
 
-    /// Returns the goal that the writer's node accepts the values of the reader's.
-    pub(super) fn reverse(&self, reader: Id, writer: Id) -> Goal {
-        Goal {
-            reader: writer,
-            writer: reader,
-            is_swapped: !self.goal.is_swapped,
-            ..Goal::default()
-        }
-    }
-
+    /// Demands that the writer's node accepts the values of the reader's.
     pub(super) fn require_reverse(&mut self, step: &str, reader: Id, writer: Id) -> Examined {
-        self.proof.require(step, self.reverse(reader, writer))
+        let is_swapped = !self.goal.is_swapped;
+        self.proof.require(
+            step,
+            Goal {
+                reader: writer,
+                writer: reader,
+                is_swapped,
+                ..Goal::default()
+            },
+        )
     }
 
     /// Reports something that only the writer allows.

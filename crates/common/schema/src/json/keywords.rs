@@ -13,10 +13,8 @@ pub(super) enum Draft {
     Four,
     Six,
     Seven,
-    /// 2019-09 or 2020-12.
+    /// 2019-09, 2020-12, or none. All keywords count.
     Later,
-    /// All keywords count.
-    Unnamed,
 }
 
 impl Draft {
@@ -25,8 +23,7 @@ impl Draft {
             Some(name) if name.contains("/draft-07") => Self::Seven,
             Some(name) if name.contains("/draft-06") => Self::Six,
             Some(name) if name.contains("/draft-0") => Self::Four,
-            Some(name) if name.contains("/draft/20") => Self::Later,
-            _ => Self::Unnamed,
+            _ => Self::Later,
         }
     }
 
@@ -47,7 +44,6 @@ impl Draft {
             | "prefixItems"
             | "unevaluatedItems"
             | "unevaluatedProperties" => !self.is_old(),
-            "format" => self != Self::Later,
             _ => true,
         }
     }
@@ -127,10 +123,6 @@ impl<'a> Keywords<'a> {
             multiple_of: self.get("multipleOf", "a positive number", positive)?,
             length: self.count("minLength", "maxLength")?,
             pattern: self.string("pattern")?.map(str::to_owned),
-            format: self
-                .value("format")
-                .and_then(Value::as_str)
-                .map(str::to_owned),
             ..Plain::default()
         });
         plain.array.count = self.count("minItems", "maxItems")?;

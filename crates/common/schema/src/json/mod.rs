@@ -6,7 +6,6 @@ mod containers;
 mod goal;
 mod keywords;
 mod model;
-mod overlap;
 mod patterns;
 mod scalars;
 

@@ -85,7 +85,6 @@ pub(super) struct Plain {
     pub(super) multiple_of: Option<f64>,
     pub(super) length: Count,
     pub(super) pattern: Option<String>,
-    pub(super) format: Option<String>,
     pub(super) array: Array,
     pub(super) object: Object,
 }
@@ -152,6 +151,7 @@ pub(super) struct Object {
     pub(super) names: Id,
     pub(super) count: Count,
     pub(super) required: BTreeSet<String>,
+    pub(super) with_default: BTreeSet<String>,
     /// The schemas that the whole object must satisfy if it has a property.
     pub(super) dependencies: Vec<(String, Id)>,
 }

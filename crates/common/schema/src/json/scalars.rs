@@ -23,9 +23,8 @@ pub(super) fn constants(
         if !case.goal.types.overlaps(Types::of(&constant.value)) {
             continue;
         }
-        let is_read = accepts(case, read, constant)?
-            .unwrap_or_else(|| read.pattern == written.pattern)
-            && !(constant.value.is_string() && added_format(read, written).is_some());
+        let is_read =
+            accepts(case, read, constant)?.unwrap_or_else(|| read.pattern == written.pattern);
         if !is_read && accepts(case, written, constant)? != Some(false) {
             case.lacks(
                 "",
@@ -37,15 +36,7 @@ pub(super) fn constants(
     Ok(())
 }
 
-/// Validators differ in the strings that a format allows, so it reads only its equal.
-fn added_format<'a>(read: &'a Plain, written: &Plain) -> Option<&'a String> {
-    read.format
-        .as_ref()
-        .filter(|_| read.format != written.format)
-}
-
-/// Ignores the format, and the content of arrays and objects. Returns `None` if only the pattern
-/// is in doubt.
+/// Ignores the content of arrays and objects. Returns `None` if only the pattern is in doubt.
 pub(super) fn accepts(
     case: &mut Case<'_>,
     schema: &Plain,
@@ -98,13 +89,6 @@ pub(super) fn ranges(case: &mut Case<'_>, read: &Plain, written: &Plain) -> Exam
         {
             let message = format!("only {} demands the pattern {pattern:?}", case.roles.reader);
             case.proof.refuse("", "PATTERN_CHANGED", &message)?;
-        }
-        case.proof
-            .work
-            .spend(read.format.as_ref().map_or(0, String::len))?;
-        if let Some(format) = added_format(read, written) {
-            let message = format!("only {} demands the format {format:?}", case.roles.reader);
-            case.proof.refuse("", "STRING_FORMAT_ADDED", &message)?;
         }
     }
     Ok(())

@@ -25,9 +25,6 @@ fn scalars_can_only_widen() {
         "multipleOf":1e300 -> "multipleOf":0.0625 => ok
         "enum":[0,-1.5] -> "multipleOf":0.5 => ok
         "type":"integer","maximum":1e17 -> "exclusiveMaximum":1e17 => $ RANGE_NARROWED
-        "format":"date" -> "format":"time" => $ STRING_FORMAT_ADDED
-        "const":"a" -> "format":"time" => $ ENUM_NARROWED
-        "format":"date" -> => ok
         "pattern":"a" -> "pattern":"b" => $ PATTERN_CHANGED
         "enum":["ab",1.0] -> "pattern":"^a","enum":[1,"ab",null] => ok
         "enum":["a","b"] -> "const":"a" => $ ENUM_NARROWED
@@ -47,7 +44,7 @@ fn containers_respect_their_content_models() {
             -> "additionalProperties":false => $.a PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL
         -> "additionalProperties":false => $ ADDITIONAL_PROPERTIES_REMOVED
         -> "required":["a"] => $.a REQUIRED_PROPERTY_ADDED
-        -> "required":["a"],"properties":{"a":{"default":1}} => $.a REQUIRED_PROPERTY_ADDED
+        -> "required":["a"],"properties":{"a":{"default":1}} => ok
         "patternProperties":{"^a":{"type":"null"}} -> "properties":{"ab":{"type":"null"}} => ok
         "patternProperties":{"(?=a)":{"type":"null"}},"properties":{"b":{}}
             -> "properties":{"a":{"type":"null"}} => $.a TYPE_NARROWED
@@ -82,38 +79,6 @@ fn combinations_need_a_proof() {
 }
 
 #[test]
-fn no_value_may_come_to_match_two_branches() {
-    let build = |keywords: &str| {
-        let event = |kind| {
-            format!(
-                r#"{{"type":"object","required":["k"],"properties":{{"k":{{"const":{kind}}}}}}}"#
-            )
-        };
-        let keywords = keywords.replace("LOW", r#"{"maximum":2}"#);
-        let keywords = keywords.replace("HIGH", r#"{"minimum":1}"#);
-        schema(
-            &keywords
-                .replace("PAID", &event(1))
-                .replace("SENT", &event(2)),
-        )
-    };
-    assert_changes(
-        build,
-        r#"
-        "allOf":[LOW,HIGH] -> "oneOf":[LOW,HIGH] => $ UNION_NARROWED
-        "enum":[1,2] -> "oneOf":[{"const":1},{"type":"integer"}] => $ UNION_NARROWED
-        "anyOf":[LOW,HIGH] -> "anyOf":[{"oneOf":[LOW,HIGH]},false] => $ UNION_NARROWED
-        "oneOf":[{"anyOf":[LOW,HIGH]}] -> "oneOf":[LOW,HIGH] => $ UNION_NARROWED
-        "oneOf":[LOW,HIGH] -> "oneOf":[{"maximum":3},HIGH] => $ UNION_NARROWED
-        "oneOf":[LOW,HIGH] -> "anyOf":[{"maximum":3},HIGH] => ok
-        "anyOf":[{"oneOf":[LOW,HIGH]}] -> "anyOf":[PAID,{"oneOf":[LOW,HIGH]}] => ok
-        "oneOf":[PAID] -> "oneOf":[PAID,{"type":"object"}] => $ UNION_NARROWED
-        "oneOf":[PAID] -> "oneOf":[SENT,{"type":"null"},PAID] => ok
-        "oneOf":[PAID] -> "oneOf":[PAID,{"type":"object","additionalProperties":false}] => ok"#,
-    );
-}
-
-#[test]
 fn a_keyword_counts_only_in_the_drafts_that_enforce_it() {
     let build = |keywords: &str| {
         let old = keywords.replace(
@@ -131,9 +96,7 @@ fn a_keyword_counts_only_in_the_drafts_that_enforce_it() {
         OLD,"unevaluatedProperties":false
             -> NEW,"unevaluatedProperties":false => $ ADDITIONAL_PROPERTIES_REMOVED
         OLD,"prefixItems":[{"type":"null"}]
-            -> NEW,"prefixItems":[{"type":"null"}] => $[0] TYPE_NARROWED
-        OLD -> OLD,"format":"date" => $ STRING_FORMAT_ADDED
-        OLD -> NEW,"format":"date" => ok"#,
+            -> NEW,"prefixItems":[{"type":"null"}] => $[0] TYPE_NARROWED"#,
     );
 }
 

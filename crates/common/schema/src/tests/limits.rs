@@ -123,7 +123,7 @@ fn a_large_union_can_grow_but_its_comparison_is_bounded() {
         let branch = |at| format!(r#"{{"type":"object","required":["p{}"]}}"#, number(at));
         Schema::parse(
             Json,
-            &format!(r#"{{"anyOf":[{}]}}"#, joined(count, ",", branch)),
+            &format!(r#"{{"oneOf":[{}]}}"#, joined(count, ",", branch)),
             &[],
         )
         .unwrap()
