@@ -5876,7 +5876,8 @@ pub struct CommitOffsetsRequest {
     #[prost(string, tag = "1")]
     pub group: ::prost::alloc::string::String,
     /// The member that commits. If it is unset, the offsets come from outside the group. Then the
-    /// group must have no members, or the call fails with GROUP_NOT_EMPTY.
+    /// group must have no members, or the call fails with GROUP_NOT_EMPTY. With `expected`, it may
+    /// have members that read other topics.
     #[prost(message, optional, tag = "2")]
     pub member: ::core::option::Option<GroupMember>,
     #[prost(message, repeated, tag = "3")]
@@ -10963,10 +10964,12 @@ pub mod open_consumer_request {
     /// has none from its oldest record.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Start {
-        /// A partition without an offset of the group starts at its end at the time of this call.
+        /// If the group has no offset in the topic and no member that reads it, this call commits the
+        /// end of each partition. A partition that is added later starts at its oldest record.
         #[prost(bool, tag = "4")]
         Latest(bool),
-        /// It starts at its first record with this timestamp or a later one, in milliseconds since 1970.
+        /// A partition without an offset of the group starts at its first record with this timestamp or
+        /// a later one, in milliseconds since 1970.
         #[prost(int64, tag = "5")]
         TimestampMs(i64),
         /// The program stores its offsets itself. The consumer reads each partition that it receives
