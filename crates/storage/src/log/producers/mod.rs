@@ -279,7 +279,8 @@ impl ProducerTable {
     }
 
     /// Removes the producers that have been idle for `expiry_ms`, and limits the size of the table.
-    /// Producers with an open transaction stay.
+    /// Producers with an open transaction stay. So does the last one that has ended a transaction,
+    /// because it shows that the log can have markers.
     ///
     /// The time is this node's: timestamps come from producers, and one in the far future would
     /// make all other producers look idle.
@@ -290,15 +291,18 @@ impl ProducerTable {
             oldest = self.expired_at.get().saturating_sub_unsigned(expiry_ms);
         }
         let mut all = self.sorted();
-        self.retain(&mut all, |it| {
-            it.is_open() || it.last_timestamp.get() >= oldest
+        let with_markers = all.iter().filter(|it| it.1.has_ended_transaction());
+        let witness = with_markers.max_by_key(|it| it.1.last_timestamp);
+        let witness = witness.map(|it| it.0);
+        self.retain(&mut all, |id, it| {
+            it.is_open() || it.last_timestamp.get() >= oldest || Some(id) == witness
         });
         self.keep_newest(all, MAX_TABLE_BYTES);
     }
 
     /// Removes the producers that do not stay, and notes the newest of them as [`FORGOTTEN`].
-    fn retain(&self, all: &mut Sorted, mut stays: impl FnMut(&ProducerState) -> bool) {
-        let removed = all.extract_if(.., |it| it.0 == FORGOTTEN || !stays(&it.1));
+    fn retain(&self, all: &mut Sorted, mut stays: impl FnMut(ProducerId, &ProducerState) -> bool) {
+        let removed = all.extract_if(.., |it| it.0 == FORGOTTEN || !stays(it.0, &it.1));
         let newest = removed.map(|it| it.1.last_timestamp).max();
         let usual = Duration::from_millis(TopicConfig::default().producer_expiry_ms);
         if let Some(time) = newest.filter(|it| self.last_append_time.since(*it) < usual) {
@@ -329,7 +333,7 @@ impl ProducerTable {
                 }
             }
             self.has_overflowed |= excess > 0;
-            self.retain(&mut all, |state| {
+            self.retain(&mut all, |_, state| {
                 let stays = excess == 0 || state.is_open();
                 if !stays {
                     excess = excess.saturating_sub(state.encoded_len(is_plain));

@@ -59,12 +59,24 @@ fn read_ends_before_open_transaction_even_with_wrong_limit() {
 fn producer_with_open_transaction_never_expires() {
     let mut replica = Replica::new();
     replica.write([data(1, 0, &[1], 1), marker(2, 0, 1, Commit)]);
+    replica.write([marker(3, 0, 1, Commit)]);
     expire_producers(&mut replica);
     replica.harness.reopen();
     assert_eq!(replica.log().producer_entry(ProducerId::new(2)), None);
     assert_eq!(replica.stable(), Offset::ZERO);
     replica.write([marker(1, 0, 1, Abort)]);
     assert_eq!(replica.stable(), replica.model.high_watermark());
+}
+
+#[test]
+fn log_with_markers_remembers_one_of_their_producers() {
+    let mut replica = Replica::new();
+    replica.write([marker(1, 0, 1, Commit), marker(2, 0, 1, Commit)]);
+    expire_producers(&mut replica);
+    replica.harness.reopen();
+    let producers = replica.log().producers();
+    let with_markers = producers.iter().filter(|it| it.1.last_ended.get() > 0);
+    assert_eq!(with_markers.count(), 1);
 }
 
 #[test]
@@ -154,6 +166,8 @@ fn marker_stays_while_a_snapshot_lists_its_transaction_as_open() {
     replica.write([data(1, 0, &[1], 1)]);
     replica.trim(Offset::new(1));
     replica.write([marker(1, 0, 1, Abort), data(PLAIN, 0, &[2], 1)]);
+    // The last producer with a marker would not expire.
+    replica.write([marker(2, 0, 1, Commit)]);
     expire_producers(&mut replica);
     replica.compact();
     replica.expire_tombstones();
