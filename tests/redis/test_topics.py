@@ -141,3 +141,39 @@ def test_a_trim_keeps_as_many_entries_beside_markers_and_aborted_records(connect
         last = wire.call("XADD", "mixed", "MAXLEN", 6, "*", "value", "last")
         found = ids(wire.call("XRANGE", "mixed", "-", "+"))
         assert (len(found), found[:3], found[-1]) == (6, kept, last)
+
+
+def test_the_length_of_a_topic_with_transactions_is_right_or_refused(connect):
+    with servers.quipu() as server:
+        wire = connect(server.ports[1])
+        command(server, "topic", "create", "payments", "--partitions", "1")
+        producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap, "transactional.id": "t"})
+        producer.init_transactions()
+
+        def write(count, size, end):
+            producer.begin_transaction()
+            for _ in range(count):
+                producer.produce("payments", bytes(size))
+            assert producer.flush(30) == 0
+            end()
+
+        write(300, 1, producer.abort_transaction)
+        write(2, 1, producer.commit_transaction)
+        eventually(lambda: len(wire.call("XRANGE", "payments", "-", "+")) == 2, "the commit is not visible", 30)
+        assert wire.call("XLEN", "payments") == wire.call("XINFO", "STREAM", "payments")[1] == 2
+        write(40, 500_000, producer.commit_transaction)
+        assert "quipu topic describe payments" in wire.call("XLEN", "payments").text
+        assert len(wire.call("XRANGE", "payments", "-", "+", "COUNT", 2)) == 2
+
+
+def test_the_length_of_a_compacted_topic_follows_its_compaction(connect):
+    with servers.quipu() as server:
+        wire = connect(server.ports[1])
+        settings = ["cleanup.policy=compact", "max.compaction.lag.ms=1", "segment.ms=1"]
+        command(server, "topic", "create", "latest", "--partitions", "1", *(f"--config={it}" for it in settings))
+        producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap})
+        for number in range(100):
+            producer.produce("latest", key=str(number % 3), value="v")
+        assert producer.flush(30) == 0
+        eventually(lambda: len(wire.call("XRANGE", "latest", "-", "+")) == 3, "the topic is not compacted", 120)
+        assert wire.call("XLEN", "latest") == 3

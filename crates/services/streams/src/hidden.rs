@@ -1,16 +1,19 @@
-//! The offsets of markers and aborted records. They do not count as entries.
+//! Counts the entries of a log in which markers, aborted records or compaction leave offsets empty.
 
-use quipu_metadata::BrokerError;
+use quipu_metadata::{BrokerError, Reason};
 use quipu_model::{Isolation, Offset, TransactionNumber, batch::split_batches};
 use quipu_node::{LogEnds, read_visible};
 
 use crate::{
+    cursor::Cursor,
     extent::{Extent, Hidden},
     led::Led,
     ledger::Kept,
 };
 
 const READ_BYTES: usize = 1 << 20;
+/// The largest log that each request for its length may read.
+const MAX_COUNTED_BYTES: u64 = 16 << 20;
 
 impl Led {
     /// Returns the part of the stream that has its last `count` entries below `end`.
@@ -26,29 +29,53 @@ impl Led {
         ))
     }
 
-    /// Returns the number of entries. For the log of another protocol, it counts offsets, because a
-    /// figure must not start a read of that whole log.
+    /// Returns the number of entries.
     pub(crate) async fn length(&self) -> Result<u64, BrokerError> {
         let log = self.log.clone();
         let (end, all) = self
             .answer(move |it, _, _| (log.end(), it.extent()))
             .await?;
-        let visible = match self.topic.enables_stream() {
-            true => Box::pin(self.without_hidden(end)).await?,
-            false => None,
-        };
+        let start = Offset::new(all.start());
+        // A stream also needs its hidden offsets for each trim, so it keeps them.
+        if self.log.partition.is_compacted_past(start)
+            || !self.topic.enables_stream() && self.has_markers()
+        {
+            return Box::pin(self.count_by_reading(&all, end)).await;
+        }
+        let visible = Box::pin(self.without_hidden(end)).await?;
         Ok(visible.as_ref().unwrap_or(&all).count(0, end))
+    }
+
+    async fn count_by_reading(&self, extent: &Extent, end: u64) -> Result<u64, BrokerError> {
+        let partition = &self.log.partition;
+        let remote_bytes = partition.tiers().remote.data_bytes();
+        if partition.size_bytes().max(remote_bytes) > MAX_COUNTED_BYTES {
+            let (name, mebibytes) = (&self.topic.name, MAX_COUNTED_BYTES >> 20);
+            let message = format!(
+                "topic {name} is compacted or has transactions, and more than {mebibytes} MiB are too many to count its entries: read them with XRANGE, or get its offsets from `quipu topic describe {name}`"
+            );
+            return Err(BrokerError::new(Reason::InvalidRequest, message));
+        }
+        let (mut cursor, mut count) = (Cursor::default(), 0);
+        while cursor.next(&self.log, extent, end).await?.is_some() {
+            count += 1;
+            tokio::task::consume_budget().await;
+        }
+        Ok(count)
+    }
+
+    fn has_markers(&self) -> bool {
+        let producers = self.log.partition.producers();
+        producers
+            .iter()
+            .any(|it| it.1.last_ended != TransactionNumber::default())
     }
 
     /// Returns the offsets of the entries below `end`, or `None` if the log hides none.
     async fn without_hidden(&self, end: u64) -> Result<Option<Extent>, BrokerError> {
         let mut hidden = self.state.hidden.lock().await;
         hidden.visible.trim(self.log.start());
-        let producers = self.log.partition.producers();
-        let has_markers = producers
-            .iter()
-            .any(|it| it.1.last_ended != TransactionNumber::default());
-        if !has_markers && hidden.visible.gaps().len() == 0 {
+        if !self.has_markers() && hidden.visible.gaps().len() == 0 {
             return Ok(None);
         }
         self.find_hidden(&mut hidden, end).await?;

@@ -1,7 +1,7 @@
 //! `XLEN`, `XRANGE`, `XREVRANGE` and `XDEL`.
 
 use bytes::BytesMut;
-use quipu_broker::api::redis::{DeleteEntries, IdExt, Length, Page, ReadRange};
+use quipu_broker::api::redis::{DeleteEntries, DescribeStream, IdExt, Length, Page, ReadRange};
 
 use super::whole::ReplyMemory;
 use crate::{
@@ -39,8 +39,11 @@ pub(super) async fn range(context: Context<'_>, Command { spec, request }: &Comm
         }
     }
     if count == 0 {
-        let found = context.calls().call(request.word(1), Length).await;
-        return found
+        let describing = context
+            .calls()
+            .call(request.word(1), DescribeStream::default());
+        return describing
+            .await
             .map(|_| Value::NullArray)
             .or_missing(|| Ok(Value::array_start(0)));
     }
