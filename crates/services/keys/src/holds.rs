@@ -1,30 +1,27 @@
 //! Gets, keeps and releases the hold of a transaction on its streams.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
-use quipu_keyspace::{Access, HOLD_TIMEOUT, Hold, HoldCall, HoldId};
+use quipu_keyspace::{Access, Era, HOLD_TIMEOUT, Hold, HoldCall, HoldId, Keyspace};
 use quipu_metadata::{BrokerError, HOLDS_LEVEL, Reason};
 use quipu_model::PartitionKey;
 use quipu_node::{LeaderCall, PeerChannel, PeerReply};
 use quipu_proto::peer::v1::{ExecuteCommands, change_request::Change, stream_call::Operation};
-use tokio::{
-    sync::oneshot,
-    time::{Instant, sleep, timeout},
-};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     keys::{KEYS, Keys},
-    peer::{self, IsGranted, TIMEOUT},
+    peer::{self, Granted, TIMEOUT},
 };
 
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(HOLD_TIMEOUT.as_secs() / 3);
 
-/// Keeps transactions away from the streams of a single command until it is dropped.
-#[derive(Debug)]
-pub struct Turn {
-    _end: DropGuard,
+/// A hold that the leader has granted.
+#[derive(Clone, Copy, Debug)]
+pub struct Grant {
+    pub id: HoldId,
+    pub era: Era,
 }
 
 struct Asking<'a> {
@@ -33,13 +30,13 @@ struct Asking<'a> {
 }
 
 impl LeaderCall for Asking<'_> {
-    type Reply = IsGranted;
+    type Reply = Granted;
 
-    async fn perform(&self, _: PartitionKey) -> Result<IsGranted, BrokerError> {
+    async fn perform(&self, _: PartitionKey) -> Result<Granted, BrokerError> {
         self.keys.hold_here(self.call.clone()).await
     }
 
-    async fn send(&self, _: PartitionKey, channel: PeerChannel) -> PeerReply<IsGranted> {
+    async fn send(&self, _: PartitionKey, channel: PeerChannel) -> PeerReply<Granted> {
         let commands = ExecuteCommands {
             request: self.call.pack(),
             user: None,
@@ -49,7 +46,11 @@ impl LeaderCall for Asking<'_> {
 }
 
 impl Keys {
-    async fn ask_about_hold(&self, call: HoldCall, limit: Instant) -> Result<bool, BrokerError> {
+    async fn ask_about_hold(
+        &self,
+        call: HoldCall,
+        limit: Instant,
+    ) -> Result<Option<Era>, BrokerError> {
         let asking = Asking { keys: self, call };
         Ok(self.node.on_leader(KEYS, asking, limit).await?.0)
     }
@@ -64,44 +65,11 @@ impl Keys {
         self.node.metadata.image().used_feature_level >= HOLDS_LEVEL && self.knows_keyspace()
     }
 
-    /// Waits until no transaction has one of the streams. A task keeps and releases the hold, so
-    /// the caller can leave at any time, and its reply does not wait for the release.
-    ///
-    /// # Errors
-    /// Returns a definite error after 15 seconds.
-    pub async fn take_turn(self: &Arc<Self>, streams: Vec<Bytes>) -> Result<Turn, BrokerError> {
-        let (keys, (sender, receiver)) = (Arc::clone(self), oneshot::channel());
-        let holding = async move {
-            let id = match keys.acquire(Access::Single, streams).await {
-                Ok(id) => id,
-                Err(error) => return drop(sender.send(Err(error))),
-            };
-            let end = CancellationToken::new();
-            let _end = end.clone().drop_guard();
-            drop(sender.send(Ok(Turn { _end })));
-            end.run_until_cancelled(keys.keep_hold(id)).await;
-            keys.release(id).await;
-        };
-        let stop = self.node.stop.clone();
-        let holding = Box::pin(async move {
-            stop.run_until_cancelled(holding).await;
-        });
-        self.node.tasks.spawn("turn of a command", holding);
-        receiver.await.unwrap_or_else(|_| {
-            let message = "the node is stopping: retry on another one";
-            Err(BrokerError::new(Reason::Overloaded, message))
-        })
-    }
-
     /// Waits until no earlier transaction excludes this one from its streams.
     ///
     /// # Errors
     /// Returns a definite error if that takes 15 seconds.
-    pub async fn acquire(
-        &self,
-        access: Access,
-        streams: Vec<Bytes>,
-    ) -> Result<HoldId, BrokerError> {
+    pub async fn acquire(&self, access: Access, streams: Vec<Bytes>) -> Result<Grant, BrokerError> {
         let id = HoldId {
             session: self.numbers.session(),
             number: rand::random(),
@@ -119,8 +87,8 @@ impl Keys {
             self.find_keyspace(true).await?;
             let limit = Instant::now() + TIMEOUT;
             while Instant::now() < limit {
-                if self.ask_about_hold(call.clone(), limit).await? {
-                    return Ok(id);
+                if let Some(era) = self.ask_about_hold(call.clone(), limit).await? {
+                    return Ok(Grant { id, era });
                 }
             }
             let message = "earlier transactions on the same streams are not complete: retry shortly, and look for streams without a leader or space in `quipu cluster status`";
@@ -142,33 +110,41 @@ impl Keys {
     /// Returns whether the hold certainly lasts for another timeout from the start of this call.
     pub async fn renew(&self, id: HoldId) -> bool {
         let renewing = self.ask_about_hold(HoldCall::Renew(id), Instant::now() + TIMEOUT);
-        renewing.await.unwrap_or(false)
+        renewing.await.is_ok_and(|it| it.is_some())
     }
 
     /// Returns whether the hold has certainly lasted until now, and has ended.
     pub async fn release(&self, id: HoldId) -> bool {
         let releasing = self.ask_about_hold(HoldCall::Release(id), Instant::now() + TIMEOUT);
-        releasing.await.unwrap_or(false)
+        releasing.await.is_ok_and(|it| it.is_some())
     }
 
-    pub(crate) async fn hold_here(&self, call: HoldCall) -> Result<IsGranted, BrokerError> {
+    pub(crate) async fn hold_here(&self, call: HoldCall) -> Result<Granted, BrokerError> {
         let replica = self.keys_replica()?;
         let handle = &replica.machine.handle;
         // A transaction needs no quorum here, because its first step or its release has one.
-        let ask = |call| handle.call_unstored(move |it, now, effects| it.hold(call, now, effects));
-        let confirm =
-            |call| handle.call_confirmed(move |it, now, effects| it.hold(call, now, effects));
-        Ok(IsGranted(match &call {
+        let event = |call| {
+            move |it: &mut Keyspace, now, effects: &mut _| {
+                it.hold(call, now, effects).then(|| it.era())
+            }
+        };
+        let ask = |call| handle.call_unstored(event(call));
+        let confirm = |call| handle.call_confirmed(event(call));
+        Ok(Granted(match &call {
             HoldCall::Acquire(hold) => {
                 let (id, access) = (hold.id, hold.access);
-                let is_granted = ask(call).await? || {
+                let mut granted = ask(call).await?;
+                if granted.is_none() {
                     let waiting = handle.request(move |it, request, _, effects| {
                         it.await_hold(id, request, effects)
                     });
                     timeout(RENEWAL_INTERVAL, waiting).await.unwrap_or(Ok(()))?;
-                    ask(HoldCall::Renew(id)).await?
-                };
-                is_granted && (access != Access::Single || confirm(HoldCall::Renew(id)).await?)
+                    granted = ask(HoldCall::Renew(id)).await?;
+                }
+                match granted.is_some() && access == Access::Single {
+                    true => confirm(HoldCall::Renew(id)).await?,
+                    false => granted,
+                }
             }
             HoldCall::Renew(_) => ask(call).await?,
             HoldCall::Release(_) => confirm(call).await?,

@@ -13,7 +13,7 @@ use quipu_node::Node;
 use quipu_storage::{Store, io::Disk};
 
 use crate::state::{
-    completer::Completer, numbers::Numbers, replica::KeysReplica, room::Room,
+    completer::Completer, numbers::Numbers, replica::KeysReplica, room::Room, running::Running,
     subscriptions::Subscriptions, withdrawals::Withdrawals,
 };
 
@@ -29,6 +29,7 @@ pub struct Keys {
     /// The upkeep of the replica owns it.
     pub(crate) replica: RwLock<Weak<KeysReplica>>,
     pub(crate) numbers: Numbers,
+    pub(crate) running: Running,
     pub(crate) withdrawals: Withdrawals,
     pub(crate) subscriptions: Subscriptions,
     pub(crate) default_max_bytes: usize,
@@ -54,6 +55,7 @@ impl Keys {
         Arc::new(Self {
             replica: RwLock::default(),
             numbers: Numbers::new(session_of(node.id.get(), rand::random())),
+            running: Running::default(),
             withdrawals: Withdrawals::new(Room::new(store, disk)),
             subscriptions: Subscriptions::new(memory_bytes / 8),
             default_max_bytes: memory_bytes / 4,

@@ -16,14 +16,16 @@ mod presence;
 mod service;
 mod state;
 mod statistics;
+mod stragglers;
 mod subscriber;
+mod turns;
 mod withdrawal;
 
 pub use quipu_keyspace as keyspace;
 pub use quipu_proto::peer::v1::SubscriptionCount;
 
 pub use self::{
-    holds::Turn,
+    holds::Grant,
     keys::{KEYS, Keys},
     service::KeysService,
     state::{
@@ -33,5 +35,7 @@ pub use self::{
         popped::Popped,
         subscriptions::Delivery,
     },
+    stragglers::HeldStream,
     subscriber::Subscriber,
+    turns::Turn,
 };

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quipu_keyspace::Outcome;
+use quipu_keyspace::{Era, Outcome};
 use quipu_metadata::{BrokerError, Reason};
 use quipu_node::{PeerChannel, PeerReply, PeerService, WireReply};
 use quipu_proto::{
@@ -26,8 +26,11 @@ pub(crate) fn unknown_operation() -> BrokerError {
     BrokerError::new(Reason::UpgradeRequired, message)
 }
 
-/// The reply to a call about a hold.
-pub(crate) struct IsGranted(pub(crate) bool);
+/// The reply to a call about a hold. It has an era if the hold is granted.
+pub(crate) struct Granted(pub(crate) Option<Era>);
+
+/// The reply to a wait for the commands of a node.
+pub(crate) struct HaveFinished(pub(crate) bool);
 
 impl PeerService for Keys {
     type Call = Operation;
@@ -82,7 +85,18 @@ impl WireReply<Keys> for KeyItem {
     }
 }
 
-impl WireReply<Keys> for IsGranted {
+impl WireReply<Keys> for Granted {
+    fn encode(self, reply: &mut StreamReply) {
+        reply.count = self.0.is_some().into();
+        reply.era = self.0.unwrap_or_default().0;
+    }
+
+    fn decode(reply: StreamReply) -> Result<Self, BrokerError> {
+        Ok(Self((reply.count != 0).then_some(Era(reply.era))))
+    }
+}
+
+impl WireReply<Keys> for HaveFinished {
     fn encode(self, reply: &mut StreamReply) {
         reply.count = self.0.into();
     }

@@ -45,6 +45,10 @@ impl KeysService {
                 })) if keys.len() == 1 => Box::pin(self.keys.look_up_here(&keys[0]))
                     .await
                     .map(message),
+                Some(Operation::Keys(KeyCall {
+                    keys,
+                    action: Some(Action::Finish(finish)),
+                })) => Ok(message(self.keys.finish_here(&keys, finish).await)),
                 _ => Err(unknown_operation()),
             }
         })

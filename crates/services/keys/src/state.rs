@@ -7,5 +7,6 @@ pub(crate) mod numbers;
 pub(crate) mod popped;
 pub(crate) mod replica;
 pub(crate) mod room;
+pub(crate) mod running;
 pub(crate) mod subscriptions;
 pub(crate) mod withdrawals;

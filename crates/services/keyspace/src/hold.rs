@@ -17,6 +17,17 @@ pub struct HoldId {
     pub number: u64,
 }
 
+/// A time in which the leader knows all single commands that have a turn. It ends with the leader,
+/// and when a silent node loses a turn. Two eras have no order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Era(pub u64);
+
+impl Era {
+    pub(crate) fn next(self) -> Self {
+        Self(self.0.wrapping_add(1))
+    }
+}
+
 /// Two holds share a stream if they have the same access, unless that is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {

@@ -10,7 +10,7 @@ use quipu_coordinator::RequestId;
 
 use crate::{
     command::Command,
-    hold::{Access, Hold, HoldId, Remainder},
+    hold::{Access, Era, Hold, HoldId, Remainder},
     outcomes::is_other_start,
     record::Entry,
     request::Step,
@@ -19,9 +19,11 @@ use crate::{
 /// The silence of a node after which its transaction loses its hold, or is completed for it.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The further time for which commands for keys wait for the completion of a transaction. One whose
-/// stream is unavailable must not stop `SCAN` or `DEL` for good.
+/// The further time for which commands for keys wait for the completion of a transaction.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reply to a step that has waited for a transaction in vain.
+pub(crate) const STUCK: &str = "TRYAGAIN an earlier transaction with streams is not complete: retry shortly, and look for streams without a leader or space in `quipu cluster status`";
 
 type Replies = Vec<(RequestId, ())>;
 
@@ -99,9 +101,17 @@ pub(crate) struct Holds {
     deadline: Option<Duration>,
     /// The number of first steps so far.
     pub(crate) begun: u64,
+    pub(crate) era: Era,
 }
 
 impl Holds {
+    pub(crate) fn new(era: Era) -> Self {
+        Self {
+            era,
+            ..Self::default()
+        }
+    }
+
     fn find(&mut self, id: HoldId) -> Option<&mut Held> {
         self.line.iter_mut().find(|it| it.hold.id == id)
     }
@@ -227,6 +237,17 @@ impl Holds {
         })
     }
 
+    /// Returns whether a step would see half of a transaction for which it no longer waits. A
+    /// deletion runs, because it frees space. So does `SCAN`, which may miss a new key anyway.
+    pub(crate) fn refuse(&self, step: &Step, now: Duration) -> bool {
+        let may_pass = |it: &Command| matches!(it.spec().name, "scan" | "del" | "unlink");
+        self.line.iter().any(|held| {
+            held.steps.is_some()
+                && now >= held.deadline + COMPLETION_TIMEOUT
+                && (step.commands().iter()).any(|it| held.concerns(it) && !may_pass(it))
+        })
+    }
+
     pub(crate) fn is_adopted(&mut self, id: HoldId) -> bool {
         self.find(id).is_some_and(|it| it.state == State::Adopted)
     }
@@ -257,6 +278,7 @@ impl Holds {
 
     /// Gives the nodes of the replayed holds time to find this leader.
     pub(crate) fn renew_all(&mut self, now: Duration) {
+        self.era = self.era.next();
         for held in &mut self.line {
             held.deadline = now + HOLD_TIMEOUT;
         }
@@ -277,6 +299,9 @@ impl Holds {
             let has_ended = held.has_node() && held.deadline <= now;
             if has_ended && held.steps.is_some() {
                 (held.state, has_orphans) = (State::Orphaned, true);
+            }
+            if has_ended && held.hold.access == Access::Single && !held.waits() {
+                self.era = self.era.next();
             }
             !has_ended || held.steps.is_some()
         });

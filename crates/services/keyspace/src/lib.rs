@@ -44,7 +44,7 @@ pub use self::{
     commands::pops::MAX_PUSHES_FOR_POP,
     due::DueJobs,
     expiry::Expiry,
-    hold::{Access, Hold, HoldCall, HoldId, LOST_HOLD, Remainder},
+    hold::{Access, Era, Hold, HoldCall, HoldId, LOST_HOLD, Remainder},
     holds::HOLD_TIMEOUT,
     host::{Host, Need, Right},
     keyspace::{Keyspace, ListStatistics, Notice, Statistics, Ticket},

@@ -8,7 +8,10 @@ use std::{convert::Infallible, sync::Arc};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use prost::Message;
-use quipu_keys::keyspace::{Access, HOLD_TIMEOUT, HoldId, Remainder};
+use quipu_keys::{
+    Grant,
+    keyspace::{Access, Era, HOLD_TIMEOUT, Remainder},
+};
 use quipu_metadata::BrokerError;
 use quipu_model::{
     RecordBatch, SchemaUses, TopicConfig, TopicId,
@@ -83,7 +86,7 @@ impl SealedEntries {
 #[derive(Debug)]
 pub struct Transaction {
     streams: Arc<Streams>,
-    hold: HoldId,
+    hold: Grant,
     /// The hold lasts for at least its timeout after this time.
     confirmed: Instant,
     /// The producer of the last batch.
@@ -123,9 +126,13 @@ impl Streams {
 }
 
 impl Transaction {
+    pub fn era(&self) -> Era {
+        self.hold.era
+    }
+
     /// The caller polls this future for as long as it continues the transaction.
     pub fn keep(&self) -> BoxFuture<'static, Infallible> {
-        let (keys, hold) = (Arc::clone(&self.streams.keys), self.hold);
+        let (keys, hold) = (Arc::clone(&self.streams.keys), self.hold.id);
         Box::pin(async move { keys.keep_hold(hold).await })
     }
 
@@ -134,7 +141,7 @@ impl Transaction {
     pub async fn may_continue(&mut self) -> bool {
         let now = Instant::now();
         if now - self.confirmed >= HOLD_TIMEOUT / 2 {
-            if !Box::pin(self.streams.keys.renew(self.hold)).await {
+            if !Box::pin(self.streams.keys.renew(self.hold.id)).await {
                 return false;
             }
             self.confirmed = now;
@@ -184,7 +191,7 @@ impl Transaction {
     /// Returns what the first step must store.
     pub fn remainder(&self) -> Remainder {
         Remainder {
-            hold: self.hold,
+            hold: self.hold.id,
             steps: self.stored.encode_to_vec().into(),
         }
     }
@@ -193,7 +200,7 @@ impl Transaction {
     /// has certainly had its streams until now.
     pub fn end(self) -> BoxFuture<'static, bool> {
         Box::pin(async move {
-            let has_ended = self.streams.keys.release(self.hold).await;
+            let has_ended = self.streams.keys.release(self.hold.id).await;
             if has_ended {
                 self.streams.producers.give_back(self.producer);
             }

@@ -19,7 +19,7 @@ use crate::api::Resource;
 /// A transaction that has its streams. If it is dropped after its first step, the cluster runs the
 /// steps that it has planned.
 #[derive(Debug)]
-pub struct OpenTransaction(Transaction);
+pub struct OpenTransaction(pub(super) Transaction);
 
 /// The subject of a planned step.
 #[derive(Clone, Copy, Debug, Default)]

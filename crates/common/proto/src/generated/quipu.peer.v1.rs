@@ -5604,23 +5604,35 @@ pub struct ClaimIdle {
     #[prost(message, optional, tag = "2")]
     pub first: ::core::option::Option<super::super::internal::v1::EntryId>,
 }
-/// Asks whether a value in database 0 has the key of a new stream. The reply has one item.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyCall {
-    /// Exactly one.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub keys: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    #[prost(oneof = "key_call::Action", tags = "2")]
+    #[prost(oneof = "key_call::Action", tags = "2, 7")]
     pub action: ::core::option::Option<key_call::Action>,
 }
 /// Nested message and enum types in `KeyCall`.
 pub mod key_call {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Action {
-        /// Always false.
+        /// Asks whether a value in database 0 has the only key, which is that of a new stream. It is
+        /// always false. The reply has one item.
         #[prost(bool, tag = "2")]
         Read(bool),
+        #[prost(message, tag = "7")]
+        Finish(super::FinishCommands),
     }
+}
+/// Makes any node wait for the single commands that it runs on some streams. The reply has the count
+/// 1 if they have ended within a few seconds. It needs feature level 13.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FinishCommands {
+    /// The node first applies the metadata up to this offset.
+    #[prost(uint64, tag = "1")]
+    pub metadata_offset: u64,
+    /// The era of the transaction that waits for them.
+    #[prost(fixed64, tag = "2")]
+    pub era: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyExpiry {
@@ -5663,6 +5675,9 @@ pub struct StreamReply {
     pub outcome: ::prost::bytes::Bytes,
     #[prost(message, optional, tag = "14")]
     pub keyspace: ::core::option::Option<KeyspaceReply>,
+    /// The era of a granted hold.
+    #[prost(fixed64, tag = "15")]
+    pub era: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StreamEntry {

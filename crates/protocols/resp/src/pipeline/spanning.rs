@@ -120,7 +120,7 @@ impl<'a> Begun<'a> {
         let mut parts = Parts::of(context, commands).map_err(refusal)?;
         let isolating = context
             .calls()
-            .isolate(Vec::from_iter(parts.streams.clone()));
+            .isolate(open, Vec::from_iter(parts.streams.clone()));
         isolating.await.map_err(|it| refusal(it.into()))?;
         let plan = Plan::of(context, open, commands, &parts).await;
         let plan = plan.map_err(refusal)?;

@@ -13,6 +13,7 @@ use crate::{
     executor::{Abort, Executor},
     expiry::Expiry,
     hold::LOST_HOLD,
+    holds::STUCK,
     host::Host,
     promises,
     record::Entry,
@@ -220,6 +221,9 @@ impl Keyspace {
         due: &mut DueJobs,
         context: Context<'_>,
     ) -> (Reply, Progress, Option<Removal>) {
+        if self.holds.refuse(step, context.now.elapsed) {
+            return (Reply::Error(STUCK.into()), Progress::default(), None);
+        }
         let begun = step.remainder().map(|it| self.holds.entry_for(it));
         if matches!(begun, Some(None)) {
             return (Reply::Error(LOST_HOLD.into()), Progress::default(), None);

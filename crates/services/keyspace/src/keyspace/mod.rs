@@ -18,6 +18,7 @@ use crate::{
     command::Command,
     commands::members::kind_of,
     credit::Credit,
+    hold::Era,
     holds::Holds,
     limits::Limits,
     messages::{Message, Messages},
@@ -76,6 +77,7 @@ impl Keyspace {
         Self {
             max_bytes,
             watches: Watches::new(seed as i64),
+            holds: Holds::new(Era(seed)),
             random: seed,
             ..Self::default()
         }

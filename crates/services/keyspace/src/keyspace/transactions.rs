@@ -4,7 +4,7 @@ use quipu_coordinator::{Now, RequestId};
 
 use super::{Effects, Keyspace};
 use crate::{
-    hold::{HoldCall, HoldId, Remainder},
+    hold::{Era, HoldCall, HoldId, Remainder},
     record::Entry,
 };
 
@@ -17,6 +17,11 @@ impl Keyspace {
             // The steps that the leader repeats must not overtake those of the next transaction.
             HoldCall::Release(id) => !self.holds.is_adopted(id) && self.end_hold(id, effects),
         }
+    }
+
+    /// Returns the era of the holds that are granted now.
+    pub fn era(&self) -> Era {
+        self.holds.era
     }
 
     /// Replies to `request` when the hold no longer waits.

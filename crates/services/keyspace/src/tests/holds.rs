@@ -107,6 +107,41 @@ fn commands_for_keys_wait_for_a_stream_that_a_transaction_can_create() {
 }
 
 #[test]
+fn commands_for_keys_fail_instead_of_passing_a_stuck_transaction() {
+    let mut leader = Leader::new();
+    assert!(leader.acquire(1, Access::Exclusive, "s"));
+    leader.begin(1, "incr n");
+    leader.advance(8000);
+    for line in ["set s 1", "exists s", "keys *", "dbsize"] {
+        assert!(leader.run(line).starts_with("-TRYAGAIN"), "{line}");
+    }
+    assert_eq!(leader.run("incr n"), ":2");
+    assert_eq!(leader.run("del n s"), ":1");
+    assert_eq!(leader.run("scan 0"), "0");
+    assert!(leader.keyspace.end_hold(id(1), &mut leader.effects));
+    assert_eq!(leader.run("dbsize"), ":0");
+}
+
+#[test]
+fn era_ends_whenever_the_leader_forgets_a_turn() {
+    let mut leader = Leader::new();
+    let first = leader.keyspace.era();
+    assert!(leader.acquire(1, Access::Single, "s"));
+    assert!(leader.ask(HoldCall::Release(id(1))));
+    assert!(leader.acquire(2, Access::Read, "s"));
+    leader.advance(3000);
+    assert_eq!(leader.keyspace.era(), first);
+
+    assert!(leader.acquire(3, Access::Single, "s"));
+    leader.advance(3000);
+    assert_ne!(leader.keyspace.era(), first);
+
+    let mut leader = Leader::new();
+    leader.fail_over();
+    assert_ne!(leader.keyspace.era(), first);
+}
+
+#[test]
 fn first_step_runs_only_under_its_hold_and_only_whole() {
     let mut leader = Leader::new();
     assert!(leader.acquire(1, Access::Exclusive, "s"));

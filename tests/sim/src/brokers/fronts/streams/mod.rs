@@ -22,6 +22,7 @@ mod expiry;
 mod keys;
 mod rivals;
 mod stops;
+mod stragglers;
 mod transactions;
 
 use std::sync::Arc;
@@ -101,6 +102,7 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
         transactions::finish(client),
     )
     .await?;
+    stragglers::check(client).await?;
     stops::check(client).await?;
     drains::check(client).await?;
     rivals::check(client).await?;

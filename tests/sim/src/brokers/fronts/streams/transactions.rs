@@ -122,7 +122,7 @@ async fn read_singly(client: &mut Client) -> Result<Check> {
     })
 }
 
-async fn length(session: &Session, key: &str) -> Result<u64> {
+pub(super) async fn length(session: &Session, key: &str) -> Result<u64> {
     match session.redis().call(key.as_bytes(), Length).await {
         Err(StreamError::NoStream) => Ok(0),
         length => length.map_err(failure),
@@ -161,7 +161,9 @@ async fn store(session: Session, order: &str, leaves_after: Option<usize>) -> Re
     let mut open = begin(&session, Access::Exclusive).await?;
     let keeping = open.keep();
     let running = Box::pin(async {
-        calls.isolate(BATCHES.map(Bytes::from).into()).await?;
+        calls
+            .isolate(&open, BATCHES.map(Bytes::from).into())
+            .await?;
         let mut batches = Vec::new();
         for key in BATCHES.map(str::as_bytes) {
             let (mut entries, max_bytes) =
@@ -202,6 +204,10 @@ async fn store(session: Session, order: &str, leaves_after: Option<usize>) -> Re
 async fn view(session: Session) -> Result<View> {
     let open = begin(&session, Access::Read).await?;
     let reading = Box::pin(async {
+        let isolating = session
+            .redis()
+            .isolate(&open, BATCHES.map(Bytes::from).into());
+        isolating.await.map_err(failure)?;
         let step = Step::Transaction(command("SCARD orders"), Vec::new());
         Ok(View {
             orders: run(&session, step).await?,
