@@ -144,7 +144,7 @@ def test_a_trim_keeps_as_many_entries_beside_markers_and_aborted_records(connect
 
 
 def test_the_length_of_a_topic_with_transactions_is_right_or_refused(connect):
-    with servers.quipu() as server:
+    with servers.quipu(3) as server:
         wire = connect(server.ports[1])
         command(server, "topic", "create", "payments", "--partitions", "1")
         producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap, "transactional.id": "t"})
@@ -167,7 +167,7 @@ def test_the_length_of_a_topic_with_transactions_is_right_or_refused(connect):
 
 
 def test_the_length_of_a_compacted_topic_follows_its_compaction(connect):
-    with servers.quipu() as server:
+    with servers.quipu(3) as server:
         wire = connect(server.ports[1])
         settings = ["cleanup.policy=compact", "max.compaction.lag.ms=1", "segment.ms=1"]
         command(server, "topic", "create", "latest", "--partitions", "1", *(f"--config={it}" for it in settings))
