@@ -114,8 +114,12 @@ class Migration:
             self.cluster.nodes[number].spawn()
         writer.commit_transaction(TIMEOUT)
         self.cluster.wait_until_healthy()
-        for words in ["--acls=false", "promote old --dry-run", "promote old\n"]:
+        for words in ["--acls=false", "promote old --dry-run"]:
             self.terminal.run(self.terminal.block(words))
+        promotion = self.terminal.block("promote old\n").strip()
+        refusal = self.terminal.run(f"! {promotion} 2>&1")
+        expect("a promotion that repeats finished jobs needs a confirmation", "workers gets again" in refusal and "--yes" in refusal)
+        self.terminal.run(f"{promotion} --yes")
 
     def check_topics(self):
         logs.compare(self.kafka, self.cluster.bootstrap)
