@@ -35,24 +35,33 @@ impl Led {
         let (end, all) = self
             .answer(move |it, _, _| (log.end(), it.extent()))
             .await?;
-        let start = Offset::new(all.start());
-        // A stream also needs its hidden offsets for each trim, so it keeps them.
-        if self.log.partition.is_compacted_past(start)
-            || !self.topic.enables_stream() && self.has_markers()
+        if self
+            .log
+            .partition
+            .is_compacted_past(Offset::new(all.start()))
         {
-            return Box::pin(self.count_by_reading(&all, end)).await;
+            return Box::pin(self.count_by_reading(&all, end, "is compacted")).await;
+        }
+        // A stream also needs its hidden offsets for each trim, so it keeps them.
+        if !self.topic.enables_stream() && self.has_markers() {
+            return Box::pin(self.count_by_reading(&all, end, "has transactions")).await;
         }
         let visible = Box::pin(self.without_hidden(end)).await?;
         Ok(visible.as_ref().unwrap_or(&all).count(0, end))
     }
 
-    async fn count_by_reading(&self, extent: &Extent, end: u64) -> Result<u64, BrokerError> {
+    async fn count_by_reading(
+        &self,
+        extent: &Extent,
+        end: u64,
+        cause: &str,
+    ) -> Result<u64, BrokerError> {
         let partition = &self.log.partition;
         let remote_bytes = partition.tiers().remote.data_bytes();
         if partition.size_bytes().max(remote_bytes) > MAX_COUNTED_BYTES {
             let (name, mebibytes) = (&self.topic.name, MAX_COUNTED_BYTES >> 20);
             let message = format!(
-                "topic {name} is compacted or has transactions, and more than {mebibytes} MiB are too many to count its entries: read them with XRANGE, or get its offsets from `quipu topic describe {name}`"
+                "topic {name} {cause} and exceeds {mebibytes} MiB, so its entries cannot be counted: read them with XRANGE, or get its offsets from `quipu topic describe {name}`"
             );
             return Err(BrokerError::new(Reason::InvalidRequest, message));
         }
