@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_broker::api::redis::keyspace::Reply;
+use quipu_broker::api::{AlterClusterConfigRequest, Session, redis::keyspace::Reply};
 use quipu_metadata::MetadataImage;
 use quipu_model::{NodeId, PartitionId};
 use quipu_storage::io::Disk as _;
@@ -29,6 +29,8 @@ const LONG_ABSENCE: Duration = Duration::from_secs(610);
 /// Their pushes exceed the room of 4 MiB that a node reserves at first.
 const LARGE_JOBS: usize = 70;
 const LARGE_JOB_BYTES: usize = 48 << 10;
+/// The default is too small for those jobs if the nodes have little memory.
+const KEYSPACE_BYTES: usize = 16 << 20;
 
 /// The ways to take two jobs. Only the first two can be undone.
 const POPS: [&str; 4] = [
@@ -129,8 +131,21 @@ pub(super) async fn check_full_disk(client: &mut Client) -> Check {
         execute(it, vec!["DEL full".into()])
     })
     .await;
+    let enlarge = async |it: Session| {
+        let alter = AlterClusterConfigRequest {
+            set: [(
+                "quipu.keyspace.max.bytes".into(),
+                KEYSPACE_BYTES.to_string(),
+            )]
+            .into(),
+            ..AlterClusterConfigRequest::default()
+        };
+        it.operations().alter_config(alter).await
+    };
+    in_time("a larger keyspace", insist(client, "the limit", enlarge)).await?;
     for _ in 0..LARGE_JOBS {
-        insist(client, "RPUSH full", |it| execute(it, vec![large.clone()])).await;
+        let pushing = insist(client, "RPUSH full", |it| execute(it, vec![large.clone()]));
+        in_time("the push of a large job", pushing).await?;
     }
     let jobs = count(client).await;
     let leader = client.until("progress", async |it: &mut Client| {
