@@ -53,6 +53,11 @@ impl Partition {
         self.log().producers()
     }
 
+    /// See [`PartitionLog::last_marker`].
+    pub fn last_marker(&self) -> Option<Offset> {
+        self.log().last_marker()
+    }
+
     /// Returns how many more producers the log can remember, or `None` if it knows this one.
     pub fn places_for_new(&self, id: ProducerId) -> Option<usize> {
         let is_new = self.log().producer_entry(id).is_none();

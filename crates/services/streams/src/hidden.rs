@@ -1,7 +1,7 @@
 //! Counts the entries of a log in which markers, aborted records or compaction leave offsets empty.
 
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, TransactionNumber, batch::split_batches};
+use quipu_model::{Isolation, Offset, batch::split_batches};
 use quipu_node::{LogEnds, read_visible};
 
 use crate::{
@@ -18,15 +18,26 @@ const MAX_COUNTED_BYTES: u64 = 16 << 20;
 impl Led {
     /// Returns the part of the stream that has its last `count` entries below `end`.
     pub(crate) async fn last_entries(&self, count: u64, end: u64) -> Result<Kept, BrokerError> {
-        let Some(extent) = self.without_hidden(end).await? else {
-            return Ok(Kept::Last(count));
+        let extent = match self.without_hidden(end).await? {
+            Some(visible) => visible,
+            None if !self.is_compacted_past(self.log.start()) => return Ok(Kept::Last(count)),
+            None => self.peek(|it| it.extent()).await?.as_ref().clone(),
         };
-        Ok(Kept::From(
-            match extent.count(0, end).saturating_sub(count) {
-                0 => 0,
-                excess => extent.after(excess),
-            },
-        ))
+        let excess = extent.count(0, end).saturating_sub(count);
+        if excess == 0 {
+            return Ok(Kept::From(0));
+        }
+        let first = extent.after(excess);
+        if count == 0 || !self.is_compacted_past(first) {
+            return Ok(Kept::From(first));
+        }
+        let length = self.count_by_reading(&extent, end, "is compacted").await?;
+        let mut cursor = Cursor::default();
+        for _ in count..length {
+            cursor.next(&self.log, &extent, end).await?;
+            tokio::task::consume_budget().await;
+        }
+        Ok(Kept::From(cursor.position()))
     }
 
     /// Returns the number of entries.
@@ -35,19 +46,19 @@ impl Led {
         let (end, all) = self
             .answer(move |it, _, _| (log.end(), it.extent()))
             .await?;
-        if self
-            .log
-            .partition
-            .is_compacted_past(Offset::new(all.start()))
-        {
+        if self.is_compacted_past(all.start()) {
             return Box::pin(self.count_by_reading(&all, end, "is compacted")).await;
         }
         // A stream also needs its hidden offsets for each trim, so it keeps them.
-        if !self.topic.enables_stream() && self.has_markers() {
+        if !self.topic.enables_stream() && self.log.partition.last_marker().is_some() {
             return Box::pin(self.count_by_reading(&all, end, "has transactions")).await;
         }
         let visible = Box::pin(self.without_hidden(end)).await?;
         Ok(visible.as_ref().unwrap_or(&all).count(0, end))
+    }
+
+    fn is_compacted_past(&self, offset: u64) -> bool {
+        self.log.partition.is_compacted_past(Offset::new(offset))
     }
 
     async fn count_by_reading(
@@ -61,7 +72,7 @@ impl Led {
         if partition.size_bytes().max(remote_bytes) > MAX_COUNTED_BYTES {
             let (name, mebibytes) = (&self.topic.name, MAX_COUNTED_BYTES >> 20);
             let message = format!(
-                "topic {name} {cause} and exceeds {mebibytes} MiB, so its entries cannot be counted: read them with XRANGE, or get its offsets from `quipu topic describe {name}`"
+                "topic {name} {cause} and exceeds {mebibytes} MiB, so its entries cannot be counted: read them with XRANGE, trim them with MINID, or get its offsets from `quipu topic describe {name}`"
             );
             return Err(BrokerError::new(Reason::InvalidRequest, message));
         }
@@ -73,21 +84,15 @@ impl Led {
         Ok(count)
     }
 
-    fn has_markers(&self) -> bool {
-        let producers = self.log.partition.producers();
-        producers
-            .iter()
-            .any(|it| it.1.last_ended != TransactionNumber::default())
-    }
-
     /// Returns the offsets of the entries below `end`, or `None` if the log hides none.
     async fn without_hidden(&self, end: u64) -> Result<Option<Extent>, BrokerError> {
         let mut hidden = self.state.hidden.lock().await;
         hidden.visible.trim(self.log.start());
-        if !self.has_markers() && hidden.visible.gaps().len() == 0 {
+        let Some(last_marker) = self.log.partition.last_marker() else {
             return Ok(None);
-        }
-        self.find_hidden(&mut hidden, end).await?;
+        };
+        self.find_hidden(&mut hidden, end.min(last_marker.get() + 1))
+            .await?;
         let mut extent = self.peek(|it| it.extent()).await?.as_ref().clone();
         extent.trim(hidden.visible.start());
         hidden.visible.gaps().for_each(|it| extent.delete(it));

@@ -87,6 +87,14 @@ impl PartitionLog {
         MAX_PRODUCERS.saturating_sub(table.len())
     }
 
+    /// Returns an offset after which the log has no marker and no aborted record, or `None` if it
+    /// retains none of them. Uncommitted entries count.
+    pub fn last_marker(&self) -> Option<Offset> {
+        let core = &self.inner.lock().core;
+        let last = core.producers.last_marker();
+        last.filter(|it| *it >= core.log_start())
+    }
+
     /// Returns the producers that have an open transaction, oldest transaction first.
     pub fn open_transactions(&self) -> Vec<(ProducerId, ProducerEntry)> {
         if self.first_unstable.load(Ordering::Acquire) == u64::MAX {

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes};
 use quipu_model::{
-    Offset, ProducerId, TimestampMs, TopicConfig,
+    Offset, ProducerId, TimestampMs, TopicConfig, TransactionNumber,
     batch::{BatchHeader, Marker},
 };
 
@@ -47,6 +47,13 @@ const CROWDED_EXPIRY_MS: u64 = 24 * 60 * 60 * 1000;
 /// The entry that stands for the producers that a table has forgotten before the default expiry. It
 /// has the time of their last batch. No batch has a negative id.
 const FORGOTTEN: ProducerId = ProducerId::new(-2);
+
+/// The entry that has the offset of the log's last marker. It outlives the producers, because the
+/// offsets of a log with markers are no count of its records.
+const LAST_MARKER: ProducerId = ProducerId::new(-3);
+
+/// The last marker of a stored table that has ended transactions without that entry.
+const UNKNOWN_MARKER: Offset = Offset::new(i64::MAX as u64);
 
 /// The maximum number of open transactions. Their producers are never removed, so they must leave
 /// room for others.
@@ -95,6 +102,9 @@ impl ProducerTable {
         now: TimestampMs,
     ) {
         self.set_time(now);
+        if header.is_control() {
+            self.set_last_marker(base_offset);
+        }
         // A mirror also copies markers that Kafka has emptied, and control batches of other types.
         if !header.producer_id.is_some() || header.is_control() && marker.is_none() {
             return;
@@ -106,6 +116,16 @@ impl ProducerTable {
             None => state.record_data(header, base_offset, unstable),
         }
         self.pack_if_due();
+    }
+
+    fn set_last_marker(&mut self, offset: Offset) {
+        let (state, _) = self.state_mut(LAST_MARKER, TimestampMs::new(0));
+        state.transaction.epoch_marker = Some(offset);
+    }
+
+    /// Returns an offset after which the log has no marker, or `None` if it never had one.
+    pub(super) fn last_marker(&self) -> Option<Offset> {
+        self.state(LAST_MARKER)?.transaction.epoch_marker
     }
 
     fn state(&self, id: ProducerId) -> Option<Cow<'_, ProducerState>> {
@@ -200,7 +220,8 @@ impl ProducerTable {
         let packed = packed.filter(|it| it.1.written_to() > offset);
         let recent = self.recent.iter().filter(|it| it.1.written_to() > offset);
         let ids = packed.map(|it| it.0).chain(recent.map(|it| *it.0));
-        let changed = ids.chain(marked.iter().copied());
+        let last_marker = self.last_marker().map(|_| LAST_MARKER);
+        let changed = ids.chain(marked.iter().copied()).chain(last_marker);
         // A marked producer can have expired since. Its transaction must still end, so it gets an
         // empty state, which expires at once.
         let expired = || ProducerState::new(TimestampMs::new(0));
@@ -258,7 +279,7 @@ impl ProducerTable {
 
     /// Returns all producers, ordered by their ids.
     pub(crate) fn entries(&self) -> Vec<(ProducerId, ProducerEntry)> {
-        let all = self.sorted().into_iter().filter(|it| it.0 != FORGOTTEN);
+        let all = self.sorted().into_iter().filter(|it| it.0.is_some());
         all.map(|(id, state)| (id, state.entry())).collect()
     }
 
@@ -279,8 +300,7 @@ impl ProducerTable {
     }
 
     /// Removes the producers that have been idle for `expiry_ms`, and limits the size of the table.
-    /// Producers with an open transaction stay. So does the last one that has ended a transaction,
-    /// because it shows that the log can have markers.
+    /// Producers with an open transaction stay.
     ///
     /// The time is this node's: timestamps come from producers, and one in the far future would
     /// make all other producers look idle.
@@ -291,22 +311,24 @@ impl ProducerTable {
             oldest = self.expired_at.get().saturating_sub_unsigned(expiry_ms);
         }
         let mut all = self.sorted();
-        let with_markers = all.iter().filter(|it| it.1.has_ended_transaction());
-        let witness = with_markers.max_by_key(|it| it.1.last_timestamp);
-        let witness = witness.map(|it| it.0);
-        self.retain(&mut all, |id, it| {
-            it.is_open() || it.last_timestamp.get() >= oldest || Some(id) == witness
+        self.retain(&mut all, |it| {
+            it.is_open() || it.last_timestamp.get() >= oldest
         });
         self.keep_newest(all, MAX_TABLE_BYTES);
     }
 
     /// Removes the producers that do not stay, and notes the newest of them as [`FORGOTTEN`].
-    fn retain(&self, all: &mut Sorted, mut stays: impl FnMut(ProducerId, &ProducerState) -> bool) {
-        let removed = all.extract_if(.., |it| it.0 == FORGOTTEN || !stays(it.0, &it.1));
+    fn retain(&self, all: &mut Sorted, mut stays: impl FnMut(&ProducerState) -> bool) {
+        let removed = all.extract_if(.., |(id, state)| match *id {
+            FORGOTTEN => true,
+            LAST_MARKER => false,
+            _ => !stays(state),
+        });
         let newest = removed.map(|it| it.1.last_timestamp).max();
         let usual = Duration::from_millis(TopicConfig::default().producer_expiry_ms);
         if let Some(time) = newest.filter(|it| self.last_append_time.since(*it) < usual) {
-            all.insert(0, (FORGOTTEN, ProducerState::new(time)));
+            let at = usize::from(all.first().is_some_and(|it| it.0 == LAST_MARKER));
+            all.insert(at, (FORGOTTEN, ProducerState::new(time)));
         }
     }
 
@@ -333,7 +355,7 @@ impl ProducerTable {
                 }
             }
             self.has_overflowed |= excess > 0;
-            self.retain(&mut all, |_, state| {
+            self.retain(&mut all, |state| {
                 let stays = excess == 0 || state.is_open();
                 if !stays {
                     excess = excess.saturating_sub(state.encoded_len(is_plain));
@@ -391,7 +413,9 @@ impl ProducerTable {
             ..Self::default()
         };
         let count = rest.try_get_u32_le().ok()? as usize;
+        let mut has_markers = false;
         let packed = PackedProducers::take(&mut rest, (count, is_plain), |id, state| {
+            has_markers |= state.transaction.last_ended != TransactionNumber::default();
             let open_since = state.transaction.open_since;
             table.unstable.replace_open(id, None, open_since);
         })?;
@@ -401,6 +425,9 @@ impl ProducerTable {
         match count > MIN_PACKED {
             true => table.packed = Some(Box::new(packed)),
             false => table.replace_all(packed.iter().collect()),
+        }
+        if has_markers && table.last_marker().is_none() {
+            table.set_last_marker(UNKNOWN_MARKER);
         }
         Some(table)
     }

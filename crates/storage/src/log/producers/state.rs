@@ -172,8 +172,4 @@ impl ProducerState {
     pub(super) fn is_open(&self) -> bool {
         self.transaction.open_since.is_some()
     }
-
-    pub(super) fn has_ended_transaction(&self) -> bool {
-        self.transaction.last_ended != TransactionNumber::default()
-    }
 }

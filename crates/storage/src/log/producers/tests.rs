@@ -162,3 +162,29 @@ fn a_table_knows_until_when_it_has_forgotten_producers_early() {
         assert_eq!(stored.forgotten_until(), forgotten, "day {days}");
     }
 }
+
+#[test]
+fn a_stored_table_with_ended_transactions_has_a_last_marker() {
+    let mut table = ProducerTable::default();
+    let (state, _) = table.state_mut(ProducerId::new(1), NOW);
+    state.transaction.last_ended = TransactionNumber::new(1);
+    let decoded = ProducerTable::decode(&table.encode()).unwrap();
+    assert_eq!(decoded.last_marker(), Some(UNKNOWN_MARKER));
+}
+
+#[test]
+fn the_last_marker_stays_beside_forgotten_producers_and_reaches_a_summary() {
+    let mut table = ProducerTable::default();
+    for id in 0..1000 {
+        let now = TimestampMs::new(NOW.get() + id);
+        table.record_batch(&header_of(id), None, Offset::new(id as u64), now);
+    }
+    let mut earlier = table.clone();
+    table.set_last_marker(Offset::new(1000));
+    table.expire(Some(500));
+    assert!(table.forgotten_until().is_some());
+    earlier.apply_changes(table.changed_from(Offset::new(1000), &HashSet::new()));
+    for table in [earlier, ProducerTable::decode(&table.encode()).unwrap()] {
+        assert_eq!(table.last_marker(), Some(Offset::new(1000)));
+    }
+}

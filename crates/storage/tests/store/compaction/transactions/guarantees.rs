@@ -59,7 +59,6 @@ fn read_ends_before_open_transaction_even_with_wrong_limit() {
 fn producer_with_open_transaction_never_expires() {
     let mut replica = Replica::new();
     replica.write([data(1, 0, &[1], 1), marker(2, 0, 1, Commit)]);
-    replica.write([marker(3, 0, 1, Commit)]);
     expire_producers(&mut replica);
     replica.harness.reopen();
     assert_eq!(replica.log().producer_entry(ProducerId::new(2)), None);
@@ -69,14 +68,18 @@ fn producer_with_open_transaction_never_expires() {
 }
 
 #[test]
-fn log_with_markers_remembers_one_of_their_producers() {
+fn log_knows_its_last_marker_for_as_long_as_it_retains_it() {
     let mut replica = Replica::new();
-    replica.write([marker(1, 0, 1, Commit), marker(2, 0, 1, Commit)]);
+    replica.write([data(1, 0, &[1], 1)]);
+    assert_eq!(replica.log().last_marker(), None);
+    // The markers that a mirror copies have no number.
+    replica.write([marker(1, 0, 0, Commit), data(PLAIN, 0, &[2], 1)]);
     expire_producers(&mut replica);
     replica.harness.reopen();
-    let producers = replica.log().producers();
-    let with_markers = producers.iter().filter(|it| it.1.last_ended.get() > 0);
-    assert_eq!(with_markers.count(), 1);
+    assert_eq!(replica.log().producers(), []);
+    assert_eq!(replica.log().last_marker(), Some(Offset::new(1)));
+    replica.trim(Offset::new(2));
+    assert_eq!(replica.log().last_marker(), None);
 }
 
 #[test]
@@ -166,8 +169,6 @@ fn marker_stays_while_a_snapshot_lists_its_transaction_as_open() {
     replica.write([data(1, 0, &[1], 1)]);
     replica.trim(Offset::new(1));
     replica.write([marker(1, 0, 1, Abort), data(PLAIN, 0, &[2], 1)]);
-    // The last producer with a marker would not expire.
-    replica.write([marker(2, 0, 1, Commit)]);
     expire_producers(&mut replica);
     replica.compact();
     replica.expire_tombstones();

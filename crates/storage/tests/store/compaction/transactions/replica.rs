@@ -211,6 +211,9 @@ impl Replica {
                     assert_eq!(Some(next.marker_offset), self.model.aborted_at(header));
                     assert!(skipped.insert(next.producer), "listed twice: {next:?}");
                 }
+                if header.is_control() && header.base_offset >= self.harness.start() {
+                    assert!(self.log().last_marker() >= Some(header.base_offset));
+                }
                 match marker_of(&batch).map(|marker| marker.decision) {
                     Some(Decision::Abort) => drop(skipped.remove(&header.producer_id)),
                     None if !skipped.contains(&header.producer_id) => {
