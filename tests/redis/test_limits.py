@@ -318,7 +318,8 @@ def test_read_of_many_streams_has_one_limit(wire, key):
     assert "too large for one reply" in refusal(wire.call("XREAD", "STREAMS", *[key] * 1000, *[0] * 1000))
 
 
-def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
+@pytest.mark.parametrize("takes_turns", [False, True])
+def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect, takes_turns):
     def call_without_room(*words):
         """The node frees some space when it seals a segment."""
         with contextlib.suppress(OSError), open(f"/proc/{node.process.pid}/root{tmp_path}/data/other", "ab", buffering=0) as file:
@@ -333,6 +334,8 @@ def test_full_disk_refuses_writes_and_serves_reads_and_trims(tmp_path, connect):
         node.wait()
         wire, add, stored = connect(port), ("XADD", "s", "*", "a", b"\xff" * 500_000), 0
         assert wire.pipeline([("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM"), ("SETEX", "kept", 600, 1)]) == ["+OK"] * 2
+        if takes_turns:
+            assert wire.pipeline([("MULTI",), ("INCR", "n"), ("XLEN", "s"), ("EXEC",)])[-1] == [1, 0]
         while not isinstance(reply := wire.call(*add), Error):
             stored += 1
         assert reply.text.startswith("OOM")

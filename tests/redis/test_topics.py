@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import json
+import signal
 from time import sleep
 
 import confluent_kafka
@@ -177,3 +178,36 @@ def test_the_length_of_a_compacted_topic_follows_its_compaction(connect):
         assert producer.flush(30) == 0
         eventually(lambda: len(wire.call("XRANGE", "latest", "-", "+")) == 3, "the topic is not compacted", 120)
         assert wire.call("XLEN", "latest") == 3
+
+
+def test_a_trim_of_a_compacted_stream_keeps_as_many_entries(connect):
+    with servers.quipu() as server:
+        wire = connect(server.ports[1])
+        settings = ["cleanup.policy=compact,delete", "max.compaction.lag.ms=1", "segment.ms=1", "redis.stream.enable=true"]
+        command(server, "topic", "create", "latest", "--partitions", "1", *(f"--config={it}" for it in settings))
+        producer = confluent_kafka.Producer({"bootstrap.servers": server.cluster.bootstrap})
+        for key in ["a", "b", "c", *["d"] * 100]:
+            producer.produce("latest", key=key, value="v")
+        assert producer.flush(30) == 0
+        eventually(lambda: len(wire.call("XRANGE", "latest", "-", "+")) == 4, "the topic is not compacted", 120)
+        entries = ids(wire.call("XRANGE", "latest", "-", "+"))
+        for length in (4, 3, 1, 0):
+            wire.call("XTRIM", "latest", "MAXLEN", length)
+            assert ids(wire.call("XRANGE", "latest", "-", "+")) == entries[4 - length :]
+
+
+def test_a_trim_without_its_turn_frees_space_but_does_not_report_success(connect):
+    with servers.quipu(3) as server:
+        wire = connect(server.ports[1])
+        wire.pipeline([("XADD", "s", "*", "a", 1)] * 3)
+        assert wire.pipeline([("MULTI",), ("INCR", "n"), ("XLEN", "s"), ("EXEC",)])[-1] == [1, 3]
+        for topic, node in [("s", "1"), ("__redis_keys", "2")]:
+            command(server, "cluster", "reassign", topic, "--partition", "0", "--replicas", node)
+        assert wire.call("XLEN", "s") == 3
+        servers.pause(server.cluster.nodes[2].process)
+        try:
+            reply = wire.call("XTRIM", "s", "MAXLEN", 1)
+        finally:
+            server.cluster.nodes[2].process.send_signal(signal.SIGCONT)
+        assert reply.text.startswith("UNKNOWN")
+        eventually(lambda: wire.call("XLEN", "s") == 1, "the trim had no effect", 60)

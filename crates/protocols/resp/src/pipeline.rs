@@ -342,8 +342,9 @@ async fn perform_on_streams(context: Context<'_>, run: &[Command]) -> Vec<Reply>
         .take_turn(&mut others.map(|it| it.request.word(it.spec.keys[0] as usize)));
     let _turn = match taking.await {
         Ok(turn) => turn,
-        // The transaction that has the stream can need the space.
-        Err(_) if frees_space(first) => None,
+        Err(error) if frees_space(first) => {
+            return Box::pin(free_without_turn(context, run, error.into())).await;
+        }
         Err(error) => return vec![Err(error.into()); run.len()],
     };
     match first.spec.kind {
@@ -354,6 +355,14 @@ async fn perform_on_streams(context: Context<'_>, run: &[Command]) -> Vec<Reply>
         }
         _ => vec![commands::perform(context, first).await],
     }
+}
+
+/// The transaction that has the stream can need the space, so these commands run. Their replies
+/// would show half of it, so each one fails, and the client repeats it.
+async fn free_without_turn(context: Context<'_>, run: &[Command], cause: Error) -> Vec<Reply> {
+    let replies = join_all(run.iter().map(|it| commands::perform(context, it))).await;
+    let error = cause.after_effect();
+    Vec::from_iter(replies.into_iter().map(|it| it.and(Err(error.clone()))))
 }
 
 fn frees_space(Command { spec, request }: &Command) -> bool {

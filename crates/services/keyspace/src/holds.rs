@@ -237,10 +237,10 @@ impl Holds {
         })
     }
 
-    /// Returns whether a step would see half of a transaction for which it no longer waits. A
-    /// deletion runs, because it frees space. So does `SCAN`, which may miss a new key anyway.
+    /// Returns whether a step would see half of a transaction for which it no longer waits.
+    /// `SCAN` runs, because Redis lets it miss or return a key that is being created or deleted.
     pub(crate) fn refuse(&self, step: &Step, now: Duration) -> bool {
-        let may_pass = |it: &Command| matches!(it.spec().name, "scan" | "del" | "unlink");
+        let may_pass = |it: &Command| it.spec().name == "scan";
         self.line.iter().any(|held| {
             held.steps.is_some()
                 && now >= held.deadline + COMPLETION_TIMEOUT

@@ -271,11 +271,7 @@ async fn on_stream(
 ) -> Result<Option<Answer>, Error> {
     let calls = context.calls();
     let taking = calls.take_turn(&mut [key].into_iter());
-    let _turn = match taking.await {
-        // The transaction that has the stream can need the space.
-        Err(_) if matches!(action, Action::Delete) => None,
-        turn => turn?,
-    };
+    let _turn = taking.await?;
     let answer = match action {
         Action::Delete => {
             let (calls, last) = context.client.seen.limit(calls, key);

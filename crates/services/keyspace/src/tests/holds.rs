@@ -112,11 +112,11 @@ fn commands_for_keys_fail_instead_of_passing_a_stuck_transaction() {
     assert!(leader.acquire(1, Access::Exclusive, "s"));
     leader.begin(1, "incr n");
     leader.advance(8000);
-    for line in ["set s 1", "exists s", "keys *", "dbsize"] {
+    for line in ["set s 1", "exists s", "del n s", "keys *", "dbsize"] {
         assert!(leader.run(line).starts_with("-TRYAGAIN"), "{line}");
     }
     assert_eq!(leader.run("incr n"), ":2");
-    assert_eq!(leader.run("del n s"), ":1");
+    assert_eq!(leader.run("del n"), ":1");
     assert_eq!(leader.run("scan 0"), "0");
     assert!(leader.keyspace.end_hold(id(1), &mut leader.effects));
     assert_eq!(leader.run("dbsize"), ":0");
