@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use crate::{ConfigError, KEY_INDEX, RemoteConfig, SchemaRules, SubjectStrategy, TopicNotes};
+use crate::{
+    ConfigError, KEY_INDEX, REDIS_STREAM, RemoteConfig, SchemaRules, SubjectStrategy, TopicNotes,
+};
 
 /// A topic setting of Kafka that has no effect in Quipu. Its value is validated, stored and
 /// reported. Tools that compare the settings of a topic with the requested ones therefore find no
@@ -54,9 +56,6 @@ const fn optional_setting(name: &'static str, values: SettingValues) -> IgnoredS
         values,
     }
 }
-
-/// The setting that lets Redis clients list, trim and delete a topic.
-pub const REDIS_STREAM: &str = "redis.stream.enable";
 
 const SETTINGS: &[IgnoredSetting] = &[
     setting("compression.gzip.level", "-1", SettingValues::Int(-1)),

@@ -41,7 +41,7 @@ pub use holder::{Holder, client_network};
 pub use ids::{
     InvalidTopicName, NodeId, PartitionId, PartitionKey, TopicId, TopicName, escape_group,
 };
-pub use ignored_settings::{IgnoredSetting, REDIS_STREAM, SettingValues};
+pub use ignored_settings::{IgnoredSetting, SettingValues};
 pub use numbers::{
     LeaderEpoch, LogId, Offset, Position, ProducerEpoch, ProducerId, RaftIndex, Sequence, Term,
     TimestampMs, TransactionNumber, Vote,
@@ -51,7 +51,7 @@ pub use redriven_offsets::{LetterClass, RedrivenOffsets};
 pub use remote_config::RemoteConfig;
 pub use schema_rules::{RecordPart, SchemaRules, SchemaTag, SchemaUses, SubjectStrategy};
 pub use shell::shell_word;
-pub use topic_config::{ConfigError, KEY_INDEX, TopicConfig};
+pub use topic_config::{ConfigError, KEY_INDEX, REDIS_STREAM, TopicConfig};
 pub use topic_notes::TopicNotes;
 pub use topic_values::{CleanupPolicy, Ratio, TimestampType};
 pub use trace_context::TraceContext;

@@ -14,6 +14,9 @@ use crate::{
 /// The setting that gives a topic an index of its keys.
 pub const KEY_INDEX: &str = "quipu.key.index.enable";
 
+/// The setting that lets Redis clients list, trim and delete a topic.
+pub const REDIS_STREAM: &str = "redis.stream.enable";
+
 /// The settings of a topic. They have Kafka's names, except those that Kafka does not have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicConfig {
@@ -107,7 +110,7 @@ impl Default for TopicConfig {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no setting with this name.
-    #[error("unknown topic setting {name:?}: the settings are {}, {KEY_INDEX}", TopicConfig::NAMES.join(", "))]
+    #[error("unknown topic setting {name:?}: the settings are {}, {KEY_INDEX}, {REDIS_STREAM}", TopicConfig::NAMES.join(", "))]
     UnknownName {
         /// The given name.
         name: String,
