@@ -90,6 +90,8 @@ impl Client {
             let purpose = match wrong_port::probe(address).await {
                 Some(OtherPort::Kafka) => "for Kafka clients",
                 Some(OtherPort::Http) => "for metrics and health checks",
+                Some(OtherPort::Redis) => "for Redis clients",
+                Some(OtherPort::Amqp) => "for AMQP clients",
                 None => continue,
             };
             return Error::invalid(format_args!(

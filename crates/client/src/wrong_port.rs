@@ -12,7 +12,7 @@ use tokio::{
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A Kafka ApiVersions request, version 0, with its length prefix. Bytes 8 to 12 are the
-/// correlation id.
+/// correlation id. The length is also a line break, after which a Redis listener answers.
 const KAFKA_REQUEST: &[u8] = b"\0\0\0\x0a\0\x12\0\0quip\xff\xff";
 
 /// A port of a broker that does not serve gRPC.
@@ -22,10 +22,14 @@ pub(crate) enum OtherPort {
     Kafka,
     /// The port for metrics and health checks.
     Http,
+    /// The port for Redis clients.
+    Redis,
+    /// The port for AMQP clients.
+    Amqp,
 }
 
-/// Determines whether `address` belongs to the Kafka port or the HTTP port of a broker. Returns
-/// `None` for every other port, and if there is no response.
+/// Determines the protocol of `address`. Returns `None` for gRPC, for an unknown protocol, and if
+/// there is no response.
 pub(crate) async fn probe(address: &str) -> Option<OtherPort> {
     let ask = async {
         let mut stream = TcpStream::connect(address).await.ok()?;
@@ -36,14 +40,13 @@ pub(crate) async fn probe(address: &str) -> Option<OtherPort> {
     };
     let answer = timeout(PROBE_TIMEOUT, ask).await.ok()??;
     // A Kafka listener responds with a length and the correlation id, an HTTP server with "HTTP/1.1
-    // 400".
-    match (
-        answer.starts_with(b"HTTP/"),
-        answer[4..] == KAFKA_REQUEST[8..12],
-    ) {
-        (true, _) => Some(OtherPort::Http),
-        (false, true) => Some(OtherPort::Kafka),
-        (false, false) => None,
+    // 400", a Redis listener with an error, and an AMQP listener with its version.
+    match answer {
+        _ if answer[4..] == KAFKA_REQUEST[8..12] => Some(OtherPort::Kafka),
+        _ if answer.starts_with(b"HTTP/") => Some(OtherPort::Http),
+        _ if answer.starts_with(b"-") => Some(OtherPort::Redis),
+        _ if answer.starts_with(b"AMQP") => Some(OtherPort::Amqp),
+        _ => None,
     }
 }
 
@@ -61,6 +64,8 @@ mod tests {
         for (answer, port) in [
             (&b"\0\0\x01\0quip\0\0"[..], Some(OtherPort::Kafka)),
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", Some(OtherPort::Http)),
+            (b"-ERR unknown command\r\n", Some(OtherPort::Redis)),
+            (b"AMQP\0\0\x09\x01", Some(OtherPort::Amqp)),
             (b"\0\0\x18\x04\0\0\0\0\0\0", None),
             (b"", None),
         ] {
