@@ -199,7 +199,12 @@ impl ControllerApi for ControllerService {
             PROPAGATION_TIMEOUT,
             progress.wait_for(|it| it.get() >= offset),
         );
-        let is_behind = !matches!(reached.await, Ok(Ok(_)));
+        // A node that has stopped applies nothing more, and the caller's client waits meanwhile.
+        let is_behind = tokio::select! {
+            biased;
+            reached = reached => !matches!(reached, Ok(Ok(_))),
+            () = self.node.stop.cancelled() => true,
+        };
         let topic = topic_id[..].try_into().map(TopicId::from_bytes);
         let log_ends = topic.map(|it| self.node.table.log_ends(it));
         Ok(Response::new(WaitAppliedResponse {

@@ -201,7 +201,9 @@ impl Node {
                 led += newly_led;
                 deadline = Instant::now() + limit;
             }
-            if led == entry.topic.assignments.len() || Instant::now() >= deadline {
+            // A node that has stopped starts no replica, so it would learn no leader.
+            let is_over = Instant::now() >= deadline || self.stop.is_cancelled();
+            if led == entry.topic.assignments.len() || is_over {
                 return;
             }
             tokio::time::sleep(ELECTION_POLL_INTERVAL).await;
