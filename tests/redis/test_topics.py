@@ -181,7 +181,7 @@ def test_the_length_of_a_compacted_topic_follows_its_compaction(connect):
 
 
 def test_a_trim_of_a_compacted_stream_keeps_as_many_entries(connect):
-    with servers.quipu() as server:
+    with servers.quipu(3) as server:
         wire = connect(server.ports[1])
         settings = ["cleanup.policy=compact,delete", "max.compaction.lag.ms=1", "segment.ms=1", "redis.stream.enable=true"]
         command(server, "topic", "create", "latest", "--partitions", "1", *(f"--config={it}" for it in settings))
