@@ -61,6 +61,13 @@ impl Client {
 
     fn connect_tcp(config: ClientConfig) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
+            // The scheme would count as the host. The rest of a URL can have a password.
+            if let Some((scheme, _)) = config.brokers.iter().find_map(|it| it.split_once("://")) {
+                return Err(Error::invalid(format_args!(
+                    "a broker address is a URL with the scheme {scheme:?}: use host:port of the gRPC listener, by default port {}",
+                    ClientConfig::DEFAULT_PORT
+                )));
+            }
             let client = Self::from_dial(config.clone(), dial_tcp(&config))?;
             // Later, the client retries if a file or a token is unavailable.
             if let Some(tls) = &config.tls {
@@ -89,7 +96,7 @@ impl Client {
         for address in &config.brokers {
             let purpose = match wrong_port::probe(address).await {
                 Some(OtherPort::Kafka) => "for Kafka clients",
-                Some(OtherPort::Http) => "for metrics and health checks",
+                Some(OtherPort::Http) => "for HTTP",
                 Some(OtherPort::Redis) => "for Redis clients",
                 Some(OtherPort::Amqp) => "for AMQP clients",
                 None => continue,
@@ -257,5 +264,18 @@ impl Client {
     /// Returns a client for topics, offsets, groups, quotas and the cluster itself.
     pub fn admin(&self) -> Admin {
         Admin::new(Arc::clone(&self.cluster))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_url_is_refused_without_its_password() {
+        let connecting = Client::connect("redis://user:secret@127.0.0.1:1");
+        let error = connecting.await.unwrap_err().to_string();
+        assert!(error.contains("use host:port"), "{error}");
+        assert!(!error.contains("secret"), "{error}");
     }
 }

@@ -20,7 +20,7 @@ const KAFKA_REQUEST: &[u8] = b"\0\0\0\x0a\0\x12\0\0quip\xff\xff";
 pub(crate) enum OtherPort {
     /// The port for Kafka clients.
     Kafka,
-    /// The port for metrics and health checks.
+    /// The port for metrics and health checks, for SQS, or for the schema registry.
     Http,
     /// The port for Redis clients.
     Redis,
