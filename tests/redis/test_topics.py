@@ -211,3 +211,18 @@ def test_a_trim_without_its_turn_frees_space_but_does_not_report_success(connect
             server.cluster.nodes[2].process.send_signal(signal.SIGCONT)
         assert reply.text.startswith("UNKNOWN")
         eventually(lambda: wire.call("XLEN", "s") == 1, "the trim had no effect", 60)
+
+
+def test_the_description_of_a_growing_stream_has_no_entry_after_its_last_id(connect):
+    with servers.quipu() as server, concurrent.futures.ThreadPoolExecutor() as pool:
+        wire, writer = connect(server.ports[1]), connect(server.ports[1])
+        wire.call("XADD", "s", "*", "a", 1)
+        writing = pool.submit(lambda: [writer.call("XADD", "s", "*", "a", 1) for _ in range(1000)])
+        is_done = False
+        while not is_done:
+            is_done = writing.done()
+            reply = wire.call("XINFO", "STREAM", "s")
+            info = dict(zip(reply[::2], reply[1::2], strict=True))
+            assert info[b"last-entry"][0] == info[b"last-generated-id"]
+            assert info[b"length"] <= info[b"entries-added"]
+        assert info[b"length"] == 1001

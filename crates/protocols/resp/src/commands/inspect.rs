@@ -1,7 +1,7 @@
 //! `XPENDING` and `XINFO`.
 
 use quipu_broker::api::redis::{
-    DescribeGroup, DescribeStream, EntryId, Length, ListPending, MAX_ID, PageSize, PendingSummary,
+    DescribeGroup, DescribeStream, EntryId, Length, ListPending, PageSize, PendingSummary,
     ReadRange, StreamEntry, StreamError, StreamGroupSummary, Timed,
 };
 
@@ -24,12 +24,6 @@ const HELP: [&str; 3] = [
     "XINFO CONSUMERS <key> <group>",
 ];
 const DEFAULT_COUNT: u64 = 10;
-const WHOLE: ReadRange = ReadRange {
-    first: Some(EntryId { ms: 0, sequence: 0 }),
-    last: Some(MAX_ID),
-    is_reversed: false,
-    page: Some(PageSize { count: 1, bytes: 1 }),
-};
 
 type Fields = Vec<(&'static str, Value)>;
 
@@ -174,21 +168,29 @@ fn group_fields(group: &StreamGroupSummary) -> Fields {
 }
 
 async fn describe_stream(context: Context<'_>, key: &[u8], full: Option<u64>) -> Reply {
-    let edge = async |is_reversed| {
-        let range = ReadRange {
-            is_reversed,
-            ..WHOLE
-        };
-        let reply = context.calls().call(key, range).await;
-        reply.map(|mut it| it.entries.pop())
-    };
+    // The description counts markers and aborted records too. It follows the length and ends the
+    // reads, so that no field has a newer entry than its last id.
+    let length = context.calls().call(key, Length).await?;
     let wanted = DescribeStream {
         with_groups: full.is_some(),
         pending: full,
     };
-    let (stream, first) = (context.calls().call(key, wanted).await?, edge(false).await?);
-    // The description counts markers and aborted records too.
-    let length = context.calls().call(key, Length).await?;
+    let stream = context.calls().call(key, wanted).await?;
+    let described = ReadRange {
+        first: Some(EntryId::default()),
+        last: stream.last_id,
+        is_reversed: false,
+        page: Some(PageSize { count: 1, bytes: 1 }),
+    };
+    let edge = async |is_reversed| {
+        let range = ReadRange {
+            is_reversed,
+            ..described
+        };
+        let reply = context.calls().call(key, range).await;
+        reply.map(|mut it| it.entries.pop())
+    };
+    let first = edge(false).await?;
     let mut fields = vec![
         ("length", Value::count(length)),
         // Clients expect these figures of Redis's memory.
@@ -205,7 +207,7 @@ async fn describe_stream(context: Context<'_>, key: &[u8], full: Option<u64>) ->
     let entry = |it: Option<StreamEntry>| it.map_or(Value::Null, Value::Entry);
     match full {
         Some(count) => fields.extend([
-            ("entries", read_range(context, key, WHOLE, count).await?),
+            ("entries", read_range(context, key, described, count).await?),
             ("groups", Value::array(stream.groups, full_group)),
         ]),
         None => fields.extend([
