@@ -191,6 +191,7 @@ def test_a_trim_of_a_compacted_stream_keeps_as_many_entries(connect):
         assert producer.flush(30) == 0
         eventually(lambda: len(wire.call("XRANGE", "latest", "-", "+")) == 4, "the topic is not compacted", 120)
         entries = ids(wire.call("XRANGE", "latest", "-", "+"))
+        assert "cleanup.policy=delete" in wire.call("XADD", "latest", "*", "key", "k").text
         for length in (4, 3, 1, 0):
             wire.call("XTRIM", "latest", "MAXLEN", length)
             assert ids(wire.call("XRANGE", "latest", "-", "+")) == entries[4 - length :]

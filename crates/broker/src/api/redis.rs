@@ -95,6 +95,13 @@ impl Writable {
                     self.0.name
                 ),
             )),
+            Reason::InvalidBatch if self.0.config.cleanup.compact => {
+                let message = format!(
+                    "topic {} is compacted, and an entry is a record without a key: write with another protocol, or set cleanup.policy=delete",
+                    self.0.name
+                );
+                StreamError::Failed(BrokerError::new(error.reason, message))
+            }
             // A reader may have got the entries, so they must not go to the next stream unasked.
             Reason::UnknownTopic if error.outcome == Outcome::Indefinite => {
                 let message = format!(

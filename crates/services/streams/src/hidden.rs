@@ -1,7 +1,7 @@
 //! Counts the entries of a log in which markers, aborted records or compaction leave offsets empty.
 
 use quipu_metadata::{BrokerError, Reason};
-use quipu_model::{Isolation, Offset, batch::split_batches};
+use quipu_model::{Isolation, Offset, TopicName, batch::split_batches};
 use quipu_node::{LogEnds, read_visible};
 
 use crate::{
@@ -14,6 +14,33 @@ use crate::{
 const READ_BYTES: usize = 1 << 20;
 /// The largest log that each request for its length may read.
 const MAX_COUNTED_BYTES: u64 = 16 << 20;
+
+/// The reason to read the entries for their number.
+#[derive(Clone, Copy)]
+enum Counting {
+    CompactedLength,
+    CompactedTrim,
+    Transactions,
+}
+
+impl Counting {
+    fn refusal(self, name: &TopicName) -> BrokerError {
+        let cause = match self {
+            Self::CompactedLength | Self::CompactedTrim => "is compacted",
+            Self::Transactions => "has transactions",
+        };
+        let advice = match self {
+            Self::CompactedLength => "read them with XRANGE",
+            Self::CompactedTrim => "trim with MINID",
+            Self::Transactions => "read them with XRANGE, or set redis.stream.enable=true",
+        };
+        let mebibytes = MAX_COUNTED_BYTES >> 20;
+        let message = format!(
+            "topic {name} {cause} and exceeds {mebibytes} MiB, so its entries cannot be counted: {advice}; `quipu topic describe {name}` shows its offsets"
+        );
+        BrokerError::new(Reason::InvalidRequest, message)
+    }
+}
 
 impl Led {
     /// Returns the part of the stream that has its last `count` entries below `end`.
@@ -31,7 +58,9 @@ impl Led {
         if count == 0 || !self.is_compacted_past(first) {
             return Ok(Kept::From(first));
         }
-        let length = self.count_by_reading(&extent, end, "is compacted").await?;
+        let length = self
+            .count_by_reading(&extent, end, Counting::CompactedTrim)
+            .await?;
         let mut cursor = Cursor::default();
         for _ in count..length {
             cursor.next(&self.log, &extent, end).await?;
@@ -47,11 +76,11 @@ impl Led {
             .answer(move |it, _, _| (log.end(), it.extent()))
             .await?;
         if self.is_compacted_past(all.start()) {
-            return Box::pin(self.count_by_reading(&all, end, "is compacted")).await;
+            return Box::pin(self.count_by_reading(&all, end, Counting::CompactedLength)).await;
         }
         // A stream also needs its hidden offsets for each trim, so it keeps them.
         if !self.topic.enables_stream() && self.log.partition.last_marker().is_some() {
-            return Box::pin(self.count_by_reading(&all, end, "has transactions")).await;
+            return Box::pin(self.count_by_reading(&all, end, Counting::Transactions)).await;
         }
         let visible = Box::pin(self.without_hidden(end)).await?;
         Ok(visible.as_ref().unwrap_or(&all).count(0, end))
@@ -65,16 +94,12 @@ impl Led {
         &self,
         extent: &Extent,
         end: u64,
-        cause: &str,
+        counting: Counting,
     ) -> Result<u64, BrokerError> {
         let partition = &self.log.partition;
         let remote_bytes = partition.tiers().remote.data_bytes();
         if partition.size_bytes().max(remote_bytes) > MAX_COUNTED_BYTES {
-            let (name, mebibytes) = (&self.topic.name, MAX_COUNTED_BYTES >> 20);
-            let message = format!(
-                "topic {name} {cause} and exceeds {mebibytes} MiB, so its entries cannot be counted: read them with XRANGE, trim them with MINID, or get its offsets from `quipu topic describe {name}`"
-            );
-            return Err(BrokerError::new(Reason::InvalidRequest, message));
+            return Err(counting.refusal(&self.topic.name));
         }
         let (mut cursor, mut count) = (Cursor::default(), 0);
         while cursor.next(&self.log, extent, end).await?.is_some() {
