@@ -121,8 +121,8 @@ impl Mutant {
             Self::DropsSettlements => &["settled", "dead"],
             Self::DropsForwardedBatches => &["dead", "kept"],
             Self::RepeatsForwardedBatches => &["dead"],
-            // The message of a schedule is forwarded in the same way.
-            Self::DropsRoutedLetters => &["kept", "scheduled"],
+            // The messages of a schedule and of a delayed exchange are forwarded in the same way.
+            Self::DropsRoutedLetters => &["kept", "scheduled", "delayed"],
             Self::TrimsEverything | Self::ForgetsRenewals => &["kept"],
             // Its reply lacks the end, so the next queue on a vacant topic gets the old messages.
             Self::DeletesOwedLetters => &["kept", "deleted"],
