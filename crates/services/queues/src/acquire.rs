@@ -449,8 +449,12 @@ impl LedQueue<'_> {
         offset: Offset,
     ) -> Result<Vec<QueueMessage>, BrokerError> {
         let record = self.unfinished_record(&member.queue.group, offset).await?;
-        let record = record.ok_or(QueueError::NotPending(offset))?;
-        let claiming = self.queue.call(move |queues, now, effects| {
+        let Some(record) = record else {
+            // A deposed leader lacks the newest records.
+            self.queue.answer(|_, _, _| ()).await?;
+            return Err(QueueError::NotPending(offset).into());
+        };
+        let claiming = self.queue.answer(move |queues, now, effects| {
             queues.claim(
                 now,
                 &member.queue.group,

@@ -80,7 +80,7 @@ impl LedQueue<'_> {
             return Err(QueueError::DeadLettersPending(group).into());
         }
         let (metadata, own) = (Arc::clone(&self.queues.node.metadata), group.clone());
-        let deleting = self.queue.call(move |queues, now, effects| {
+        let deleting = self.queue.answer(move |queues, now, effects| {
             // The sender can have paused, so that the name belongs to a new queue.
             if metadata
                 .image()

@@ -157,7 +157,7 @@ impl Operation for Settle<'_> {
     async fn perform(&self, led: &LedQueue<'_>) -> Result<Self::Reply, BrokerError> {
         let (group, member) = (self.group.clone(), self.member.clone());
         let settlements = Arc::clone(&self.settlements);
-        let settling = led.queue.call(move |queues, now, effects| {
+        let settling = led.queue.answer(move |queues, now, effects| {
             queues.settle(now, &group, &member, &settlements, effects)
         });
         let results = settling.await??.into_iter().enumerate();
@@ -193,7 +193,7 @@ impl Operation for ListPending<'_> {
         let (group, from) = (self.group.clone(), self.from);
         let listing = led
             .queue
-            .call(move |queues, now, _| queues.pending(now, &group, from, MAX_PENDING_RANGES));
+            .answer(move |queues, now, _| queues.pending(now, &group, from, MAX_PENDING_RANGES));
         // The group does not exist in a partition that no member has read.
         Ok(listing.await?.unwrap_or_default())
     }

@@ -105,6 +105,21 @@ impl QueuePartition {
         })
     }
 
+    /// Like [`QueuePartition::call`], for an event on whose result a client acts even if it writes
+    /// nothing. A deposed leader can take a message for finished that its successor delivers, or
+    /// the reverse.
+    pub(crate) fn answer<T: Send + 'static>(
+        &self,
+        event: impl FnOnce(&mut QueueCoordinator, Now, &mut Effects) -> T + Send + 'static,
+    ) -> impl Future<Output = Result<T, BrokerError>> {
+        let events = Arc::clone(&self.events);
+        self.coordinator
+            .call_confirmed(move |queues, now, effects| {
+                events.follow_metadata(queues, now, effects);
+                event(queues, now, effects)
+            })
+    }
+
     /// Like [`QueuePartition::call`], but does not wait until the event is stored. The result may
     /// only prepare another event.
     ///

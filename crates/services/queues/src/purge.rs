@@ -109,7 +109,7 @@ impl LedQueue<'_> {
         + 'static,
     ) -> Result<u64, BrokerError> {
         let (own, end) = (group.clone(), self.high_watermark());
-        let removing = self.queue.call(move |queues, now, effects| {
+        let removing = self.queue.answer(move |queues, now, effects| {
             let before = unfinished(queues, &own, end);
             event(queues, now, &own, effects)
                 .map(|()| before.saturating_sub(unfinished(queues, &own, end)))

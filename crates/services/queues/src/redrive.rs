@@ -99,7 +99,7 @@ impl LedQueue<'_> {
         let (own, redrives, end) = (group.clone(), redrives.collect(), self.high_watermark());
         let storing = self
             .queue
-            .call(move |queues, now, effects| queues.redrive(now, &own, redrives, end, effects));
+            .answer(move |queues, now, effects| queues.redrive(now, &own, redrives, end, effects));
         let mut accepted = Vec::new();
         for (result, letter) in storing.await??.into_iter().zip(letters) {
             let is_accepted = match result {

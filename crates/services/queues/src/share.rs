@@ -74,7 +74,7 @@ impl Queues {
                 let Some(queue) = self.partition(found.running.partition.key()) else {
                     return Ok(Err(QueueError::UnknownGroup(group)));
                 };
-                let settling = queue.call(move |queues, now, effects| {
+                let settling = queue.answer(move |queues, now, effects| {
                     queues.acknowledge(now, &group, &member, &ranges, effects)
                 });
                 settling.await

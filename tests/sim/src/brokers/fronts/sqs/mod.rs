@@ -9,6 +9,7 @@
 //! | `moving` | No move task fails, and each one ends |
 //! | `expired` | A message is not delivered after its period, also if that is raised later |
 
+mod deposed;
 mod endpoints;
 mod moves;
 mod retention;
@@ -32,12 +33,12 @@ pub(super) async fn run(client: &mut Client, faults: impl Future<Output = ()>) -
         servants.spawn(route.clone().start_tasks(client.fork()));
         servants.spawn(route.clone().consume(client.fork()));
     }
-    let rounds = retention::run(client.fork(), endpoints, ending.clone());
+    let rounds = retention::run(client.fork(), endpoints.clone(), ending.clone());
     sources.spawn(rounds);
     faults.await;
     ending.begin(sources).await?;
     for route in &routes {
         route.check(client).await?;
     }
-    Ok(())
+    deposed::check(client, &endpoints).await
 }
