@@ -3,11 +3,18 @@
 use quipu_model::{Offset, PartitionId};
 use tokio::time::sleep;
 
-use super::{Operator, machine::Volume, records::SINGLE, site::Place};
+use super::{
+    Operator,
+    machine::Volume,
+    records::{Log, SINGLE},
+    site::Place,
+};
 use crate::{
     invariants::{Check, violated},
     trace::note,
 };
+
+const SINGLE_LOG: Log = (SINGLE, PartitionId::new(0));
 
 impl Operator {
     /// Replaces the disks of some machines, as the upgrade of a node pool does.
@@ -83,6 +90,10 @@ impl Operator {
             "operator: machine {place} starts on its copy"
         );
         self.write_off(place);
+        // It looks like a disk after a power cut, and no other replica knows the later offsets.
+        if self.holds_single(place) {
+            self.records.allow_reuse(SINGLE_LOG);
+        }
         self.fleet.swap_volume(place, copy);
         self.restored = Some(place);
         // Only the leaders know what the copy lacks, so their failure would be a second one.
@@ -147,17 +158,20 @@ impl Operator {
     /// Accounts for the end of a volume. Nothing protects a partition that has no other replica.
     pub(super) fn write_off(&mut self, place: Place) {
         self.copies.remove(&place);
-        let log = (SINGLE, PartitionId::new(0));
-        let Some(node) = self.fleet.machines[&place]
-            .node()
-            .filter(|_| self.records.logs.contains(&log))
-        else {
-            return;
-        };
-        let views = self.assignments(log);
-        if views.is_empty() || views.iter().any(|it| it.1.holds(node)) {
-            self.records.give_up(log, Offset::ZERO);
+        if self.holds_single(place) {
+            self.records.give_up(SINGLE_LOG, Offset::ZERO);
             self.expect_losses();
         }
+    }
+
+    fn holds_single(&self, place: Place) -> bool {
+        let Some(node) = self.fleet.machines[&place]
+            .node()
+            .filter(|_| self.records.logs.contains(&SINGLE_LOG))
+        else {
+            return false;
+        };
+        let views = self.assignments(SINGLE_LOG);
+        views.is_empty() || views.iter().any(|it| it.1.holds(node))
     }
 }

@@ -135,6 +135,11 @@ impl Records {
             .retain(|it| it.0 < from);
     }
 
+    /// Allows new records to get the offsets of earlier ones.
+    pub(super) fn allow_reuse(&self, log: Log) {
+        self.used.lock().retain(|it| it.0 != log);
+    }
+
     /// Returns the offsets of the acknowledged records that the leader lacks.
     pub(super) async fn missing(&self, log: Log) -> Result<Vec<Offset>, String> {
         let wanted = self.acknowledged.lock().entry(log).or_default().clone();
