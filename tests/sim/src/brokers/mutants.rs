@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
-use quipu_broker::api::redis::keyspace::Request;
+use quipu_broker::api::redis::keyspace::{HoldCall, Request};
 use quipu_model::{ProducerEpoch, RecordBatch};
 use quipu_proto::internal::v1::schema_entry::Kind;
 use quipu_proto::peer::v1::{
@@ -158,7 +158,7 @@ async fn stream_call(mutant: Mutant, server: &Server, request: Bytes) -> Result<
         (
             Mutant::ForgetsTokens | Mutant::RepeatsCommands,
             Some(stream_call::Operation::Execute(it)),
-        ) => {
+        ) if HoldCall::unpack(&it.request).is_none() => {
             server.serve(request).await?;
             let mut again = Request::unpack(it.request.clone()).expect("a node has packed it");
             again.origin.session ^= 2;

@@ -175,7 +175,7 @@ impl Mutant {
             Self::TrustsStalls => &["replaced"],
             Self::ForgetsOwner => &["owned"],
             Self::IgnoresSurvivors => &["undivided"],
-            Self::TrustsCopiedFiles => &["kept"],
+            Self::TrustsCopiedFiles => &["kept", "unique"],
             Self::ForgetsAddresses | Self::SkipsDrainingLostNodes | Self::KeepsDraining => {
                 &["healthy"]
             }
