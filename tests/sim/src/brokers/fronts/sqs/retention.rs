@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use quipu_model::NodeId;
+use quipu_storage::io::Clock;
 use serde_json::json;
 use tokio::{
     task::JoinSet,
@@ -60,6 +62,19 @@ async fn fill(
     sent
 }
 
+/// A node deletes nothing by age until most nodes have confirmed its clock.
+fn leader_knows_time(client: &Client, queue: &str) -> bool {
+    let clock_if_leader = |node: &NodeId| {
+        let session = client.session(*node).ok()?;
+        let (_, partitions) = session.topics().describe_topic(queue).ok()?;
+        let leader = partitions.first()?.leader.as_ref();
+        leader.filter(|it| it.id == *node)?;
+        client.cluster.cluster_clock(*node)
+    };
+    let mut clocks = client.cluster.nodes.iter().filter_map(clock_if_leader);
+    clocks.all(|it| it.confirmed().is_some())
+}
+
 async fn round(client: &mut Client, endpoints: &Endpoints, queue: &str) -> Check {
     let period = |period: Duration| json!({"MessageRetentionPeriod": period.as_secs().to_string()});
     endpoints.create(client, queue, period(PERIOD)).await;
@@ -85,6 +100,7 @@ async fn round(client: &mut Client, endpoints: &Endpoints, queue: &str) -> Check
             if sent
                 .get(&number)
                 .is_some_and(|it| it.end + PERIOD + MARGIN < applied)
+                && leader_knows_time(client, queue)
             {
                 return violated("expired", format!("{queue} delivers message {number}"));
             }
